@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 import roleml
-from roleml.cli.check.files import check_file
-from roleml.cli.check.findings import Code
+from roleml.checks.files import check_file
+from roleml.checks.findings import Code
 from roleml.cli.explain.pages import codes, page, title
 from roleml.cli.foreground import tell
 from roleml.cli.main import main

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from roleml.cli.check.contradictions import never
-from roleml.cli.check.files import check_file
+from roleml.checks.contradictions import never
+from roleml.checks.files import check_file
 from roleml.cli.main import main
 from roleml.core.actor.conditions import parse_conditions
 from roleml.core.logs import configure_logging

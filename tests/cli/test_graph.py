@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from roleml.cli.check.files import read
+from roleml.checks.files import read
 from roleml.cli.graph import draw
 from roleml.cli.graph.channels import calls_of
 from roleml.cli.graph.topology import Topology

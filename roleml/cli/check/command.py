@@ -37,7 +37,7 @@ def register(commands: Any) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Check the files, print what was found, and return the exit code."""
-    from roleml.cli.check.files import read_or_refuse
+    from roleml.checks.files import read_or_refuse
 
     rows: list[dict[str, Any]] = []
     unreadable = False

@@ -60,7 +60,7 @@ def run(arguments: argparse.Namespace) -> int:
     """Draw the graph, and return the exit code."""
     if arguments.live:
         return _run_live(arguments)
-    from roleml.cli.check.files import read_or_refuse
+    from roleml.checks.files import read_or_refuse
     from roleml.cli.graph.topology import Topology
 
     if arguments.config is None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from roleml.cli.check.fitting import ActorView
+from roleml.checks.fitting import ActorView
 from roleml.cli.graph.channels import calls_of
 from roleml.runs import topology
 from roleml.runs.topology import Drawing, Edge, Group, Party
@@ -17,7 +17,7 @@ class Topology(topology.Topology):
 
     @staticmethod
     def of(actors: Mapping[str, ActorView]) -> topology.Topology:
-        """Return the topology of a configuration that was read by `roleml.cli.check.files.read`."""
+        """Return the topology of a configuration that was read by `roleml.checks.files.read`."""
         drawing = Drawing([_party_of(actor) for actor in actors.values()])
         # hundreds of clients have the same classes
         classes = {hosted.cls for actor in actors.values() for hosted in actor.roles.values()}

@@ -13,7 +13,7 @@ import pytest
 from dp_accounting import get_epsilon_gaussian
 
 import roleml.essentials as rml
-from roleml.cli.check.files import check_file
+from roleml.checks.files import check_file
 from roleml.core.role.elements import ElementImplementation
 from roleml.library.data.templates import SimpleDataset
 from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCollectiveAggregator

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from roleml.cli.check.findings import Code, Findings
-from roleml.cli.check.fitting import ActorView, Check, Hosted, Member, items, listed, mappings
+from roleml.checks.findings import Code, Findings
+from roleml.checks.fitting import ActorView, Check, Hosted, Member, items, listed, mappings
 from roleml.core.builders.errors import ConfigError
 from roleml.core.context import RoleInstanceID
 from roleml.library.conductor.expansion import expand

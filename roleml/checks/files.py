@@ -8,11 +8,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from roleml.cli.check.actors import ActorsCheck
-from roleml.cli.check.findings import Code, Findings
-from roleml.cli.check.fitting import Check, listed, mappings
-from roleml.cli.check.models import check_models
-from roleml.cli.check.runs import RunCheck
+from roleml.checks.actors import ActorsCheck
+from roleml.checks.findings import Code, Findings
+from roleml.checks.fitting import Check, listed, mappings
+from roleml.checks.models import check_models
+from roleml.checks.runs import RunCheck
 from roleml.core.builders.errors import ConfigError, Problem, require_mapping
 from roleml.core.builders.keys import ACTOR
 from roleml.library.conductor.types import RUN, TEMPLATE
@@ -66,11 +66,11 @@ def read(path: str | os.PathLike[str]) -> Check:
 def _check_library(check: Check) -> None:
     """Check the use of the library's roles and models, without loading parts that the file does not use."""
     if FEDERATED in sys.modules:  # its classes can only be used if it was imported
-        from roleml.cli.check.federated import check_rounds
+        from roleml.checks.federated import check_rounds
 
         check_rounds(check)
     if PEERS in sys.modules:
-        from roleml.cli.check.peers import check_quorums
+        from roleml.checks.peers import check_quorums
 
         check_quorums(check)
     check_models(check)

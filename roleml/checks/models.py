@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from roleml.cli.check.findings import Code
-from roleml.cli.check.fitting import Check
+from roleml.checks.findings import Code
+from roleml.checks.fitting import Check
 from roleml.library.models.bases import ParametersAccessible, can_be_put_away
 
 if TYPE_CHECKING:

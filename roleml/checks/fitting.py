@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from roleml.cli.check.contradictions import never
-from roleml.cli.check.findings import Code, Findings
+from roleml.checks.contradictions import never
+from roleml.checks.findings import Code, Findings
 from roleml.core.actor.conditions import parse_conditions
 from roleml.core.actor.native import NATIVE_ROLE_NAME, NativeRole
 from roleml.core.builders.arguments import check_arguments

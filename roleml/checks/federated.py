@@ -8,8 +8,8 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, TypeVar
 
-from roleml.cli.check.findings import Code
-from roleml.cli.check.fitting import ActorView, Check, Hosted
+from roleml.checks.findings import Code
+from roleml.checks.fitting import ActorView, Check, Hosted
 from roleml.core.context import RoleInstanceID
 from roleml.library.federated.aggregator import (
     MERGER_HINT,

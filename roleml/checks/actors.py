@@ -6,8 +6,8 @@ import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from roleml.cli.check.findings import Code, Findings
-from roleml.cli.check.fitting import ActorView, Check, Member, items, listed
+from roleml.checks.findings import Code, Findings
+from roleml.checks.fitting import ActorView, Check, Member, items, listed
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.components import COMPONENT_KEYS, find_component
 from roleml.core.builders.errors import Problems
