@@ -10,15 +10,15 @@ from pathlib import Path
 from typing import Any
 
 import roleml.essentials as rml
-from roleml.cli.foreground import RunFailedError
 from roleml.cli.main import parser
-from roleml.cli.processes import EndedTooEarlyError
 from roleml.cli.run import run
 from roleml.core.actor.group.util.collections import AsynchronousKeyValueMerger
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import ActorProfile, RoleInstanceID
 from roleml.core.role.types import Message
 from roleml.core.status import Status, StatusControl
+from roleml.hosting.foreground import RunFailedError
+from roleml.hosting.processes import EndedTooEarlyError
 from roleml.library.conductor.deployment import AbsentError, DeploymentError
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import MsgConnectionError

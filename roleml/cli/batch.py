@@ -12,10 +12,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import positive
-from roleml.cli.console import Console
-from roleml.cli.foreground import require_viztracer
 from roleml.cli.launch import Launch, add_arguments, read_launches, refuse_containers, with_arguments
-from roleml.cli.processes import (
+from roleml.cli.watching import add_recording, record_folder, watching, write_report
+from roleml.hosting.console import Console
+from roleml.hosting.foreground import require_viztracer
+from roleml.hosting.processes import (
     NEVER,
     STOP_TIMEOUT_S,
     ActorProcesses,
@@ -23,8 +24,7 @@ from roleml.cli.processes import (
     broker_of,
     refuse_unreachable,
 )
-from roleml.cli.restarts import RestartPolicy
-from roleml.cli.watching import add_recording, record_folder, watching, write_report
+from roleml.hosting.restarts import RestartPolicy
 from roleml.runs.backlog import RunTasks
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.usage import CommandError

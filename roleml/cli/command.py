@@ -9,7 +9,7 @@ from importlib.util import find_spec
 from typing import Any
 
 from roleml.shared.units import counted
-from roleml.shared.usage import CommandError, reading
+from roleml.shared.usage import INTERRUPTED, CommandError, notes, reading
 
 __all__ = [
     "INTERRUPTED",
@@ -24,19 +24,11 @@ __all__ = [
     "setting",
 ]
 
-INTERRUPTED = 130
-"""The exit code that shells report for a program that was ended by SIGINT."""
-
 
 def require_plots() -> None:
     """Raise CommandError if matplotlib is not installed."""
     if find_spec("matplotlib") is None:
         raise CommandError("plots need matplotlib: pip install 'roleml[plot]'")
-
-
-def notes(error: BaseException) -> list[str]:
-    """Return the lines to show below an error, which refer to its documentation."""
-    return [f"  {note}" for note in getattr(error, "__notes__", [])]
 
 
 def at_least(minimum: int) -> Callable[[str], int]:

@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import argparse
-import contextlib
 import logging
 import os
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, positive
-from roleml.core.executions import STOP_TIMEOUT_S
+from roleml.hosting.launch import DEFAULT_ENTRIES, Launch, Profiling, broker_chosen, chosen_broker
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.usage import CommandError, reading
 
 if TYPE_CHECKING:
-    from roleml.core.builders.actor import BaseActorBuilder
     from roleml.messaging.rabbitmq.url import BrokerURL
     from roleml.shared.yaml_files import KeyPath, Marks
 
@@ -42,54 +40,7 @@ __all__ = [
     "with_arguments",
 ]
 
-BROKER_VARIABLE = "ROLEML_BROKER"
 logger = logging.getLogger("roleml.cli")
-DEFAULT_ENTRIES = 1_000_000
-
-
-@dataclass(frozen=True)
-class Profiling:
-    """The folder for `profiler-<actor>.json`, and the maximum number of entries that the tracer keeps."""
-
-    folder: Path
-    entries: int = DEFAULT_ENTRIES
-
-
-@dataclass(frozen=True)
-class Launch:
-    """One actor to run in one process. It can be sent to that process if its configuration can."""
-
-    config: Mapping[str, Any]
-    marks: Marks | None = None
-    """The positions of the configuration in its files."""
-    builder_cls: type[BaseActorBuilder[Any]] | None = None
-    broker: str | None = None
-    """The broker, which overrides the one of the environment or the configuration."""
-    profiling: Profiling | None = None
-    stop_timeout_s: float = STOP_TIMEOUT_S
-    """The time that its handlers have to finish when it is stopped."""
-
-    @property
-    def name(self) -> str:
-        return str(self.config.get("name", "?"))
-
-    @property
-    def source(self) -> str:
-        """The folder of the application's modules."""
-        return str(self.config.get("src") or self.config.get("workdir") or ".")
-
-    def builder(self) -> BaseActorBuilder[Any]:
-        """Return a builder with the configuration. Raises ConfigError for errors in its form."""
-        from roleml.core.builders.actor import ActorBuilder
-
-        builder = (self.builder_cls or ActorBuilder)()
-        builder.load_config(self.config, self.marks)
-        return builder
-
-    def changed(self, **config: Any) -> Launch:
-        """Return a copy with other values for some keys. None leaves a key unchanged."""
-        given = {key: value for key, value in config.items() if value is not None}
-        return replace(self, config={**self.config, **given})
 
 
 def add_expected(parser: argparse.ArgumentParser) -> None:
@@ -134,29 +85,6 @@ def add_management(parser: argparse.ArgumentParser) -> None:
         help="management API of the broker, http[s]://user:password@host:port (default: the broker's "
         "host and user, its port plus 10000, and TLS if the broker's URL starts with amqps)",
     )
-
-
-@contextlib.contextmanager
-def broker_chosen(url: str | None) -> Iterator[None]:
-    """Make all actors that are built in this context, or in processes started there, use this broker.
-
-    With None, nothing is changed.
-    """
-    before = os.environ.get(BROKER_VARIABLE)
-    if url is not None:
-        os.environ[BROKER_VARIABLE] = url
-    try:
-        yield
-    finally:
-        if url is not None:
-            os.environ.pop(BROKER_VARIABLE)
-            if before is not None:
-                os.environ[BROKER_VARIABLE] = before
-
-
-def chosen_broker(url: str | None, configured: str = "embedded://") -> str:
-    """Return the broker from the command line, the environment or the configuration, in this order."""
-    return url or os.environ.get(BROKER_VARIABLE) or configured
 
 
 def rabbitmq_chosen(url: str | None, actor: str = "") -> BrokerURL:

@@ -16,16 +16,16 @@ from roleml.cli.compare import command as compare
 from roleml.cli.demo import command as demo
 from roleml.cli.doctor import command as doctor
 from roleml.cli.explain import command as explain
-from roleml.cli.foreground import tell
 from roleml.cli.graph import command as graph
 from roleml.cli.new import command as new
-from roleml.cli.output import surviving_its_reader
 from roleml.cli.prometheus import command as prometheus
 from roleml.cli.remote import call, logs, record, tail
 from roleml.cli.report import command as report
 from roleml.cli.status import command as status
 from roleml.cli.sweep import command as sweep
+from roleml.hosting.foreground import tell
 from roleml.shared.interruptions import Interruption
+from roleml.shared.output import surviving_its_reader
 from roleml.shared.printable import without_passwords
 from roleml.shared.usage import CommandError
 

@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from roleml.cli.command import positive
-from roleml.cli.foreground import (
+from roleml.cli.launch import Launch, add_arguments, choose, read_launches, refuse_containers, with_arguments
+from roleml.core.executions import STOP_TIMEOUT_S
+from roleml.hosting.foreground import (
     prepare,
     profiled,
     require_viztracer,
@@ -21,10 +23,8 @@ from roleml.cli.foreground import (
     until_done,
     until_stopped,
 )
-from roleml.cli.launch import Launch, add_arguments, choose, read_launches, refuse_containers, with_arguments
-from roleml.cli.processes import broker_of
-from roleml.cli.ready_file import prepare_ready_file
-from roleml.core.executions import STOP_TIMEOUT_S
+from roleml.hosting.processes import broker_of
+from roleml.hosting.ready_file import prepare_ready_file
 from roleml.runs.backlog import RunTasks
 from roleml.shared.importing import importing_from
 from roleml.shared.usage import CommandError

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, setting
-from roleml.cli.foreground import ending, tell
 from roleml.cli.launch import add_checkpoints, broker_url, checkpoints_of, chosen_broker
 from roleml.cli.watching import add_recording, record_folder, watching, write_report
+from roleml.hosting.foreground import ending, tell
 from roleml.runs.backlog import RunTasks
 from roleml.runs.folder import CONFIG, OUTCOME
 from roleml.shared.interruptions import Interruption, StopSignals

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import cast
 
 import roleml.essentials as rml
-from roleml.cli.session import running_apart
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.logs import logged_warnings
+from roleml.hosting.session import running_apart
 from roleml.library.recorder.progress import OnProgress
 from roleml.messaging.stats import Sent
 from roleml.shared.importing import importing_from

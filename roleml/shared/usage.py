@@ -10,7 +10,10 @@ from pathlib import Path
 from roleml.shared.errors import RoleMLError
 from roleml.shared.printable import without_passwords
 
-__all__ = ["CommandError", "reading"]
+__all__ = ["INTERRUPTED", "CommandError", "notes", "reading"]
+
+INTERRUPTED = 130
+"""The exit code that shells report for a program that was ended by SIGINT."""
 
 
 class CommandError(RoleMLError):
@@ -42,3 +45,8 @@ def reading(path: str | os.PathLike[str]) -> Iterator[None]:
         raise CommandError(f"{path} is a folder; name a configuration file instead") from error
     except OSError as error:
         raise CommandError(f"{path} cannot be read: {error.strerror}") from error
+
+
+def notes(error: BaseException) -> list[str]:
+    """Return the lines to show below an error, which refer to its documentation."""
+    return [f"  {note}" for note in getattr(error, "__notes__", [])]

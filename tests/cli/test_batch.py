@@ -340,7 +340,7 @@ def test_a_process_runs_its_exit_functions_but_does_not_finalize_the_interpreter
 
 ORPHAN = """
 import multiprocessing, signal
-from roleml.cli import processes
+from roleml.hosting import processes
 
 processes.STOP_TIMEOUT_S = 0.2
 signal.signal(signal.SIGTERM, signal.SIG_IGN)  # as if the actor could not stop

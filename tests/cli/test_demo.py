@@ -14,9 +14,9 @@ import numpy as np
 import pytest
 
 import roleml.essentials as rml
-from roleml.cli import session
 from roleml.cli.main import main
-from roleml.cli.output import NOBODY_READS
+from roleml.hosting import session
+from roleml.shared.output import NOBODY_READS
 from roleml.shared.yaml_files import load_yaml
 
 

@@ -9,10 +9,10 @@ import pytest
 from rich.console import Console
 
 from roleml.cli import output
-from roleml.cli.output import can_draw
 from roleml.cli.progress import live
 from roleml.cli.progress.display import PlainDisplay, displayed
 from roleml.library.recorder.progress import Member, Progress, Step
+from roleml.shared.output import can_draw
 from roleml.simulation import notebook
 
 

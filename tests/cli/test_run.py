@@ -7,9 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from roleml.cli.foreground import profiled
 from roleml.cli.launch import Launch, Profiling, broker_chosen, read_launches
 from roleml.cli.main import main
+from roleml.hosting.foreground import profiled
 from tests.actors import wait_until
 from tests.broker.double.server import BrokerDouble
 from tests.broker.fixtures import vhost_on
@@ -266,7 +266,7 @@ def test_profiling_without_viztracer_says_how_to_install_it(
         profiled("x", Profiling(folder)),
     ):
         pass
-    monkeypatch.setattr("roleml.cli.foreground.find_spec", lambda _: None)
+    monkeypatch.setattr("roleml.hosting.foreground.find_spec", lambda _: None)
     assert "pip install 'roleml[profiling]'" in refused(capsys, str(folder / "one.yaml"), "-p")
 
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from roleml.cli.foreground import describe
 from roleml.cli.main import main
+from roleml.hosting.foreground import describe
 from tests.programs import write_application
 
 

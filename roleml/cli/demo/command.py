@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from roleml.cli.demo.options import DemoOptions, add_arguments, from_arguments
-from roleml.cli.foreground import tell
-from roleml.cli.processes import EndedTooEarlyError
 from roleml.cli.watching import watching
+from roleml.hosting.foreground import tell
+from roleml.hosting.processes import EndedTooEarlyError
 from roleml.runs.backlog import RunTasks
 from roleml.runs.folder import CONFIG, new_run_folder
 from roleml.shared.interruptions import Interruption, StopSignals
@@ -55,8 +55,8 @@ def run(arguments: argparse.Namespace) -> int:
     from roleml.cli.demo.report import write_config
     from roleml.cli.demo.roles import Conductor
     from roleml.cli.launch import chosen_broker
-    from roleml.cli.session import running, running_apart
     from roleml.core.role.exceptions import RoleInteractionError
+    from roleml.hosting.session import running, running_apart
     from roleml.library.recorder.recording import Recording
     from roleml.messaging.exceptions import MsgConnectionError
 

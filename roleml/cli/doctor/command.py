@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
-from roleml.cli.foreground import NO_BROKER
 from roleml.cli.launch import add_management, broker_url, rabbitmq_chosen
 from roleml.cli.surveying import surveying
+from roleml.hosting.foreground import NO_BROKER
 from roleml.shared.interruptions import Interruption
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError

@@ -7,9 +7,9 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from roleml.cli.foreground import telling
 from roleml.cli.launch import add_surveying
 from roleml.cli.surveying import surveying
+from roleml.hosting.foreground import telling
 from roleml.shared.printable import printable
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TextIO
 
-from roleml.cli.output import can_draw
 from roleml.library.recorder.progress import OnProgress, Progress
+from roleml.shared.output import can_draw
 from roleml.shared.printable import printable
 
 __all__ = ["PlainDisplay", "displayed"]

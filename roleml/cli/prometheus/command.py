@@ -7,9 +7,9 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least
-from roleml.cli.foreground import telling
 from roleml.cli.launch import add_expected, add_surveying
 from roleml.cli.surveying import surveying
+from roleml.hosting.foreground import telling
 from roleml.shared.interruptions import Interruption
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import Milestone

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from roleml.cli.command import positive
-from roleml.cli.foreground import telling
 from roleml.cli.launch import add_observing
+from roleml.hosting.foreground import telling
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
 

@@ -11,9 +11,9 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, positive
-from roleml.cli.foreground import telling
 from roleml.cli.launch import add_expected, add_management, add_observing
 from roleml.cli.surveying import expected_actors, surveyor_of
+from roleml.hosting.foreground import telling
 from roleml.shared.interruptions import Interruption
 from roleml.shared.printable import printable
 from roleml.shared.units import counted

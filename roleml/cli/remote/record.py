@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import positive
-from roleml.cli.foreground import telling
 from roleml.cli.launch import add_expected, add_management, add_observing
 from roleml.cli.surveying import expected_actors, surveyor_of
 from roleml.cli.watching import write_report
+from roleml.hosting.foreground import telling
 from roleml.shared.interruptions import Interruption
 from roleml.shared.usage import CommandError
 

@@ -9,8 +9,8 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least
-from roleml.cli.foreground import telling
 from roleml.cli.launch import add_observing
+from roleml.hosting.foreground import telling
 from roleml.shared.interruptions import Interruption
 from roleml.shared.printable import printable
 from roleml.shared.waiting import take

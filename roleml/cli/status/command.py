@@ -10,9 +10,9 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, positive
-from roleml.cli.foreground import telling
 from roleml.cli.launch import add_expected, add_surveying
 from roleml.cli.surveying import expected_actors, surveying, surveyor_of
+from roleml.hosting.foreground import telling
 from roleml.shared.interruptions import Interruption
 
 if TYPE_CHECKING:

@@ -7,9 +7,9 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from roleml.cli.output import can_draw
 from roleml.cli.status.table import remarks, table
 from roleml.runs.survey import Survey
+from roleml.shared.output import can_draw
 
 __all__ = ["screen"]
 

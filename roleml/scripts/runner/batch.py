@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Any
 
 from roleml.cli.batch import launches_of, run_launches
-from roleml.cli.foreground import tell
 from roleml.cli.launch import DEFAULT_ENTRIES, Launch, Profiling, add_arguments, refuse_containers
-from roleml.cli.processes import process_name, refuse_unreachable
 from roleml.cli.run import run_launch
 from roleml.core.builders.actor import BaseActorBuilder
+from roleml.hosting.foreground import tell
+from roleml.hosting.processes import process_name, refuse_unreachable
 from roleml.shared.usage import CommandError
 
 __all__ = ["batch_initiate", "batch_initiate_with_profiling", "run_actors_from_cli"]

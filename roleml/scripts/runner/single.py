@@ -10,7 +10,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from roleml.cli.foreground import FAILED, run_gracefully, tell
 from roleml.cli.launch import (
     DEFAULT_ENTRIES,
     Launch,
@@ -23,6 +22,7 @@ from roleml.cli.launch import (
 from roleml.cli.run import run_launch
 from roleml.core.actor.actor import BaseActor
 from roleml.core.builders.actor import BaseActorBuilder
+from roleml.hosting.foreground import FAILED, run_gracefully, tell
 
 __all__ = ["run_actor", "run_actor_from_cli", "run_actor_gracefully", "run_actor_with_profiling"]
 

@@ -16,15 +16,14 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from roleml.cli.command import INTERRUPTED, notes
-from roleml.cli.launch import Launch, Profiling, broker_chosen
-from roleml.cli.ready_file import present_while
 from roleml.core.executions import STOP_TIMEOUT_S
+from roleml.hosting.launch import Launch, Profiling, broker_chosen
+from roleml.hosting.ready_file import present_while
 from roleml.shared.errors import RoleMLError
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.printable import printable
 from roleml.shared.system_errors import explain, require_writable
-from roleml.shared.usage import CommandError
+from roleml.shared.usage import INTERRUPTED, CommandError, notes
 from roleml.shared.waiting import Milestone
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from roleml.cli.console import Console
+from roleml.hosting.console import Console
 
 
 class Terminal(io.StringIO):

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from roleml.cli.main import main
-from roleml.cli.restarts import FIRST_PAUSE_S, LONGEST_PAUSE_S, STEADY_S, RestartPolicy, Restarts
+from roleml.hosting.restarts import FIRST_PAUSE_S, LONGEST_PAUSE_S, STEADY_S, RestartPolicy, Restarts
 from tests.programs import Program, run_program, write_application
 
 

@@ -33,9 +33,8 @@ from multiprocessing.connection import Connection
 from multiprocessing.context import BaseContext
 from typing import TYPE_CHECKING, Any
 
-from roleml.cli.command import notes
-from roleml.cli.console import Console
-from roleml.cli.foreground import (
+from roleml.hosting.console import Console
+from roleml.hosting.foreground import (
     FAILED,
     NO_BROKER,
     WRONGLY_ASKED,
@@ -48,13 +47,13 @@ from roleml.cli.foreground import (
     start,
     when_all_returned,
 )
-from roleml.cli.launch import Launch
-from roleml.cli.restarts import RestartPolicy, Restarts
+from roleml.hosting.launch import Launch
+from roleml.hosting.restarts import RestartPolicy, Restarts
 from roleml.shared.children import Child, Children, signal_name
 from roleml.shared.errors import RoleMLError
 from roleml.shared.importing import importing_from
 from roleml.shared.interruptions import StopSignals
-from roleml.shared.usage import CommandError
+from roleml.shared.usage import CommandError, notes
 
 if TYPE_CHECKING:
     from roleml.core.actor.actor import BaseActor

@@ -5,21 +5,22 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
-import roleml.essentials as rml
-from roleml.cli.console import Console
-from roleml.cli.launch import Launch, broker_chosen
-from roleml.cli.processes import ActorProcesses, refuse_unreachable
+from roleml.core.actor.actor import Actor
+from roleml.core.builders.actor import ActorBootstrapSpec, ActorBuilder
 from roleml.core.executions import STOP_TIMEOUT_S
+from roleml.hosting.console import Console
+from roleml.hosting.launch import Launch, broker_chosen
+from roleml.hosting.processes import ActorProcesses, refuse_unreachable
 
 __all__ = ["running", "running_apart"]
 
 
 @contextmanager
 def running(
-    configs: Sequence[rml.ActorBootstrapSpec],
+    configs: Sequence[ActorBootstrapSpec],
     broker: str | None = None,
-    before_start: Callable[[Mapping[str, rml.Actor]], object] = lambda actors: None,
-) -> Iterator[Mapping[str, rml.Actor]]:
+    before_start: Callable[[Mapping[str, Actor]], object] = lambda actors: None,
+) -> Iterator[Mapping[str, Actor]]:
     """Build all actors, start them in the given order, and yield them by name. On exit, stop them.
 
     They are stopped in the same order, and have 8 s each. List actors first if others wait for them: those
@@ -27,10 +28,10 @@ def running(
     after all actors were stopped. `broker` overrides the one of the environment, which overrides the
     configured ones.
     """
-    actors: dict[str, rml.Actor] = {}
+    actors: dict[str, Actor] = {}
     try:
         for config in configs:
-            builder = rml.ActorBuilder()
+            builder = ActorBuilder()
             builder.load_config(config)
             with broker_chosen(broker):
                 actors[config["name"]] = builder.build()
@@ -45,12 +46,12 @@ def running(
 
 @contextmanager
 def running_apart(
-    configs: Sequence[rml.ActorBootstrapSpec],
+    configs: Sequence[ActorBootstrapSpec],
     here: str,
     broker: str | None,
     report: Callable[[str], object],
-    before_start: Callable[[Mapping[str, rml.Actor]], object] = lambda actors: None,
-) -> Iterator[Mapping[str, rml.Actor]]:
+    before_start: Callable[[Mapping[str, Actor]], object] = lambda actors: None,
+) -> Iterator[Mapping[str, Actor]]:
     """Do the same as `running`, but run each actor except `here` in its own process.
 
     The actor `here` starts last, and is the only one that is yielded. The output of the other processes

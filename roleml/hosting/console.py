@@ -7,7 +7,7 @@ import sys
 from collections.abc import Sequence
 from typing import TextIO
 
-from roleml.cli.output import drop, underneath
+from roleml.shared.output import drop, underneath
 
 __all__ = ["Console"]
 

@@ -1,0 +1,1 @@
+from roleml.shared.output import *

@@ -1,0 +1,1 @@
+from roleml.hosting.restarts import *

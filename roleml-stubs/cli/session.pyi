@@ -1,0 +1,1 @@
+from roleml.hosting.session import *
