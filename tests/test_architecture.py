@@ -15,7 +15,18 @@ import pytest
 from tests.imports import ROOT, imported_modules, module_name, source_files
 
 # A module may import from its own layer and from those before it in this list.
-LAYERS = ["shared", "messaging", "core", "library", "runs", "hosting", "simulation", "checks", "federated", "cli"]
+LAYERS = [
+    "shared",
+    "messaging",
+    "core",
+    "library",
+    "runs",
+    "hosting",
+    "simulation",
+    "checks",
+    "federated",
+    "cli",
+]
 CORE_LAYERS = ["context", "role", "actor", "builders"]
 
 CORE_LAYER_OF_MODULE = {

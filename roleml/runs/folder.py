@@ -2,13 +2,33 @@
 
 from __future__ import annotations
 
+import re
+import shutil
 import time
+from collections.abc import Collection
 from pathlib import Path
 
-__all__ = ["CONFIG", "LOG", "OUTCOME", "PAGE", "RUNS", "new_run_folder"]
+__all__ = [
+    "CODE",
+    "CONFIG",
+    "LOG",
+    "OUTCOME",
+    "PAGE",
+    "RUN",
+    "RUNS",
+    "file_name",
+    "holds_run",
+    "move_run",
+    "new_run_folder",
+    "replace_text",
+]
 
 #: the default parent of all folders
 RUNS = Path("runs")
+#: the description of the run: see `Run`
+RUN = "run.json"
+#: the application's modules, as they were when the run began
+CODE = "code.zip"
 #: the configuration, with which the run can be repeated
 CONFIG = "config.yaml"
 #: the result of a simulation; only a complete run has it
@@ -18,10 +38,15 @@ PAGE = "report.html"
 #: the console output of a run in a sweep
 LOG = "run.log"
 
+#: A folder with one of these files has a run, perhaps of an earlier version.
+_SIGNS = (RUN, "record.jsonl", "actors.json", OUTCOME)
+_OWN = (*_SIGNS, CODE, CONFIG, PAGE, LOG, "record.csv", "logs.jsonl", "tensorboard")
+_LONGEST_NAME_BYTES = 120
 
-def new_run_folder(parent: Path) -> Path:
-    """Make `parent/<date>-<time>`. If two runs begin in the same second, a number is appended."""
-    name = time.strftime("%Y%m%d-%H%M%S")
+
+def new_run_folder(parent: Path, name: str = "") -> Path:
+    """Make `parent/<date>-<time>-<name>`. If two runs begin in the same second, a number is appended."""
+    name = time.strftime("%Y%m%d-%H%M%S") + (f"-{file_name(name)}" if name else "")
     number = 1
     while True:
         folder = parent / (name if number == 1 else f"{name}-{number}")
@@ -31,3 +56,42 @@ def new_run_folder(parent: Path) -> Path:
             number += 1
         else:
             return folder
+
+
+def file_name(text: str) -> str:
+    """Return the end of a text, without the characters that file systems or shells treat specially."""
+    return re.sub(r"[^\w.,=()+-]+", "_", text).encode()[-_LONGEST_NAME_BYTES:].decode(errors="ignore")
+
+
+def holds_run(folder: Path) -> bool:
+    """Tell whether any version has recorded a run in a folder."""
+    return any((folder / name).is_file() for name in _SIGNS)
+
+
+def move_run(folder: Path, suffix: str, span: tuple[float, float], keep: Collection[Path] = ()) -> Path:
+    """Move a run to the new folder `<folder>.<suffix>`, and return that.
+
+    The run consists of RoleML's files, and of all others that were written within `span`, such as models.
+    Everything else in the folder belongs to the user and stays, as do the paths in `keep`.
+    """
+    is_project = Path.cwd().is_relative_to(folder.resolve())
+    name = RUNS / suffix if is_project else folder.with_name(f"{folder.name}.{suffix}")
+    target, number = name, 1
+    while target.exists():
+        number += 1
+        target = Path(f"{name}-{number}")
+    target.mkdir(parents=True)
+    for entry in list(folder.iterdir()):
+        if entry.name.startswith(".") or any(path.resolve().is_relative_to(entry.resolve()) for path in keep):
+            continue
+        written = not is_project and span[0] <= entry.lstat().st_mtime <= span[1] and not holds_run(entry)
+        if entry.name in _OWN or written:
+            shutil.move(entry, target / entry.name)
+    return target
+
+
+def replace_text(file: Path, text: str) -> None:
+    """Write a file so that readers get the old or the new text, even if this process is killed."""
+    new = file.with_name(f".{file.name}.new")
+    new.write_text(text, encoding="utf-8", errors="backslashreplace")
+    new.replace(file)

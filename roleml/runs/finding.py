@@ -1,0 +1,74 @@
+"""The search for runs: all within a folder, or one by its folder, its id, or the word `last`."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+from roleml.runs.folder import RUNS, holds_run
+from roleml.runs.run import Run
+from roleml.shared.usage import CommandError
+
+__all__ = ["LAST", "find_folder", "runs_in", "shown_path"]
+
+logger = logging.getLogger("roleml.runs")
+
+LAST = "last"
+#: The number of levels that are searched: enough for `runs/<sweep>/<run>`, and few enough for folders of data.
+_DEPTH = 3
+_SHORTEST_ID = 4
+
+
+def runs_in(folder: Path = Path()) -> list[Run]:
+    """Return the runs in and below a folder, the oldest first. Damaged ones are logged and left out."""
+    runs = []
+    for each in _folders(folder, _DEPTH):
+        try:
+            runs.append(Run.read(each))
+        except CommandError as error:
+            logger.warning("%s", error)
+    return sorted(runs, key=lambda run: run.time)
+
+
+def find_folder(name: str | os.PathLike[str]) -> Path:
+    """Return a path that exists, or the folder of a run: by its name in `runs/`, its id, or `last`.
+
+    The first four characters of an id are enough. Raises CommandError unless exactly one run fits.
+    """
+    for path in (Path(name), RUNS / name):
+        if path.exists():
+            return path
+    text, runs = str(name), runs_in()
+    if text in (LAST, f"the {LAST}"):
+        if not runs:
+            raise CommandError("there are no runs in this folder; 'roleml simulate' records one")
+        return runs[-1].folder
+    found = [run.folder for run in runs if len(text) >= _SHORTEST_ID and run.id.startswith(text)]
+    if not found:
+        raise CommandError(
+            f"there is no folder {text}, and no run with this id; 'roleml runs' lists the runs"
+        )
+    if len(found) > 1:
+        raise CommandError(f"several runs have the id {text}; write {' or '.join(map(str, found))}")
+    return found[0]
+
+
+def shown_path(path: Path) -> Path:
+    """Return a path relative to the current folder, if it is within it."""
+    return path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path
+
+
+def _folders(folder: Path, depth: int) -> Iterator[Path]:
+    try:
+        if holds_run(folder):
+            yield folder
+        if depth == 0:
+            return
+        with os.scandir(folder) as entries:
+            names = sorted(each.name for each in entries if each.is_dir() and not each.name.startswith("."))
+    except PermissionError:  # a folder of another user
+        return
+    for name in names:
+        yield from _folders(folder / name, depth if folder / name == RUNS else depth - 1)

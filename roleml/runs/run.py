@@ -1,0 +1,236 @@
+"""A run: one execution of an application, with its own folder, and its description in `run.json`."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import math
+import secrets
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field, fields
+from datetime import datetime
+from pathlib import Path
+from typing import Any, Literal, get_args
+
+from roleml.runs import origin
+from roleml.runs.folder import (
+    CODE,
+    CONFIG,
+    OUTCOME,
+    RUN,
+    RUNS,
+    holds_run,
+    move_run,
+    new_run_folder,
+    replace_text,
+)
+from roleml.runs.lock import is_abandoned, locked
+from roleml.runs.values import plain
+from roleml.shared.usage import CommandError, reading
+
+__all__ = ["Run", "State", "set_aside"]
+
+State = Literal["running", "complete", "interrupted", "failed"]
+
+FORMAT = 1
+#: The clock for the times of files is coarser than the one for the time of day.
+_FILE_CLOCK_S = 0.02
+_NOT_SAVED = ("folder", "earlier", "_held")
+
+
+@dataclass
+class Run:
+    """The description of a run.
+
+    :meth:`begin` and :meth:`resume` return a run that owns its folder until :meth:`end`. As a context
+    manager, it ends as complete, as interrupted by a `KeyboardInterrupt`, or as failed with any other error.
+    """
+
+    folder: Path
+    id: str
+    name: str = ""
+    state: State = "running"
+    #: the cause of a failure or an interruption
+    reason: str | None = None
+    #: local times in ISO 8601
+    began: str = ""
+    ended: str | None = None
+    command: str = ""
+    seed: int | None = None
+    result: Any = None
+    #: see `origin.describe_code`
+    code: Mapping[str, Any] = field(default_factory=dict)
+    versions: Mapping[str, str] = field(default_factory=dict, repr=False)
+    #: the time, command, code and versions of each continuation
+    resumed: list[Mapping[str, Any]] = field(default_factory=list, repr=False)
+    #: further facts, such as the ids at trackers
+    details: dict[str, Any] = field(default_factory=dict, repr=False)
+    #: the configuration with all defaults; None if it is unknown
+    settings: Any = field(default=None, repr=False)
+    #: the new place of the run that had this folder before
+    earlier: Path | None = field(default=None, repr=False, compare=False)
+    _held: ExitStack = field(default_factory=ExitStack, repr=False, compare=False)
+
+    @staticmethod
+    def begin(
+        folder: Path | None = None,
+        *,
+        name: str = "",
+        settings: Any = None,
+        seed: int | None = None,
+        sources: Sequence[str] = (),
+        keep: Collection[Path] = (),
+    ) -> Run:
+        """Begin a run in `folder`, or in a new one in `runs/`. An earlier run there is moved beside it.
+
+        Args:
+            sources: the folders of the application. The modules that were imported from them are saved.
+            keep: paths that this run needs, and that must not move with an earlier run.
+
+        Raises:
+            CommandError: another run is writing to the folder.
+            OSError: the folder cannot be written.
+        """
+        folder = new_run_folder(RUNS, name) if folder is None else Path(folder)
+        with ExitStack() as stack:
+            stack.enter_context(locked(folder))
+            # absolute, because actors may change the working directory
+            run = Run(folder.absolute(), secrets.token_hex(4), name, seed=seed, settings=plain(settings))
+            run.earlier = set_aside(folder, keep)
+            vars(run).update(run._record_origin(sources))
+            run.save()
+            run._held = stack.pop_all()
+        return run
+
+    @staticmethod
+    def resume(folder: Path, *, settings: Any = None, sources: Sequence[str] = ()) -> Run:
+        """Continue the run in a folder, perhaps with new settings. Raises the errors of `begin` and `read`."""
+        with ExitStack() as stack:
+            stack.enter_context(locked(folder))
+            run = Run.read(folder.absolute())
+            run.state, run.reason, run.ended, run.result = "running", None, None, None
+            run.settings = run.settings if settings is None else plain(settings)
+            run.resumed.append(run._record_origin(sources))
+            run.save()
+            (folder / OUTCOME).unlink(missing_ok=True)
+            run._held = stack.pop_all()
+        return run
+
+    @staticmethod
+    def read(folder: Path) -> Run:
+        """Read the run in a folder of any version. Raises CommandError if there is none, or it is damaged."""
+        if not holds_run(folder):
+            raise CommandError(f"there is no run in {folder}; 'roleml runs' lists them")
+        if not (folder / RUN).exists():
+            return _without_description(folder)
+        abandoned = is_abandoned(folder)  # before and after reading, since a run may end or begin meanwhile
+        try:
+            run = Run.of_json(_read_json(folder / RUN), folder)
+        except (TypeError, ValueError) as error:
+            raise CommandError(f"{folder / RUN} cannot be read: {error}") from error
+        if run.state == "running" and abandoned and is_abandoned(folder):
+            run.state, run.reason = "interrupted", "its process is gone"
+        return run
+
+    @staticmethod
+    def of_json(content: Mapping[str, Any], folder: Path = Path()) -> Run:
+        """Return the run that :meth:`to_json` described. Raises ValueError or TypeError for other data."""
+        if content.get("format") != FORMAT or content.get("state") not in get_args(State):
+            raise ValueError("it does not describe a run of this version of RoleML")
+        datetime.fromisoformat(content.get("began", ""))
+        return Run(folder, **{name: content[name] for name in _saved_names() if name in content})
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the content of `run.json`."""
+        return {"format": FORMAT, **{name: plain(getattr(self, name)) for name in _saved_names()}}
+
+    @property
+    def time(self) -> float:
+        """The time of the last start or continuation, in seconds since 1970."""
+        return _seconds(self.resumed[-1]["began"] if self.resumed else self.began)
+
+    def save(self) -> None:
+        """Write `run.json`."""
+        replace_text(self.folder / RUN, json.dumps(self.to_json(), indent=2, ensure_ascii=False) + "\n")
+
+    def end(self, state: State = "complete", reason: str | None = None) -> None:
+        """Save the final state, and release the folder."""
+        with self._held:
+            self.state, self.reason, self.ended = state, reason, _text(datetime.now())
+            self.save()
+
+    def __enter__(self) -> Run:
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if self.state != "running":
+            return
+        if error is None:
+            self.end()
+        elif isinstance(error, KeyboardInterrupt):
+            self.end("interrupted")
+        else:
+            self.end(
+                "failed", "\n".join([f"{type(error).__name__}: {error}", *getattr(error, "__notes__", ())])
+            )
+
+    def _record_origin(self, sources: Sequence[str]) -> dict[str, Any]:
+        modules = origin.own_modules(sources)
+        code = origin.describe_code(sources, modules)
+        if modules:
+            origin.save_code(self.folder / CODE, modules, code["hash"])
+        command, versions = origin.command_line(), origin.versions()
+        return {"began": _text(datetime.now()), "command": command, "code": code, "versions": versions}
+
+
+def set_aside(folder: Path, keep: Collection[Path] = ()) -> Path | None:
+    """Move the run of a folder beside it, and return its new place, if there is one. Hold the folder's lock."""
+    if not holds_run(folder):
+        return None
+    try:
+        run = Run.read(folder)
+    except CommandError:
+        return move_run(folder, "damaged", (0, 0), keep)
+    began = _seconds(run.began)
+    ended = _seconds(run.ended) if run.ended and (folder / RUN).exists() else math.inf
+    suffix = datetime.fromtimestamp(began).strftime("%Y%m%d-%H%M%S")
+    return move_run(folder, suffix, (began - _FILE_CLOCK_S, ended + _FILE_CLOCK_S), keep)
+
+
+def _without_description(folder: Path) -> Run:
+    """Describe a folder that an earlier version wrote, or a recorder role of the application."""
+    from roleml.shared.yaml_files import load_yaml
+
+    times, outcome = _read_json(folder / "actors.json"), _read_json(folder / OUTCOME)
+    began = times.get("began") or min(file.lstat().st_mtime for file in folder.iterdir())
+    run = Run(folder, hashlib.sha256(repr((began, folder.resolve().name)).encode()).hexdigest()[:8])
+    run.state = "complete" if outcome or "ended" in times or not times else "interrupted"
+    run.began, run.result = _text(datetime.fromtimestamp(began)), outcome.get("result")
+    if "ended" in times:
+        run.ended = _text(datetime.fromtimestamp(times["ended"]))
+    if (folder / CONFIG).exists():
+        with reading(folder / CONFIG):
+            run.settings = plain(load_yaml(folder / CONFIG))
+    if isinstance(run.settings, Mapping):
+        run.seed = (run.settings.get("experiment") or {}).get("seed")
+    return run
+
+
+def _read_json(file: Path) -> dict[str, Any]:
+    try:
+        return dict(json.loads(file.read_text(encoding="utf-8"))) if file.exists() else {}
+    except (OSError, TypeError, ValueError) as error:
+        raise CommandError(f"{file} cannot be read: {error}") from error
+
+
+def _saved_names() -> list[str]:
+    return [each.name for each in fields(Run) if each.name not in _NOT_SAVED]
+
+
+def _text(time: datetime) -> str:
+    return time.astimezone().isoformat(timespec="milliseconds")
+
+
+def _seconds(text: str) -> float:
+    return datetime.fromisoformat(text).timestamp()

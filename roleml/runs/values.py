@@ -1,0 +1,56 @@
+"""Values of settings and results as plain data, which JSON can store and which can be compared later."""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import math
+import os
+import re
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+from roleml.shared.printable import without_passwords
+
+__all__ = ["plain"]
+
+_ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
+_LONGEST_OBJECT = 100
+
+
+def plain(value: Any) -> Any:
+    """Return a value with only the types of JSON, and without the passwords of URLs.
+
+    Classes and functions become their names. Arrays and other large objects become their type with a hash.
+    """
+    if value is None or isinstance(value, int):
+        return value
+    if isinstance(value, float):
+        return float(value) if math.isfinite(value) else str(value)
+    if isinstance(value, str | os.PathLike):
+        return without_passwords(str(value))
+    if isinstance(value, Mapping):
+        return {str(plain(key)): plain(each) for key, each in value.items()}
+    if isinstance(value, list | tuple):
+        return [plain(each) for each in value]
+    if isinstance(value, set | frozenset):
+        return sorted(map(plain, value), key=repr)
+    if isinstance(value, partial):
+        return plain({"type": value.func, "options": {**dict(enumerate(value.args)), **value.keywords}})
+    if inspect.isclass(value) or inspect.isfunction(value):
+        return f"{value.__module__}.{value.__qualname__}"
+    if getattr(value, "ndim", None) == 0:  # a number of numpy or torch
+        return plain(value.item())
+    return _described(value)
+
+
+def _described(value: Any) -> str:
+    if getattr(getattr(value, "dtype", None), "hasobject", True):
+        text = without_passwords(_ADDRESS.sub("", repr(value)))
+        if len(text) <= _LONGEST_OBJECT and text.isprintable():
+            return text
+        content = text.encode(errors="replace")
+    else:
+        content = value.tobytes()
+    return f"<{type(value).__qualname__} {hashlib.sha256(content).hexdigest()[:8]}>"
