@@ -2,6 +2,7 @@
 #
 #   PYTHON=python3.12 make demo        another interpreter (for a new .venv)
 #   make demo ARGS="--alpha 0.1"       options of `roleml demo`
+#   make unit TESTS=tests/shared       only the tests of a folder or file
 #   make test ARGS="-k codec -x"       options of pytest
 #   make test-brokers ROLEML_TEST_BROKERS="/srv/rabbitmq-4.3 amqp://user:password@host"
 #
@@ -17,6 +18,7 @@ PYTHON   ?= python3
 VENV     ?= .venv
 VERSIONS ?= constraints.txt
 ARGS     ?=
+TESTS    := tests/shared tests/messaging tests/core tests/library tests/runs/test_settings.py tests/simulation tests/broker
 DIST     ?= dist
 # The tests of a file share their fixtures, so they run in one process. Many tests wait, so there are more processes
 # than cores. tests/conftest.py sorts the files, with long ones first.
@@ -38,7 +40,7 @@ demo: $(VENV)/.demo ## train on real digits: five clients and a server in this p
 # Tests that need more than the extra `unit` installs have the mark `extra`: see tests/conftest.py.
 unit: $(VENV)/.unit ## the quick tests, while you write: no broker, browser or torch (two minutes)
 	@$(BIN)/python -m pytest --numprocesses 2 --hypothesis-profile quick -m "not broker and not slow and not extra" \
-	  tests/shared tests/messaging tests/core tests/library tests/runs/test_settings.py tests/simulation tests/broker $(ARGS)
+	  $(TESTS) $(ARGS)
 
 # Lint runs in parallel, and is reported after the tests. If one of them fails, the other still runs.
 test: $(VENV)/.dev broker browser ## all tests, lint and types, with the pinned versions (a quarter of an hour)

@@ -1,15 +1,14 @@
 """Measure how many small wrong changes the tests notice: `make mutants ARGS="roleml/library --count 20"`.
 
 The changes are drawn at random, and made one at a time in a copy of the project. Only the tests near a module
-run: those with its name, then the others of its folder in `tests/`. So the result is a lower bound. Read the
-changes that were not noticed: each needs a test, unless it changes no behaviour.
+run: those with its name, those that import it, and the others of its folder in `tests/`. So the result is a
+lower bound. Read the changes that were not noticed: each needs a test, unless it changes no behaviour.
 """
 
 from __future__ import annotations
 
 import argparse
 import ast
-import functools
 import os
 import random
 import shutil
@@ -75,22 +74,27 @@ def mutants_of(file: Path, node: ast.AST, *, in_function: bool = False) -> Itera
         yield from mutants_of(file, child, in_function=in_function or isinstance(node, ast.FunctionDef))
 
 
-def nearby_tests(file: Path) -> list[tuple[str, ...]]:
-    """Return the test files with the name of a module or its folder, and the others in the same folder."""
+def nearby_tests(file: Path) -> list[str]:
+    """Return the test files that may notice a change of a module, the most promising ones first."""
     folders = Path("tests", *file.parts[1:]).parents
     folder = next(ROOT / each for each in folders if (ROOT / each).is_dir())
-    tests = sorted(str(test.relative_to(ROOT)) for test in folder.glob("test_*.py"))
-    named = tuple(
-        test for test in tests if any(name in Path(test).stem for name in (file.stem, file.parent.name))
-    )
-    return [group for group in (named, tuple(test for test in tests if test not in named)) if group]
+    module = ".".join(file.with_suffix("").parts).removesuffix(".__init__")
+
+    def closeness(test: Path) -> int:
+        beside = test.parent == folder
+        imports = f"from {module} import" in test.read_text(encoding="utf-8")
+        named = any(name in test.stem for name in (file.stem, file.parent.name))
+        return 4 * (named and (beside or imports)) + 2 * beside + imports
+
+    found = {test: closeness(test) for test in sorted((ROOT / "tests").rglob("test_*.py"))}
+    return [str(test.relative_to(ROOT)) for test in sorted(found, key=found.get, reverse=True) if found[test]]
 
 
-def run_tests(copy: Path, tests: tuple[str, ...]) -> subprocess.CompletedProcess[str]:
-    options = ["-xq", f"--timeout={TIMEOUT_S}", "--hypothesis-profile=quick", "-p", "no:cacheprovider"]
+def run_tests(copy: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    options = ["-xq", f"--timeout={TIMEOUT_S}", "--hypothesis-profile=quick"]
     environment = os.environ | {"PYTHONPATH": str(copy)}
     return subprocess.run(
-        [sys.executable, "-m", "pytest", *options, *tests],
+        [sys.executable, "-m", "pytest", *options, *arguments],
         cwd=copy,
         env=environment,
         capture_output=True,
@@ -98,23 +102,18 @@ def run_tests(copy: Path, tests: tuple[str, ...]) -> subprocess.CompletedProcess
     )
 
 
-@functools.cache
-def require_passing(copy: Path, tests: tuple[str, ...]) -> None:
-    done = run_tests(copy, tests)
-    if done.returncode != 0:
-        sys.exit(f"{done.stdout}{done.stderr}\nthese tests fail without a change")
-
-
 def is_noticed(mutant: Mutant, copy: Path) -> bool:
+    """Return true if a test fails with the change, and passes without it."""
     file = copy / mutant.file
     source = file.read_bytes()
     for tests in nearby_tests(mutant.file):
-        require_passing(copy, tests)
         file.write_bytes(mutant.applied_to(source) + b"\n" * len(source))  # another size, so no old bytecode
-        failed = run_tests(copy, tests).returncode != 0
+        failed = run_tests(copy, "--cache-clear", tests).returncode != 0
         file.write_bytes(source)
-        if failed:
+        if failed and run_tests(copy, "--last-failed", tests).returncode == 0:
             return True
+        if failed:
+            print(f"{tests} fails without the change too", file=sys.stderr)
     return False
 
 

@@ -1,4 +1,4 @@
-"""The tables in docs/call-path.md list the functions that a service call really passes."""
+"""The tables in docs/call-path.md list the functions that a call and an event really pass."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ with Recorder() as recorder, Pair(sys.argv[1], recorder) as pair:
         while any(executor._queues for executor in executors):
             time.sleep(0.001)
         with recorder.record() as trace:
-            pair.service()
+            getattr(pair, sys.argv[2])()
         traces.append([list(trace.way), list(trace.back)])
     print(json.dumps(traces[1:]))
 """
@@ -42,10 +42,10 @@ def documented() -> list[list[Step]]:
     return tables
 
 
-def traced(url: str) -> tuple[list[list[Step]], list[list[Step]]]:
+def traced(url: str, message: str = "service") -> tuple[list[list[Step]], list[list[Step]]]:
     """Return the steps of several calls: to the handler, and back."""
     done = subprocess.run(
-        [sys.executable, "-c", TRACE, url],
+        [sys.executable, "-c", TRACE, url, message],
         capture_output=True,
         text=True,
         cwd=ROOT / "benchmarks",
@@ -78,3 +78,11 @@ def test_the_page_follows_a_call_over_rabbitmq(broker_url: str) -> None:
     for page, calls in zip((there, back), traced(broker_url), strict=True):
         place = next(n for n, (file, _) in enumerate(page) if file == "messaging/embedded.py")
         check([*page[:place], *rabbit, *page[place + 1 :]], calls)
+
+
+def test_the_page_follows_an_event() -> None:
+    text = (ROOT / "docs" / "call-path.md").read_text(encoding="utf-8")
+    page = ROW.findall(text.partition("## The path of an event")[2])
+    events, _ = traced("embedded://path", "event")
+    assert page
+    assert page in [[step for step in event if step in page] for event in events]

@@ -19,6 +19,6 @@ def test_each_mutant_changes_one_place_of_a_function() -> None:
 
 
 def test_the_tests_with_the_name_of_a_module_run_first() -> None:
-    first, others = nearby_tests(Path("roleml/shared/deadline.py"))
-    assert first == ("tests/shared/test_deadline.py",)
+    first, *others = nearby_tests(Path("roleml/shared/deadline.py"))
+    assert first == "tests/shared/test_deadline.py"
     assert "tests/shared/test_waiting.py" in others

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import Enum
 
-from roleml.core.builders.errors import Problem
+from roleml.core.builders.errors import Problem, Problems
 
-__all__ = ["Code", "Findings"]
+__all__ = ["Code", "Findings", "problems_of"]
 
 
 class Code(Enum):
@@ -42,3 +42,8 @@ class Findings:
         both = [("error", each) for each in self.errors] + [("warning", each) for each in self.warnings]
         once = {(each.mark, each.text): (severity, each) for severity, each in both}
         return sorted(once.values(), key=lambda item: item[1].mark or ("", 0, 0))
+
+
+def problems_of(problems: Problems) -> tuple[Problem, ...]:
+    """Return the collected problems. This is a name of released versions."""
+    return tuple(problems)

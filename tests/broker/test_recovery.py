@@ -25,8 +25,8 @@ from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Answer, Envelope, Kind
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq import consumer, presence, topology
-from roleml.messaging.rabbitmq.duplicates import MAX_CRASHES
 from roleml.messaging.rabbitmq.headers import headers_of
+from roleml.messaging.rabbitmq.redeliveries import MAX_CRASHES
 from tests.actors import DEADLINE_S, Gate, in_thread, wait_until
 from tests.broker.broker import Broker
 from tests.broker.client import open_connection

@@ -13,7 +13,7 @@ from typing import Any, ParamSpec, TypeVar
 from roleml.core.actor.callers import Callers
 from roleml.core.actor.calls import Invocation
 from roleml.core.actor.elements import ElementInstance
-from roleml.core.actor.events import Handler
+from roleml.core.actor.event_subscribers import Handler
 from roleml.core.actor.group.calls import GroupMode
 from roleml.core.actor.native import NATIVE_ROLE_NAME, NativeRole
 from roleml.core.actor.parts import make_mailbox, wire

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 
-from roleml.core.actor.events import Events
+from roleml.core.actor.event_subscribers import Events
 from roleml.core.actor.subscriptions import ChannelID
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role

@@ -10,7 +10,7 @@ import logging
 import threading
 from collections.abc import Collection
 
-from roleml.core.actor.events import Events
+from roleml.core.actor.event_subscribers import Events
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.actor.subscriptions import ChannelID
 from roleml.core.context import Context, RoleInstanceID

@@ -21,7 +21,7 @@ from types import MappingProxyType
 from roleml.core.actor.auto_subscribe import AutoSubscription, auto_subscriptions
 from roleml.core.actor.event_dispatch import EventDispatch
 from roleml.core.actor.event_sources import EventSources
-from roleml.core.actor.events import Events
+from roleml.core.actor.event_subscribers import Events
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.base import Role

@@ -15,7 +15,7 @@ from roleml.core.actor.elements import Elements
 from roleml.core.actor.error_translation import describe
 from roleml.core.actor.event_dispatch import EventDispatch
 from roleml.core.actor.event_sources import EventSources
-from roleml.core.actor.events import Events
+from roleml.core.actor.event_subscribers import Events
 from roleml.core.actor.group.calls import GroupCalls, GroupMode
 from roleml.core.actor.handler_stats import HandlerStats
 from roleml.core.actor.handshakes import Handshakes

@@ -16,7 +16,7 @@ from typing import Any
 
 import roleml
 from roleml.core.actor.event_sources import EventSources
-from roleml.core.actor.events import Events
+from roleml.core.actor.event_subscribers import Events
 from roleml.core.actor.handler_stats import BUCKETS_S, HandlerStats
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context

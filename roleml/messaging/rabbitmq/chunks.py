@@ -17,7 +17,6 @@ from typing import Any
 from roleml.messaging.codec import Body
 from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.rabbitmq import topology
-from roleml.messaging.rabbitmq.duplicates import Recent
 from roleml.messaging.rabbitmq.large_bodies import (
     Chunk,
     Lost,
@@ -26,6 +25,7 @@ from roleml.messaging.rabbitmq.large_bodies import (
     note_headers,
 )
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
+from roleml.messaging.rabbitmq.redeliveries import Recent
 from roleml.messaging.transport import Arriving
 from roleml.shared.deadline import StopDeadline
 

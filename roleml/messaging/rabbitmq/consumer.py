@@ -18,11 +18,11 @@ import pika.exceptions
 from roleml.messaging.envelope import Kind
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq import topology
-from roleml.messaging.rabbitmq.duplicates import Acks
 from roleml.messaging.rabbitmq.errors import PRECONDITION_FAILED, name_taken, reply_code
 from roleml.messaging.rabbitmq.inbound import Inbound
 from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.process import Process
+from roleml.messaging.rabbitmq.redeliveries import Acks
 from roleml.messaging.rabbitmq.steps import Steps, consume, one, together
 from roleml.messaging.rabbitmq.topology import OWN_ENDPOINT, Endpoint
 from roleml.shared.deadline import StopDeadline

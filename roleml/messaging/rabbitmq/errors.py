@@ -172,7 +172,7 @@ def _advice(url: BrokerURL, error: BaseException) -> str:
     # The reply of another protocol may look like the start of a huge frame.
     if kinds & {"IncompatibleProtocolError", "FrameTooLargeError"}:
         other = "amqps" if url.scheme == "amqp" else "amqp"
-        return f"this port does not use {url.scheme}://; try {other}://"
+        return f"this port does not use {url.scheme}://; try {other}://, unless the broker is just restarting"
     return "check that the broker is running there"
 
 

@@ -14,7 +14,6 @@ from roleml.messaging.envelope import Address, Answer, Envelope, Failure, Failur
 from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.rabbitmq.chunks import Chunks, TransferError
 from roleml.messaging.rabbitmq.connection import Connection
-from roleml.messaging.rabbitmq.duplicates import Ledger
 from roleml.messaging.rabbitmq.large_bodies import (
     Arrived,
     Check,
@@ -23,6 +22,7 @@ from roleml.messaging.rabbitmq.large_bodies import (
 )
 from roleml.messaging.rabbitmq.outbound import Outbound
 from roleml.messaging.rabbitmq.process import Nobody
+from roleml.messaging.rabbitmq.redeliveries import Ledger
 from roleml.messaging.rabbitmq.validation import Incoming, Validator
 from roleml.messaging.transport import Receiver
 

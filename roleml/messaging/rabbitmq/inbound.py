@@ -14,7 +14,6 @@ from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.chunks import Chunks, TransferError
 from roleml.messaging.rabbitmq.connection import Connection
-from roleml.messaging.rabbitmq.duplicates import Acks, Ledger
 from roleml.messaging.rabbitmq.handover import Handover
 from roleml.messaging.rabbitmq.headers import MalformedError
 from roleml.messaging.rabbitmq.large_bodies import (
@@ -25,6 +24,7 @@ from roleml.messaging.rabbitmq.large_bodies import (
 from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.outbound import Outbound
 from roleml.messaging.rabbitmq.presence import MOST_QUESTIONS
+from roleml.messaging.rabbitmq.redeliveries import Acks, Ledger
 from roleml.messaging.rabbitmq.tasks import ArrivingTasks
 from roleml.messaging.rabbitmq.validation import Delivery, Incoming, Validator
 from roleml.messaging.transport import Arriving, Receiver

@@ -15,7 +15,6 @@ from roleml.messaging.filters import Stamps
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.chunks import WHOLE_BYTES, Uploads, note_to, split
 from roleml.messaging.rabbitmq.connection import Connection
-from roleml.messaging.rabbitmq.duplicates import SMALL_REPLY_BYTES, Ledger, Outcome
 from roleml.messaging.rabbitmq.headers import headers_of, stamp_headers
 from roleml.messaging.rabbitmq.large_bodies import (
     Note,
@@ -23,6 +22,7 @@ from roleml.messaging.rabbitmq.large_bodies import (
 )
 from roleml.messaging.rabbitmq.presence import PresenceMonitor, wants_reply
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
+from roleml.messaging.rabbitmq.redeliveries import SMALL_REPLY_BYTES, Ledger, Outcome
 from roleml.messaging.rabbitmq.validation import Incoming
 from roleml.messaging.transport import Absence, Receiver
 from roleml.shared.deadline import Deadline, StopDeadline

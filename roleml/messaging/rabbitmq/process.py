@@ -22,9 +22,9 @@ from roleml.messaging.codec import Body
 from roleml.messaging.envelope import Envelope
 from roleml.messaging.exceptions import DecodeError, MsgConnectionError
 from roleml.messaging.rabbitmq import topology
+from roleml.messaging.rabbitmq.bindings import Bindings, Subscriptions
 from roleml.messaging.rabbitmq.chunks import STALLED_S, WHOLE_BYTES, Chunks, Uploads, note_to
 from roleml.messaging.rabbitmq.connection import Connection
-from roleml.messaging.rabbitmq.duplicates import Acks, Recent
 from roleml.messaging.rabbitmq.headers import MalformedError
 from roleml.messaging.rabbitmq.large_bodies import (
     Arrived,
@@ -38,8 +38,8 @@ from roleml.messaging.rabbitmq.large_bodies import (
 from roleml.messaging.rabbitmq.operations import Channels, Operations
 from roleml.messaging.rabbitmq.presence import LastWills, PresenceMonitor
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
+from roleml.messaging.rabbitmq.redeliveries import Acks, Recent
 from roleml.messaging.rabbitmq.steps import Steps
-from roleml.messaging.rabbitmq.subscriptions import Bindings, Subscriptions
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.messaging.rabbitmq.validation import Delivery, Incoming, Validator
 from roleml.messaging.transport import Absence, Presence, Receiver

@@ -11,7 +11,7 @@ A task stays in its queue, delivered but not acknowledged, until the broker has 
                            the death in its header ``crashes``, and runs the copy.
     the third one dies     The task goes to the dead-letter queue, and its caller gets an error.
 
-The `Ledger` of `duplicates` tells these cases apart. All but `give_back` runs in the consuming thread.
+The `Ledger` of `redeliveries` tells these cases apart. All but `give_back` runs in the consuming thread.
 """
 
 from __future__ import annotations
@@ -26,7 +26,6 @@ from roleml.messaging.envelope import Envelope
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.chunks import Chunks, TransferError
 from roleml.messaging.rabbitmq.connection import Connection
-from roleml.messaging.rabbitmq.duplicates import Acks, Decision, Held, Ledger
 from roleml.messaging.rabbitmq.handover import Handover
 from roleml.messaging.rabbitmq.headers import MalformedError
 from roleml.messaging.rabbitmq.large_bodies import (
@@ -35,6 +34,7 @@ from roleml.messaging.rabbitmq.large_bodies import (
 )
 from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.outbound import Outbound
+from roleml.messaging.rabbitmq.redeliveries import Acks, Decision, Held, Ledger
 from roleml.messaging.rabbitmq.validation import Incoming
 
 __all__ = ["ArrivingTasks", "Backlog"]

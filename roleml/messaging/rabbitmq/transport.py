@@ -16,12 +16,12 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.filters import Filters, Stamps
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.consumer import Consumer
-from roleml.messaging.rabbitmq.duplicates import Ledger
 from roleml.messaging.rabbitmq.errors import login_refused
 from roleml.messaging.rabbitmq.inbound import Inbound
 from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.outbound import Outbound
 from roleml.messaging.rabbitmq.process import Process, join, leave
+from roleml.messaging.rabbitmq.redeliveries import Ledger
 from roleml.messaging.rabbitmq.topology import Endpoint
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.messaging.rabbitmq.validation import Validator

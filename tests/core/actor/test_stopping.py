@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from roleml.core.actor import events
+from roleml.core.actor import event_subscribers
 from roleml.core.actor.actor import BaseActor
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
@@ -268,7 +268,7 @@ def test_an_event_that_has_arrived_is_handled_although(
         original(executor, key, job, **options)
         submitted.append(key)
 
-    monkeypatch.setattr(events, "as_message", read)
+    monkeypatch.setattr(event_subscribers, "as_message", read)
     monkeypatch.setattr(OrderedExecutor, "submit", submit)
     emitter.news.emit({"n": 1})
     gate.entered()

@@ -11,13 +11,13 @@ from roleml.messaging.envelope import Envelope
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.chunks import Chunks, Uploads
 from roleml.messaging.rabbitmq.connection import Connection
-from roleml.messaging.rabbitmq.duplicates import Acks, Ledger
 from roleml.messaging.rabbitmq.headers import headers_of
 from roleml.messaging.rabbitmq.inbound import Inbound
 from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.outbound import Outbound
 from roleml.messaging.rabbitmq.presence import PresenceMonitor
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
+from roleml.messaging.rabbitmq.redeliveries import Acks, Ledger
 from roleml.messaging.rabbitmq.validation import Validator
 from roleml.messaging.transport import Absence, Presence
 from roleml.shared.deadline import StopDeadline

@@ -10,7 +10,7 @@ from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Answer, Envelope, Failure, Kind
 from roleml.messaging.rabbitmq import presence
 from roleml.messaging.rabbitmq.chunks import WHOLE_BYTES
-from roleml.messaging.rabbitmq.duplicates import SMALL_REPLY_BYTES
+from roleml.messaging.rabbitmq.redeliveries import SMALL_REPLY_BYTES
 from roleml.messaging.transport import Presence
 from tests.messaging.rabbitmq.place import Place
 

@@ -1,1 +1,1 @@
-from roleml.core.actor.events import *
+from roleml.core.actor.event_subscribers import *

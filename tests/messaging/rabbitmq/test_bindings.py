@@ -7,8 +7,8 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, cast
 
+from roleml.messaging.rabbitmq.bindings import Bindings
 from roleml.messaging.rabbitmq.steps import ChannelSteps, Steps
-from roleml.messaging.rabbitmq.subscriptions import Bindings
 from roleml.messaging.rabbitmq.topology import presence_binding
 from roleml.shared.deadline import StopDeadline
 

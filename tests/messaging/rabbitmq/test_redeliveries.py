@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from roleml.messaging.envelope import Envelope, Kind
-from roleml.messaging.rabbitmq.duplicates import MAX_CRASHES, Acks, Decision, Held, Ledger, Outcome
 from roleml.messaging.rabbitmq.publisher import Outgoing
+from roleml.messaging.rabbitmq.redeliveries import MAX_CRASHES, Acks, Decision, Held, Ledger, Outcome
 from roleml.messaging.rabbitmq.validation import Incoming
 
 TASK = ("a", "t")

@@ -1,0 +1,1 @@
+from roleml.core.actor.event_subscribers import *
