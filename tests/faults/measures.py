@@ -37,6 +37,11 @@ def process(pid: int) -> dict[str, float]:
 
 #: RabbitMQ 4.3 keeps 1.2 kB in memory for each change of a queue or binding, until its log of them is full.
 EMPTY_LOG = "catch ra_log_wal:force_roll_over(ra_coordination_log_wal)"
+#: RabbitMQ keeps the newest file of its message store in memory. It fills up to 16 MiB, and is then emptied.
+CACHE_BYTES = (
+    "lists:sum([erlang:external_size(ets:tab2list(T)) || T <- ets:all(), "
+    "ets:info(T, name) == rabbit_msg_store_cur_file])"
+)
 
 
 def broker(node: Node, vhost: str) -> dict[str, float]:
@@ -49,8 +54,10 @@ def broker(node: Node, vhost: str) -> dict[str, float]:
     system: list[int] = node.evaluate(
         "[erlang:memory(total), erlang:system_info(process_count), length(rabbit_channel:list())]"
     )
+    cache: int = node.evaluate(CACHE_BYTES)
     return {
-        "memory MiB": system[0] / MIB,
+        "memory MiB": (system[0] - cache) / MIB,
+        "message cache MiB": cache / MIB,
         "Erlang processes": system[1],
         "descriptors": process(node.pid)["descriptors"],
         "queues": len(everything),
