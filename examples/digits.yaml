@@ -1,7 +1,7 @@
 # Data and models of the examples: the handwritten digits of scikit-learn, and a small neural network.
 model: &model
   class: roleml.library.models.sklearn.MLPClassifierModel
-  constructor_args: {hidden: [64], lr: 0.2, seed: 0}
+  constructor_args: {hidden: [64], lr: 0.2}
 
 test: &test
   constructor: roleml.library.data.views.DatasetViewFactory

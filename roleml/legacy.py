@@ -60,6 +60,7 @@ MOVED: dict[str, str] = {
     "roleml.cli.report.page": "roleml.runs.report.page",
     "roleml.cli.restarts": "roleml.hosting.restarts",
     "roleml.cli.session": "roleml.hosting.session",
+    "roleml.cli.simulate_processes": "roleml.simulation.apart",
     "roleml.cli.status.survey": "roleml.runs.survey",
     "roleml.cli.sweep.plan": "roleml.simulation.sweep.plan",
     "roleml.cli.sweep.pool": "roleml.simulation.sweep.pool",

@@ -198,7 +198,7 @@ def carry_out(
     configs = experiment.complete_configs().values() if broker else ()
     with RunTasks([(config, broker) for config in configs], lambda text: print(text, file=sys.stderr)):
         if arguments.processes:
-            from roleml.cli.simulate_processes import run_apart
+            from roleml.simulation.apart import run_apart
 
             return run_apart(experiment, chosen_broker(arguments.broker), folder, on_progress)
         from roleml.simulation.session import run as run_here

@@ -379,6 +379,8 @@ class Context(NamedTuple):
     relationships: Relationships
     handwaves: list[str]
     profile: ActorProfile
+    #: true if `seed` was configured, and not chosen at random
+    seeded: bool = False
 
     @staticmethod
     def build(
@@ -407,7 +409,7 @@ class Context(NamedTuple):
         os.chdir(work_path)
         if source not in sys.path:
             sys.path.append(source)
-        effective_seed = random.randrange(sys.maxsize) if seed == -1 else seed
+        effective_seed = _system_random.randrange(sys.maxsize) if seed == -1 else seed
         random.seed(effective_seed)
         return Context(
             start_time=start_time,
@@ -419,6 +421,7 @@ class Context(NamedTuple):
             relationships=Relationships(initial_relationships, initial_relationship_links),
             handwaves=list(initial_handwaves or ()),
             profile=profile,
+            seeded=seed != -1,
         )
 
     def apply_general_template(self, text: str) -> str:

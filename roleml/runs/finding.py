@@ -16,7 +16,7 @@ __all__ = ["LAST", "find_folder", "runs_in", "shown_path"]
 logger = logging.getLogger("roleml.runs")
 
 LAST = "last"
-#: The number of levels that are searched: enough for `runs/<sweep>/<run>`, and few enough for folders of data.
+#: The levels that are searched: enough for `runs/<sweep>/<run>`, and few enough for folders of data.
 _DEPTH = 3
 _SHORTEST_ID = 4
 

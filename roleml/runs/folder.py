@@ -16,6 +16,7 @@ __all__ = [
     "PAGE",
     "RUN",
     "RUNS",
+    "TRACKERS",
     "file_name",
     "holds_run",
     "move_run",
@@ -37,6 +38,8 @@ OUTCOME = "outcome.json"
 PAGE = "report.html"
 #: the console output of a run in a sweep
 LOG = "run.log"
+#: the programs that can get a copy of a run
+TRACKERS = ("mlflow", "tensorboard", "wandb")
 
 #: A folder with one of these files has a run, perhaps of an earlier version.
 _SIGNS = (RUN, "record.jsonl", "actors.json", OUTCOME)

@@ -44,7 +44,7 @@ def is_abandoned(folder: Path) -> bool:
 
 
 def _acquire(file: IO[bytes], *, shared: bool) -> bool | None:
-    """Lock a file until it is closed. Return False if it is locked already, and None if there are no locks."""
+    """Lock a file until it is closed. Return False if it is locked already, and None without locks."""
     if sys.platform == "win32":
         return None
     import fcntl

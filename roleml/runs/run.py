@@ -105,7 +105,7 @@ class Run:
 
     @staticmethod
     def resume(folder: Path, *, settings: Any = None, sources: Sequence[str] = ()) -> Run:
-        """Continue the run in a folder, perhaps with new settings. Raises the errors of `begin` and `read`."""
+        """Continue the run in a folder, perhaps with new settings. Raises as `begin` and `read`."""
         with ExitStack() as stack:
             stack.enter_context(locked(folder))
             run = Run.read(folder.absolute())
@@ -185,7 +185,7 @@ class Run:
 
 
 def set_aside(folder: Path, keep: Collection[Path] = ()) -> Path | None:
-    """Move the run of a folder beside it, and return its new place, if there is one. Hold the folder's lock."""
+    """Move the run of a folder beside it, and return its new place, if there is one. Needs the lock."""
     if not holds_run(folder):
         return None
     try:

@@ -125,6 +125,17 @@ class Experiment:
         return self._options.seed
 
     @property
+    def track(self) -> list[str]:
+        """The names of the trackers that get the run."""
+        names = self._options.track
+        return [names] if isinstance(names, str) else list(dict.fromkeys(names))
+
+    @property
+    def name(self) -> str:
+        """The name of the configuration file, or of its folder if the file is called `config`."""
+        return self.path.parent.name if self.path.stem == "config" else self.path.stem
+
+    @property
     def workers(self) -> int:
         """The number of processes that share the work; 1 if everything runs in this one."""
         return self._options.workers
@@ -165,6 +176,7 @@ class Experiment:
         device_marks: Marks | None = None,
         actor: Mapping[str, Any] | None = None,
         settings: Mapping[str, Any] | None = None,
+        track: str | Sequence[str] | None = None,
     ) -> Experiment:
         """Return an experiment with other settings. `None` leaves a setting unchanged.
 
@@ -188,19 +200,20 @@ class Experiment:
             seed=seed,
             workers=workers,
             batch=batch,
+            track=track,
             devices=devices,
             actor={**self.actor, **actor} if actor else None,
         )
         return replace(self, config=config)
 
     def reseeded(self, number: int) -> Experiment:
-        """Return an experiment in which each `seed` is higher by this number.
+        """Return an experiment in which each `seed` is higher by this number. A random one, -1, stays.
 
         All random choices are then new: initial weights, shares of the data, the order of batches, and who
         is selected.
         """
         config = _reseeded(self.config, number)
-        return replace(self, config=config).changed(seed=self.seed + number)
+        return replace(self, config=config).changed(seed=_higher(self.seed, number))
 
     def quieter(self) -> Experiment:
         """Return an experiment whose console shows only warnings, unless the experiment sets this itself."""
@@ -326,7 +339,8 @@ def _reseeded(config: Any, number: int) -> Any:
 
 
 def _higher(seed: Any, number: int) -> Any:
-    """Return a seed, or a template such as `$c[100-109]`, with all numbers raised."""
+    """Return a higher seed, or a template such as `$c[100-109]` with higher values."""
     if isinstance(seed, str):
-        return re.sub(r"\d+", lambda found: str(int(found[0]) + number), seed)
-    return seed + number if isinstance(seed, int) else seed
+        bounds = 2 if seed.startswith(("$r[", "^[")) else 0  # its other numbers are a step and a count
+        return re.sub(r"\d+", lambda found: str(int(found[0]) + number), seed, count=bounds)
+    return seed + number if isinstance(seed, int) and seed != -1 else seed

@@ -10,6 +10,7 @@ from roleml.core.builders.errors import Problems
 from roleml.core.builders.keys import ACTOR, ROLE
 from roleml.core.builders.value_types import (
     Anything,
+    Choice,
     DottedName,
     Either,
     Field,
@@ -21,6 +22,7 @@ from roleml.core.builders.value_types import (
     Text,
 )
 from roleml.library.conductor.helpers import repeated
+from roleml.runs.folder import TRACKERS
 from roleml.shared.suggestions import did_you_mean
 from roleml.simulation.devices import DEVICES
 
@@ -60,7 +62,14 @@ class ExperimentOptions:
             "the console",
         ),
     ] = None
-    seed: Annotated[int, "the seed of actors, templates and devices"] = 0
+    seed: Annotated[int, "the seed of everything random that has no seed of its own; -1 draws one"] = 0
+    track: Annotated[
+        str | Sequence[str],
+        Field(
+            ListOf(Choice(TRACKERS), "trackers", or_single=True),
+            "the trackers that get the settings, metrics, model and state of the run",
+        ),
+    ] = ()
     workers: Annotated[
         int,
         Field(Integer(1), "the number of processes that share the actors with equal roles, such as clients"),

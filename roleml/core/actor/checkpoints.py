@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import logging
+import math
 import os
 import threading
 import time
@@ -149,6 +150,8 @@ class Checkpoints:
                     "no state_dict and load_state_dict"
                 )
             self._load(f"role {name}", role, part["state"])
+        if (self._roles[name].configured_rounds or 0) > (part.get("rounds") or math.inf):
+            self._once.forget(name)  # with more rounds, its finished tasks have more to do
         self._waiting.pop(name, None)  # only now: until its state is loaded, a save must not replace it
         rng_state.restore(self._random)
         logger.info("role %s continues from the checkpoint", name)
@@ -234,10 +237,15 @@ class Checkpoints:
             return 0, {}
         with role.quiescent():
             number = next(self._numbers)
-            part = {"elements": self._elements.states(name), "answers": self._once.answers(name)}
+            part: dict[str, Any] = {
+                "elements": self._elements.states(name),
+                "answers": self._once.answers(name),
+            }
             if isinstance(role, Stateful):
                 part["state"] = role.state_dict()
-        return number, part if any(part.values()) or "state" in part else {}
+        return number, {**part, "rounds": role.configured_rounds} if any(
+            part.values()
+        ) or "state" in part else {}
 
     def _other_parts(self, path: Path, parts: Mapping[str, Any]) -> dict[str, Any]:
         """Return the data of all other roles in the last checkpoint."""

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import io
+import itertools
 import logging
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, field
 from os import PathLike
 from pathlib import Path
 from typing import IO, Any
 
+from roleml.core.actor import rng_state
 from roleml.core.role.elements import Element, ElementImplementation, FileMode, InitializeStrategy
 from roleml.shared.errors import noted
 from roleml.shared.types import is_instance, is_subclass, type_name
@@ -35,6 +38,9 @@ class Recipe:
     options: ElementImplementation
     #: the folder at which relative paths start
     workdir: str | PathLike[str] | None = None
+    #: seeds the global random generators for the constructor, if the element's name has `model` or `data`
+    seed: str | None = None
+    _made: Iterator[int] = field(default_factory=itertools.count, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         declared = self.declaration.cls
@@ -64,11 +70,17 @@ class Recipe:
     def construct(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
         """Return a new object that is not initialised. Given arguments replace all configured ones."""
         constructor = self.require_constructor()
-        with noted(f"this constructed the element {self.name}"):
+        with noted(f"this constructed the element {self.name}"), self._seeded():
             made = constructor(*args, **(kwargs if args or kwargs else self.options.constructor_args))
         if made is None:
             raise RuntimeError(f"the constructor of element {self.name} returned None instead of an object")
         return self.checked(made, "the constructed object")
+
+    def _seeded(self) -> AbstractContextManager[None]:
+        element = self.name.rpartition(".")[2]
+        if self.seed is None or not ("model" in element or "data" in element):
+            return nullcontext()  # seeded constructors run one at a time, and others may wait for something
+        return rng_state.seeded(f"{self.seed}/{self.name}/{next(self._made)}")
 
     def construct_again(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
         """Return a replacement for an object that was in use."""

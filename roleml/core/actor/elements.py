@@ -59,10 +59,11 @@ class ElementInstance(Generic[T]):
         impl: ElementImplementation,
         *,
         workdir: str | PathLike[str] | None = None,
+        seed: str | None = None,
     ) -> None:
         self.name = f"{role_name}.{element_name}"
         self._options = options = impl.with_defaults(element)
-        self._recipe = Recipe(self.name, element, options, workdir)
+        self._recipe = Recipe(self.name, element, options, workdir, seed)
         self._holder = Holder()
         self._turns = Turns(f"constructing element {self.name}")
         if options.impl is not None:
@@ -277,11 +278,12 @@ class ElementInstance(Generic[T]):
 class Elements:
     """The elements of the roles of one actor.
 
-    Relative paths of serializers and deserializers start at `workdir`.
+    Relative paths of serializers and deserializers start at `workdir`. For `seed`, see `Recipe`.
     """
 
-    def __init__(self, workdir: str | PathLike[str] | None = None) -> None:
+    def __init__(self, workdir: str | PathLike[str] | None = None, seed: str | None = None) -> None:
         self._workdir = workdir
+        self._seed = seed
         self._lock = threading.Lock()
         self._roles: dict[str, Role] = {}
         self._instances: dict[str, dict[str, ElementInstance[Any]]] = {}
@@ -317,7 +319,9 @@ class Elements:
                 f"element{did_you_mean(element_name, type(role).elements)}"
             )
         declaration: Element[Any] = getattr(type(role), attribute_name)
-        instance = ElementInstance(name, element_name, declaration, impl, workdir=self._workdir)
+        instance = ElementInstance(
+            name, element_name, declaration, impl, workdir=self._workdir, seed=self._seed
+        )
         with self._lock:
             if self._instances[name].setdefault(element_name, instance) is not instance:
                 raise RuntimeError(f"element {name}.{element_name} is implemented already")

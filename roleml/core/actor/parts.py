@@ -104,7 +104,7 @@ def wire(
         roles,
         statuses := RoleStatusManager(f"actor {name}"),
         stats := HandlerStats(),
-        elements := Elements(ctx.workdir),
+        elements := Elements(ctx.workdir, f"{ctx.seed}/{ctx.profile.name}" if ctx.seeded else None),
         checkpoints := Checkpoints(folder, name, roles, elements, resume=resume),
         calls := Calls(ctx, mailbox, statuses, stats, checkpoints),
         GroupCalls(calls, mailbox, collective),

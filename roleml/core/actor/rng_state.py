@@ -1,22 +1,38 @@
-"""Capture and restoration of a process's global random number generators."""
+"""Capture, restoration and seeding of a process's global random number generators."""
 
 from __future__ import annotations
 
 import importlib
+import logging
 import random
 import sys
-from collections.abc import Mapping
+import threading
+import time
+import zlib
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any
 
-__all__ = ["capture", "restore"]
+from roleml.core.logs import warn_once
+
+__all__ = ["capture", "own_seed", "restore", "seed", "seeded"]
+
+logger = logging.getLogger("roleml.actor")
+
+#: A process that computes for less than this share of this time is waiting for something.
+IDLE_SHARE, IDLE_S = 0.03, 5.0
+
+_in_use = threading.RLock()
+_within: ContextVar[bool] = ContextVar("roleml_seeded", default=False)
 
 
 def capture() -> dict[str, Any]:
     """Return the states of the generators of `random`, and of numpy and torch if they are imported."""
     states: dict[str, Any] = {"random": random.getstate()}
-    if (numpy := sys.modules.get("numpy")) is not None:
+    if (numpy := _imported("numpy")) is not None:
         states["numpy"] = numpy.random.get_state()
-    if (torch := sys.modules.get("torch")) is not None:
+    if (torch := _imported("torch")) is not None:
         states["torch"] = torch.get_rng_state()
         if torch.cuda.is_initialized():
             states["torch.cuda"] = torch.cuda.get_rng_state_all()
@@ -33,3 +49,54 @@ def restore(states: Mapping[str, Any]) -> None:
         importlib.import_module("torch").set_rng_state(states["torch"])
     if "torch.cuda" in states:
         importlib.import_module("torch.cuda").set_rng_state_all(states["torch.cuda"])
+
+
+def seed(text: str) -> None:
+    """Seed the generators that `capture` knows."""
+    number = zlib.crc32(text.encode())
+    random.seed(number)
+    if (numpy := _imported("numpy")) is not None:
+        numpy.random.seed(number)
+    if (torch := _imported("torch")) is not None:
+        torch.default_generator.manual_seed(number)
+        if torch.cuda.is_initialized():
+            torch.cuda.manual_seed_all(number)
+
+
+@contextmanager
+def seeded(text: str) -> Iterator[None]:
+    """Draw the numbers that belong to a text within the block, and restore the generators afterwards.
+
+    All threads share the generators, so such blocks run one at a time. If another block waits instead of
+    computing, perhaps for this one, this block runs without its seed, and a warning says so.
+    """
+    used_s = time.process_time()
+    while not _in_use.acquire(timeout=IDLE_S):
+        before_s, used_s = used_s, time.process_time()
+        if used_s - before_s < IDLE_SHARE * IDLE_S:
+            warn_once(
+                logger, "this run may not be reproducible: a model waits while it has the random generators"
+            )
+            yield
+            return
+    token = _within.set(True)
+    try:
+        before = capture()
+        seed(text)
+        try:
+            yield
+        finally:
+            restore(before)
+    finally:
+        _within.reset(token)
+        _in_use.release()
+
+
+def own_seed() -> int | None:
+    """Return a seed for a new generator within `seeded`, and None elsewhere."""
+    return random.getrandbits(64) if _within.get() else None
+
+
+def _imported(name: str) -> Any:
+    """Return a module if it is imported. Wait for it if another thread is importing it."""
+    return importlib.import_module(name) if sys.modules.get(name) is not None else None

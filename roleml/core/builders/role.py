@@ -202,6 +202,8 @@ class RoleBuilder:
         path = (*self._path, "options") if self.config.options else self._class_path
         with placed(path, self._marks):
             self.role = self._cls(**self.config.options)
+        if isinstance(rounds := self.config.options.get("rounds"), int):
+            self.role.configured_rounds = rounds
 
     def install(self, actor: BaseActor, start: bool = False) -> None:
         """Add the role to `actor` and implement its elements. With `start`, start it, too.

@@ -108,6 +108,8 @@ class Role:
     member_handlers: ClassVar[dict[str, MemberHandlerProperties]] = {}
 
     # class-level defaults, so that a subclass may omit super().__init__()
+    #: The option `rounds` in the role's configuration. If it has grown since a checkpoint, tasks run again.
+    configured_rounds: int | None = None
     _name: str = ""
     _base: RoleHost | None = None
     _logger: logging.Logger = logging.getLogger()

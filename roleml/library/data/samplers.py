@@ -1,8 +1,7 @@
 """Samplers, which define the order in which the samples of a dataset are read, and their short names.
 
-The random samplers draw from the shared `random` module, which an actor seeds when it is built. If several
-actors run in one process, they share that generator, and the order depends on thread timing. For repeatable
-runs, pass `seed` to give a sampler its own generator.
+A random sampler has its own generator if it gets a `seed`, or is part of a dataset element of an actor with a
+seed. Otherwise, it draws from the `random` module, which all actors of a process share.
 """
 
 from __future__ import annotations
@@ -11,6 +10,7 @@ import random
 from collections.abc import Iterator, Mapping
 from typing import Any, SupportsIndex
 
+from roleml.core.actor import rng_state
 from roleml.library.data.bases import Dataset, IndexSampler
 
 __all__ = [
@@ -43,6 +43,7 @@ class _RandomIndexSampler(IndexSampler):
         if not isinstance(limit, SupportsIndex):
             raise TypeError(f"limit must be a whole number of samples, not {limit!r}")
         self.limit = limit
+        seed = rng_state.own_seed() if seed is None else seed
         # the `random` module has the same functions as a generator, so it can be used like one
         self._generator = random if seed is None else random.Random(seed)
 

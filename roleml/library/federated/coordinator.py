@@ -162,6 +162,10 @@ class FLCoordinator(Role):
         self._progress: Progress | None = None
         #: the progress of a run that an earlier process did not complete
         self._interrupted: Progress | None = None
+        #: the last complete run, which a later process with a larger option `rounds` continues
+        self._finished: dict[str, Any] | None = None
+        #: the arguments of the last run; None if an earlier version began it
+        self._arguments: list[Any] | None = None
         self._running = threading.Lock()
         self._tests = Passes()
         self._clients = Clients(self)
@@ -182,6 +186,8 @@ class FLCoordinator(Role):
         """Return the progress of the run, and the states of the algorithm and of the steps for updates."""
         return {
             "progress": self._progress and self._progress.to_state(),
+            "finished": self._finished,
+            "arguments": self._arguments,
             "algorithm": self.algorithm.state_dict(),
             "updates": self.updates.state_dict(),
         }
@@ -190,6 +196,7 @@ class FLCoordinator(Role):
         if "algorithm" in state_dict:  # 33384f8 had neither algorithms nor steps for updates
             self.algorithm.load_state_dict(state_dict["algorithm"])
             self.updates.load_state_dict(state_dict["updates"])
+        self._finished, self._arguments = state_dict.get("finished"), state_dict.get("arguments")
         if state_dict["progress"] is not None:
             self._progress = self._interrupted = Progress.of_state(state_dict["progress"])
 
@@ -235,11 +242,23 @@ class FLCoordinator(Role):
         clients.require_rounds(rounds)
         self.require(self._running.acquire(blocking=False), "another run is in progress; wait until it ends")
         try:
+            self._find_earlier_run([num_rounds, select_ratio, count], rounds)
             return self._run(rounds, clients)
         finally:
             self._answers.cancel()
             self._progress = None
             self._running.release()
+
+    def _find_earlier_run(self, arguments: list[Any], rounds: int) -> None:
+        """Prepare to continue the run with these arguments, if it was interrupted or had fewer rounds."""
+        finished, self._finished = self._finished, None
+        if self._arguments not in (None, arguments):
+            self._interrupted = None
+        elif finished is not None and rounds > finished["rounds"]:
+            self._progress = self._interrupted = Progress.of_state(finished["progress"])
+            if finished["params"] is not None:
+                self.model().set_params(finished["params"])
+        self._arguments = arguments
 
     def _run(self, rounds: int, clients: Schedule) -> dict[str, Any] | None:
         progress, self._interrupted = self._interrupted, None
@@ -271,6 +290,9 @@ class FLCoordinator(Role):
             self.goal.record(progress, this.measured, self.model().get_params())
             self._tell(this)
             self.save_checkpoint()
+        if self.keeps_checkpoints:  # with the last model, if the best one replaces it
+            params = progress.best and copy.deepcopy(self.model().get_params())
+            self._finished = {"rounds": rounds, "progress": progress.to_state(), "params": params}
         self.fl_completed.emit(
             args={"rounds": progress.rounds_done, "reason": reason or "all rounds are done"}
         )

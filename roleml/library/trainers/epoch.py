@@ -29,6 +29,7 @@ from roleml.library.models.entries import Entries
 from roleml.library.trainers.base import BaseModelMaintainer
 from roleml.library.trainers.memory import Memory
 from roleml.library.trainers.planner import FixedTrainingPlanner, TrainingPlanner
+from roleml.library.trainers.seeding import seeded_training
 from roleml.library.updates.sender import Sender
 from roleml.shared.importing import as_class
 
@@ -289,7 +290,10 @@ class EpochTrainer(BaseModelMaintainer):
                 )
             self.current_epoch += 1
             began_s = time.perf_counter()
-            with self._passes.over(dataset) as data:
+            with (
+                seeded_training(self, self.current_epoch, model, dataset),
+                self._passes.over(dataset) as data,
+            ):
                 result = model.train(data, **hyperparams)
             metrics = {f"{prefix}{name}": value for name, value in result.items()}
             told = {} if self.private else metrics

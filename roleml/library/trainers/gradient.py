@@ -15,6 +15,7 @@ from roleml.library.data.bases import IterableDataset
 from roleml.library.data.views import DatasetViewFactory
 from roleml.library.models.bases import GradientsOperableModel
 from roleml.library.trainers.base import BaseModelMaintainer
+from roleml.library.trainers.seeding import seeded_training
 
 __all__ = ["GradientTrainer", "GradientsTrainer"]
 
@@ -58,7 +59,8 @@ class GradientsTrainer(BaseModelMaintainer):
         """Return the gradients of the next batch. Raises ValueError if the dataset is empty."""
         began_s = time.perf_counter()
         with self.lock:
-            metrics, gradients = self.model().compute_gradients(self._next_batch())
+            with seeded_training(self, self._computed, self.model(), self.dataset()):
+                metrics, gradients = self.model().compute_gradients(self._next_batch())
             self._computed += 1
             step = self._computed
         self.gradient_computed.emit(args=metrics)

@@ -8,9 +8,11 @@ from itertools import chain
 from pathlib import Path
 from typing import cast
 
-import roleml.essentials as rml
 from roleml.core.actor.native import NATIVE_ROLE_NAME
+from roleml.core.builders.keys import ActorBootstrapSpec
+from roleml.core.context import RoleInstanceID
 from roleml.core.logs import logged_warnings
+from roleml.core.role.types import ErrorHandlingStrategy
 from roleml.hosting.session import running_apart
 from roleml.library.recorder.progress import OnProgress
 from roleml.messaging.stats import Sent
@@ -51,13 +53,13 @@ def run_apart(
     if experiment.devices:
         raise CommandError("device profiles work only within one process; remove --processes")
     names = [*experiment.actor_names, CONDUCTOR]
-    configs = [cast(rml.ActorBootstrapSpec, experiment.actor_config(name)) for name in names]
+    configs = [cast(ActorBootstrapSpec, experiment.actor_config(name)) for name in names]
 
     logged_warnings.clear()
     warned: list[str] = []
 
     def report(line: str) -> None:
-        print(line, file=sys.stderr)
+        sys.stderr.write(f"{line}\n")
 
     session = running_apart(
         configs, CONDUCTOR, broker, report, before_start=lambda actors: conductor_of(actors[CONDUCTOR])
@@ -71,9 +73,9 @@ def run_apart(
 
         def end() -> Sent:
             recording.finish()
-            others = [rml.RoleInstanceID(name, NATIVE_ROLE_NAME) for name in experiment.actor_names]
-            theirs = conductor.call_group(others, "get-sent", on_error=rml.ErrorHandlingStrategy.IGNORE)
-            told = conductor.call_group(others, "get-warnings", on_error=rml.ErrorHandlingStrategy.IGNORE)
+            others = [RoleInstanceID(name, NATIVE_ROLE_NAME) for name in experiment.actor_names]
+            theirs = conductor.call_group(others, "get-sent", on_error=ErrorHandlingStrategy.IGNORE)
+            told = conductor.call_group(others, "get-warnings", on_error=ErrorHandlingStrategy.IGNORE)
             warned.extend(chain(logged_warnings.texts(), *(texts for _, texts in told)))
             return total([actors[CONDUCTOR].sent, *(each for _, each in theirs)])
 

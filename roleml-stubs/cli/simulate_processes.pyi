@@ -1,0 +1,1 @@
+from roleml.simulation.apart import *
