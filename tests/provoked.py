@@ -28,6 +28,7 @@ from roleml.shared.collections.merger import ValueMerger
 from roleml.simulation.session import RunEndedError
 from roleml.simulation.workers import WorkerEndedError, reason
 from tests.actors import Actors
+from tests.library.secure import sums
 
 __all__ = ["APPLICATION", "CHECKED", "PROVOKED"]
 
@@ -259,6 +260,8 @@ PROVOKED: dict[str, Callable[[Path], Any]] = {
     "RML-R014": unmergeable,
     "RML-R015": no_checkpoints,
     "RML-R016": with_pair(cancelled),
+    "RML-R020": lambda _: sums.Sum(5).run({"mask": 3}),
+    "RML-R021": lambda _: sums.Sum(3).swap("client1/trainer").run(),
     "RML-C001": configured("name: my client"),
     "RML-C002": configured("roles: {}"),
     "RML-C003": configured("naem: client1\nname: client1"),

@@ -43,6 +43,8 @@ RML-R013 MergerTimeoutError
 RML-R014 MergingFailedError
 RML-R015 CheckpointError
 RML-R016 TaskCancelledError
+RML-R020 TooFewClientsError
+RML-R021 ForgeryError
 RML-C001 ConfigError
 RML-C002 MissingKeyError
 RML-C003 UnknownKeyError

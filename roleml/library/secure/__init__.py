@@ -1,0 +1,16 @@
+"""Sums over clients, of which the server learns the result and no single term.
+
+Bonawitz et al., "Practical Secure Aggregation for Privacy-Preserving Machine Learning", CCS 2017. With many
+clients, each one works with some neighbours only: Bell et al., "Secure Single-Server Aggregation with
+(Poly)Logarithmic Overhead", CCS 2020.
+
+| phase | each client sends |
+|---|---|
+| its own task | a `Receipt` with new public keys. It keeps its values |
+| `share` | shares of two secrets, encrypted for each neighbour |
+| `mask` | its values, plus a mask of its own, plus or minus a mask for each neighbour |
+| `confirm` | its signature of the list of clients in the sum, if it has a signing key |
+| `unmask` | one share for each neighbour: for its own mask if it is in the sum, else for its other masks |
+
+`client.py` and `server.py` make the decisions, without I/O. `role.py` and `federated/sums.py` make the calls.
+"""

@@ -1,0 +1,116 @@
+"""Signing keys (Ed25519), which reach the clients on another way than through the broker.
+
+A folder has a file `ACTOR.key` for each actor of its machine, and the public keys of all in `public.txt`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Mapping
+from pathlib import Path
+
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+
+from roleml.library.secure.messages import KEY_BYTES, ForgeryError
+from roleml.shared.text_files import read_text
+
+__all__ = ["PUBLIC", "Identity", "read_identity", "write_keys"]
+
+PUBLIC = "public.txt"
+
+
+class Identity:
+    """The private key of an actor, and the public keys of the actors that it trusts."""
+
+    def __init__(self, private: bytes, trusted: Mapping[str, bytes]) -> None:
+        self.sign = Ed25519PrivateKey.from_private_bytes(private).sign
+        self._trusted = trusted
+
+    def require_known(self, clients: Collection[str]) -> None:
+        """Raise ForgeryError unless each client has a trusted actor to itself."""
+        seen = set()
+        for client in clients:
+            actor = _actor(client)
+            if actor not in self._trusted:
+                raise ForgeryError(f"{client} has no key in {PUBLIC}; if it is new, hand out the new file")
+            if actor in seen:
+                raise ForgeryError(f"{client} is a second client with the key of {actor}")
+            seen.add(actor)
+
+    def verify(self, client: str, signature: bytes, statement: bytes, subject: str) -> None:
+        """Raise ForgeryError unless a known client has signed a statement. `subject` is for the message."""
+        try:
+            Ed25519PublicKey.from_public_bytes(self._trusted[_actor(client)]).verify(signature, statement)
+        except InvalidSignature as error:
+            cause = f"{PUBLIC} is out of date" if signature else "that client has no ROLEML_KEYS"
+            raise ForgeryError(
+                f"{client} has not signed {subject}: a message was forged, or {cause}"
+            ) from error
+
+
+def read_identity(folder: Path, actor: str) -> Identity:
+    """Read the keys of an actor. Raises ValueError if they are missing or damaged."""
+    file = folder / f"{actor}.key"
+    try:
+        private, trusted = _key(read_text(file), file), _read_public(folder)
+    except OSError as error:
+        raise ValueError(
+            f"cannot read {error.filename}: {error.strerror}; copy it from the folder that "
+            "'roleml broker provision --keys' has written"
+        ) from error
+    if trusted.get(actor) != _public(private):
+        raise ValueError(f"{file} does not match {folder / PUBLIC}; copy both files again")
+    return Identity(private, trusted)
+
+
+def write_keys(
+    folder: Path, actors: Collection[str], rotate: Collection[str] = (), remove: Collection[str] = ()
+) -> list[str]:
+    """Make keys for the actors that have none or are in `rotate`, and return these actors.
+
+    An actor in `public.txt` keeps its key, even if its private file was moved to its machine.
+
+    Raises:
+        OSError, ValueError: the folder cannot be written, or `public.txt` is damaged.
+    """
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    trusted = _read_public(folder) if (folder / PUBLIC).exists() else {}
+    new = [actor for actor in actors if actor not in trusted or actor in rotate]
+    for actor in (*remove, *new):
+        trusted.pop(actor, None)
+        (folder / f"{actor}.key").unlink(missing_ok=True)
+    for actor in new:
+        private = Ed25519PrivateKey.generate().private_bytes_raw()
+        descriptor = os.open(folder / f"{actor}.key", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        with os.fdopen(descriptor, "w", encoding="utf-8") as file:
+            file.write(f"{private.hex()}\n")
+        trusted[actor] = _public(private)
+    draft = folder / f".{PUBLIC}"
+    draft.write_text("".join(f"{actor}:{key.hex()}\n" for actor, key in trusted.items()), encoding="utf-8")
+    draft.replace(folder / PUBLIC)
+    return new
+
+
+def _read_public(folder: Path) -> dict[str, bytes]:
+    file = folder / PUBLIC
+    lines = (line.rpartition(":") for line in read_text(file).splitlines() if line.strip())
+    return {actor: _key(key, file) for actor, _, key in lines}
+
+
+def _key(text: str, file: Path) -> bytes:
+    try:
+        key = bytes.fromhex(text)
+    except ValueError:
+        key = b""
+    if len(key) != KEY_BYTES:
+        raise ValueError(f"{file} is damaged: a key has {2 * KEY_BYTES} hexadecimal digits; copy it again")
+    return key
+
+
+def _public(private: bytes) -> bytes:
+    return Ed25519PrivateKey.from_private_bytes(private).public_key().public_bytes_raw()
+
+
+def _actor(client: str) -> str:
+    return client.partition("/")[0]

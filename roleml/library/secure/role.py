@@ -1,0 +1,106 @@
+"""The base class of roles whose values a server learns only in a sum."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Mapping
+from functools import cached_property, partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.base import Role
+from roleml.core.role.channels import Task
+from roleml.core.role.exceptions import CallerError
+from roleml.library.secure.messages import Alarm, ForgeryError, Receipt, require_cryptography
+from roleml.library.secure.vector import BITS, Arrays, checked, fields_of
+
+if TYPE_CHECKING:
+    from roleml.library.secure.client import ClientSide
+
+__all__ = ["KEYS", "Held", "Summand"]
+
+KEYS = "ROLEML_KEYS"
+"""The environment variable with the folder of signing keys. An option could come through the broker."""
+
+
+class Held:
+    """The values and secrets of a role's current sum. They are never in a checkpoint."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.caller: RoleInstanceID | None = None
+        self.side: ClientSide | None = None
+        self.arrays: Arrays = {}
+
+
+class Summand(Role):
+    """A client of `SecureSums`. Its handlers return `self.hold(caller, values)` instead of the values."""
+
+    @property
+    def has_keys(self) -> bool:
+        """True if the machine has signing keys. Its roles should then reveal values only in sums."""
+        return bool(os.environ.get(KEYS))
+
+    def hold(
+        self, caller: RoleInstanceID, values: Mapping[str, Any], *, bits: int = 64, threshold: int = 2
+    ) -> Receipt:
+        """Keep arrays or numbers for one sum of the caller, in place of earlier ones.
+
+        Their names and shapes are public. Floats take 24 bytes each, so convert large arrays to integers.
+
+        Args:
+            bits: the size of the signed integers, which must also hold their sum.
+            threshold: the least number of clients in the sum.
+
+        Raises:
+            ValueError: a value is not a finite number, or the signing keys cannot be read.
+        """
+        require_cryptography()
+        from roleml.library.secure.client import ClientSide
+        from roleml.library.secure.identity import read_identity
+
+        if bits not in BITS:
+            raise ValueError(f"'bits' is {bits!r}; write one of {BITS}")
+        identity = read_identity(Path(os.environ[KEYS]), self.profile.name) if self.has_keys else None
+        arrays, held = checked(values), self._held()
+        side = ClientSide(str(self.id), fields_of(arrays), bits, threshold, identity)
+        with held.lock:
+            held.caller, held.side, held.arrays = caller, side, arrays
+        return side.receipt
+
+    @Task(expand=True)
+    def secure_sum(self, caller: RoleInstanceID, phase: str, **request: Any) -> Any:
+        """Take part in a phase of the caller's sum. Return None if nothing is held, as after a restart."""
+        held = self._held()
+        with held.lock:
+            side = held.side
+            if side is None or caller != held.caller:
+                return None
+            phases: dict[str, Any] = {
+                "share": side.share,
+                "mask": partial(side.mask, held.arrays),
+                "confirm": side.confirm,
+                "unmask": side.unmask,
+            }
+            self.require(phase in phases, f"a secure sum has no phase {phase!r}")
+            if phase == "mask":
+                held.arrays = {}
+            elif phase == "unmask":
+                held.side = None
+            try:
+                return phases[phase](**request)
+            except ForgeryError as error:
+                alarm = Alarm(str(error))
+            except ValueError as error:
+                raise CallerError(f"{self.id} leaves the secure sum: {error}") from error
+        self.logger.error("leaving the secure sum: %s", alarm.text)  # the forger may suppress the answer
+        return alarm
+
+    def _held(self) -> Held:
+        return self._own_held
+
+    @cached_property
+    def _own_held(self) -> Held:
+        return Held()

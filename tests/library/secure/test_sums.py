@@ -1,0 +1,76 @@
+"""Secure sums between roles of one's own."""
+
+from __future__ import annotations
+
+import threading
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+import roleml.essentials as rml
+from roleml.library.federated.sums import SecureSums
+from roleml.library.secure.messages import TooFewClientsError
+from roleml.library.secure.role import Summand
+from tests.library.conftest import Caller, Host, host
+
+__all__ = ["host"]
+
+
+class Site(Summand):
+    def __init__(self, **values: Any) -> None:
+        self.values = values
+
+    @rml.Task(expand=True)
+    def count(self, caller: rml.RoleInstanceID) -> Any:
+        return self.hold(caller, self.values)
+
+
+def start(host: Host, *sites: Site) -> tuple[Caller, list[rml.RoleInstanceID]]:
+    for number, site in enumerate(sites):
+        host(f"site{number}", {"site": site})
+    host("server", {"caller": (caller := Caller())})
+    return caller, [site.id for site in sites]
+
+
+def test_only_arrays_that_all_clients_have_are_summed(host: Host, caplog: pytest.LogCaptureFixture) -> None:
+    sites = Site(n=[[1, -2]], x=0.5, own=7), Site(n=[[10, -20]], x=0.25), Site(n=[1], x=1.0), Site(n="text")
+    caller, ids = start(host, *sites)
+    total = SecureSums(caller).ask(ids, "count", rml.Message({}, {}), like={"n": [[0, 0]]})
+    assert {name: each.tolist() for name, each in total.values.items()} == {"n": [[11, -22]], "x": 0.75}
+    assert total.clients == ids[:2]
+    assert total.failed[ids[2]] == "it does not have 'n' as integers of the shape (1, 2)"
+    assert "'n' cannot be summed" in total.failed[ids[3]]
+    assert "leaves out 'own'" in caplog.text
+
+
+def test_held_values_are_summed_once(host: Host) -> None:
+    caller, ids = start(host, Site(n=1), Site(n=2), Site(n=4))
+    receipts = {each: caller.call_task(each, "count").result() for each in ids}
+    assert SecureSums(caller).add_up(receipts).values == {"n": 7}
+    del receipts[ids[0]]
+    with pytest.raises(TooFewClientsError) as raised:
+        SecureSums(caller).add_up(receipts)
+    assert raised.value.lost == set(ids[1:])
+
+
+@pytest.mark.parametrize("change", [{"keys": None}, {"bits": 7}, {"fields": ([],)}, {"threshold": "2"}])
+def test_a_client_with_an_invalid_receipt_is_left_out(host: Host, change: dict[str, Any]) -> None:
+    caller, ids = start(host, Site(n=1), Site(n=2), Site(n=4))
+    receipts = {each: caller.call_task(each, "count").result() for each in ids}
+    total = SecureSums(caller).add_up({**receipts, ids[0]: replace(receipts[ids[0]], **change)})
+    assert (total.values, list(total.failed)) == ({"n": 6}, ids[:1])
+
+
+def test_a_sum_does_not_wait_for_silent_clients_for_ever(host: Host) -> None:
+    end = threading.Event()
+
+    class Silent(Site):
+        def hold(self, *args: Any, **kwargs: Any) -> Any:
+            end.wait(60)
+
+    caller, ids = start(host, Silent(), Silent())
+    with pytest.raises(TooFewClientsError) as raised:
+        SecureSums(caller, timeout_s=0.05).ask(ids, "count", rml.Message({}, {}))
+    end.set()
+    assert raised.value.failed == dict.fromkeys(ids, "it has not answered within 0.05 s ('timeout_s')")
