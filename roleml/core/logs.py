@@ -17,6 +17,7 @@ from typing import Literal
 from roleml.core.context import Context
 from roleml.shared.printable import printable
 from roleml.shared.suggestions import did_you_mean
+from roleml.shared.tracebacks import with_frames
 
 __all__ = [
     "DISABLED",
@@ -26,6 +27,7 @@ __all__ = [
     "active_actor",
     "configure_logging",
     "end_failed_start",
+    "frames_of",
     "let_pass",
     "logged_warnings",
     "parse_level",
@@ -69,7 +71,7 @@ class _TextFormatter(logging.Formatter):
     """Text format. Lines after the first are indented, so that logged text cannot forge a record."""
 
     def format(self, record: logging.LogRecord) -> str:
-        return printable(super().format(record), indent="    ")
+        return printable(super().format(record) + frames_of(record), indent="    ")
 
 
 class _JSONFormatter(logging.Formatter):
@@ -92,7 +94,15 @@ class _JSONFormatter(logging.Formatter):
         }
         if record.exc_info:
             line["error"] = self.formatException(record.exc_info)
+        elif frames := frames_of(record):
+            line["error"] = frames.lstrip("\n")
         return json.dumps(line, default=str)
+
+
+def frames_of(record: logging.LogRecord) -> str:
+    """Return the lines to add to a message with an error as an argument: its frames in the user's code."""
+    errors = [each for each in record.args or () if isinstance(each, BaseException)]
+    return with_frames("", errors[0]) if errors and not record.exc_info else ""
 
 
 def active_actor() -> str | None:

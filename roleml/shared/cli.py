@@ -20,6 +20,7 @@ from roleml.shared.errors import RoleMLError
 from roleml.shared.interfaces import Runnable
 from roleml.shared.printable import printable
 from roleml.shared.suggestions import did_you_mean
+from roleml.shared.tracebacks import with_frames
 
 __all__ = ["CommandLineError", "RuntimeCLI"]
 
@@ -177,8 +178,8 @@ class RuntimeCLI(Runnable):
                 if not (self.skips_mistyped and isinstance(e, CommandLineError)):
                     self.failure = e
                 shown = f"{type(e).__name__}: {e}" if isinstance(e, RoleMLError | OSError) else repr(e)
-                text = printable(str(e) if isinstance(e, CommandLineError) else f"[error] {shown}", indent="")
-                print(text, file=sys.stderr)
+                text = str(e) if isinstance(e, CommandLineError) else with_frames(f"[error] {shown}", e)
+                print(printable(text, indent=""), file=sys.stderr)
             if self._stopping.is_set():
                 return
             if self.failure is not None and self.ends_at_failure:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from unicodedata import category
 
-__all__ = ["printable", "without_passwords"]
+__all__ = ["as_cell", "printable", "without_passwords"]
 
 #: The word "password" stays, since messages have it in their examples.
 _LOGIN = re.compile(r"(://[^\s:/]*):(?!password@)\S*@", re.IGNORECASE)
+_NUMBER = re.compile(r"-\d+(\.\d+)?(e[+-]?\d+)?")
 
 
 def printable(text: str, *, indent: str | None = None) -> str:
@@ -22,6 +23,14 @@ def printable(text: str, *, indent: str | None = None) -> str:
     if indent is not None:
         return f"\n{indent}".join(printable(line.expandtabs()) for line in text.split("\n"))
     return "".join(map(_shown, text))
+
+
+def as_cell(text: str) -> str:
+    """Return the text for a CSV file. It gets an apostrophe if a spreadsheet would run it as a formula."""
+    text = printable(text)
+    is_formula = text.lstrip().startswith(("=", "+", "-", "@")) and not _NUMBER.fullmatch(text)
+    # In many countries, a spreadsheet begins a new cell at each semicolon.
+    return re.sub(r';(?=[\s"]*[=+@-])', ";'", f"'{text}" if is_formula else text)
 
 
 def without_passwords(text: str) -> str:

@@ -8,7 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from roleml.shared.errors import RoleMLError
-from roleml.shared.printable import without_passwords
+from roleml.shared.printable import printable, without_passwords
+from roleml.shared.tracebacks import own_frames
 
 __all__ = ["INTERRUPTED", "CommandError", "notes", "reading"]
 
@@ -48,5 +49,6 @@ def reading(path: str | os.PathLike[str]) -> Iterator[None]:
 
 
 def notes(error: BaseException) -> list[str]:
-    """Return the lines to show below an error, which refer to its documentation."""
-    return [f"  {note}" for note in getattr(error, "__notes__", [])]
+    """Return the lines to show below an error: its place in the user's code, and its documentation."""
+    texts = dict.fromkeys(["\n".join(own_frames(error)), *getattr(error, "__notes__", [])])
+    return [f"  {printable(text, indent='  ')}" for text in texts if text]

@@ -13,9 +13,12 @@ from functools import partial
 from typing import Any
 
 from roleml.core.actor.native import NativeRole
+from roleml.core.actor.reports import Report
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.errors import ConfigError
+from roleml.core.context import RoleInstanceID
 from roleml.core.logs import logged_warnings
+from roleml.core.role.metrics import METRICS
 from roleml.library.recorder.entries import Entry
 from roleml.messaging.stats import Sent
 from roleml.shared.executors import shared_pool
@@ -23,6 +26,7 @@ from roleml.shared.interfaces import Runnable
 from roleml.simulation.availability import ALWAYS
 from roleml.simulation.devices import device_of
 from roleml.simulation.experiment import CONDUCTOR, Experiment
+from roleml.simulation.feed import Feed, Logged
 from roleml.simulation.idle import IdleModels
 from roleml.simulation.memory import own_bytes
 from roleml.simulation.processes import SimulatedProcess, use_one_thread_of_torch
@@ -52,6 +56,20 @@ class Host:
         self.processes: dict[str, SimulatedProcess] = {}
         #: set this before :meth:`build`
         self.returned: Returned = lambda actor, role, error: None
+        #: set this before :meth:`feed`
+        self.logged: Logged = lambda item: None
+        self._feed = Feed()
+        self._feeds_logs = False
+
+    def feed(self, keep: bool, pass_on: bool, logs: bool) -> None:
+        """Choose whether to `keep` metrics in memory, and to `pass_on` metrics and warnings to `logged`.
+
+        With `logs`, it also gets the level INFO after :meth:`begin`, but nothing of `log_remote: false`.
+        """
+        self._feed.keeps_metrics, self._feeds_logs = keep, logs
+        if pass_on:
+            names = {each["name"] for each in self._configs if not logs or each.get("log_remote", True)}
+            self._feed.open(self.logged, names)
 
     def measure(self, config: Mapping[str, Any]) -> int:
         """Import what an actor's configuration names, and return the memory that this process then needs."""
@@ -75,7 +93,9 @@ class Host:
             if name == CONDUCTOR and experiment.conducted:  # after its crash, the run would never end
                 device = replace(device, running=ALWAYS)
             with _named(name):
-                process = SimulatedProcess(config, self._broker, device, self._timeline, self._idle)
+                process = SimulatedProcess(
+                    config, self._broker, device, self._timeline, self._idle, self._feed
+                )
             process.when_returned(partial(self._returned, name))
             self.processes[name] = process
 
@@ -90,6 +110,8 @@ class Host:
 
         From now on, only as many tasks compute at a time as there are processors for this process.
         """
+        if self._feeds_logs:
+            self._feed.include_info()
         gc.freeze()
         self._collect()
         self._undo = _compute_in_one_thread()
@@ -119,6 +141,7 @@ class Host:
             steps.callback(self._timeline.stop)
             for process in self.processes.values():
                 steps.callback(stop, process)
+            self._feed.end()
             self.hurry()
 
     def _restore(self) -> None:
@@ -138,6 +161,23 @@ class Host:
     def metrics(self) -> list[Entry]:
         """Return the metrics that the roles have logged."""
         return [entry for process in self.processes.values() for entry in process.metrics]
+
+    def sources(self) -> list[RoleInstanceID]:
+        """Return the roles that can log metrics."""
+        return [
+            RoleInstanceID(name, role)
+            for name, process in self.processes.items()
+            for role, it in process.actor.roles.items()
+            if METRICS in type(it).events
+        ]
+
+    def busy(self) -> set[str]:
+        """Return the actors with a running handler."""
+        return self._feed.busy()
+
+    def reports(self) -> dict[str, Report]:
+        """Return the report of each actor."""
+        return {name: process.report() for name, process in self.processes.items()}
 
     def warnings(self) -> list[str]:
         """Return the different warnings that this process has logged in this run."""

@@ -20,7 +20,10 @@ from typing import Any, TypeVar
 from roleml.core.executions import STOP_TIMEOUT_S
 from roleml.library.data.reading import SHARED_DATA
 from roleml.library.recorder.entries import Entry
+from roleml.library.recorder.logs import LogLine
+from roleml.library.recorder.record import SURVEY_S, Record
 from roleml.messaging.stats import Sent
+from roleml.shared.tracebacks import add_frames
 from roleml.shared.waiting import first_result
 from roleml.simulation.devices import warn_of_unmatched
 from roleml.simulation.experiment import Experiment
@@ -40,9 +43,16 @@ BROKEN_OFF_S = 0.1
 
 
 class Hosts:
-    """A context manager that creates all actors of an experiment, and stops them on exit."""
+    """A context manager that creates all actors of an experiment, and stops them on exit.
 
-    def __init__(self, experiment: Experiment, broker: str) -> None:
+    It fills the `record`, and finishes it on exit. Without `keep_metrics`, :meth:`metrics` returns nothing.
+    """
+
+    def __init__(
+        self, experiment: Experiment, broker: str, record: Record | None = None, *, keep_metrics: bool = True
+    ) -> None:
+        self._record = record or Record(None)
+        self._keep_metrics = keep_metrics
         self._experiment = experiment
         self._broker = broker
         self._workers: list[Worker] = []
@@ -66,7 +76,7 @@ class Hosts:
         #: the actors of this process
         here = [config for name, config in configs.items() if name not in self._away]
         self.here = Host(experiment, here, broker)
-        self.here.returned = self._returned
+        self.here.returned, self.here.logged = self._returned, self._logged
 
     def __enter__(self) -> Hosts:
         try:
@@ -74,16 +84,28 @@ class Hosts:
                 self._stack.enter_context(_shared_data())
             for names in self._moved:
                 self._add_worker(names)
+            self._everywhere("feed", self._keep_metrics, self._record.is_wanted, bool(self._record.folder))
             self._everywhere("build")
-        except BaseException:
+        except BaseException as error:
             self._stop(failed=True)
+            if isinstance(error, Exception):
+                add_frames(error)
             raise
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._stop(failed=error is not None)
+        try:
+            self._record.stop_watching()
+            if error is None:
+                self._record.finish(_merged(self._everywhere("reports")) if self._record.folder else {})
+            elif isinstance(error, Exception):
+                add_frames(error)
+                self._survey()
+                self._record.show()
+        finally:
+            self._stop(failed=error is not None)
 
     def start(self) -> None:
         """Start all actors in order. Successive actors in different workers start at the same time."""
@@ -96,8 +118,14 @@ class Hosts:
                 self.here.start(hosted)
 
     def begin(self) -> None:
-        """Start the time of the simulated devices."""
+        """Start the time of the simulated devices, and that of the record."""
+        if self._record.on_progress is not None:
+            for source in (sources := list(chain.from_iterable(self._everywhere("sources")))):
+                self._record.tracker.expect(source)
+            self._record.tracker.set_actors([actor for actor, _ in sources] or self.names)
         self._everywhere("begin", time.monotonic())
+        if self._record.is_wanted:
+            self._record.begin(len(self.names), self._survey, self._look)
 
     def sent(self) -> Sent:
         """Return the number and size of the messages that all actors have sent."""
@@ -113,7 +141,7 @@ class Hosts:
 
     def roles(self) -> dict[str, dict[str, bool]]:
         """Return the roles of each actor, without native ones, and whether each one is `Runnable`."""
-        return dict(ChainMap(*self._everywhere("roles")))
+        return _merged(self._everywhere("roles"))
 
     def watch(self, work: Callable[[], T]) -> T:
         """Return what `work` returns. Raises its errors, or `WorkerEndedError` as soon as a worker ends."""
@@ -136,7 +164,9 @@ class Hosts:
         number, count = len(self._workers) + 1, len(self._moved)
         configs = [self._configs[name] for name in names]
         setup = Setup(self._experiment.without_actors(), configs, self._broker)
-        worker = Worker(number, count, self._experiment.sources, setup, self._returned, self._end)
+        worker = Worker(
+            number, count, self._experiment.sources, setup, self._returned, self._end, self._logged
+        )
         self._workers.append(worker)
         if number == 1 and available_bytes() < count * PLENTY_BYTES:
             refuse_workers(count, worker.ask("measure", configs[0]).get())
@@ -145,6 +175,28 @@ class Hosts:
         """Call a method of all hosts at the same time, and return the values."""
         answers = [worker.ask(method, *args) for worker in self._workers]
         return [getattr(self.here, method)(*args), *(answer.get() for answer in answers)]
+
+    def _where_possible(self, method: str) -> list[Any]:
+        """Call a method of all hosts, and return the values of those that answer soon."""
+        answers = [worker.ask(method) for worker in self._workers]
+        values, end_s = [getattr(self.here, method)()], time.monotonic() + SURVEY_S
+        for answer in answers:
+            with suppress(queue.Empty, WorkerEndedError):
+                values.append(answer.get(max(0.0, end_s - time.monotonic())))
+        return values
+
+    def _survey(self) -> None:
+        if self._record.folder is not None:
+            self._record.add_reports(_merged(self._where_possible("reports")))
+
+    def _look(self) -> None:
+        self._record.tracker.set_busy(chain.from_iterable(self._where_possible("busy")))
+
+    def _logged(self, item: Entry | LogLine) -> None:
+        if isinstance(item, Entry):
+            self._record.add(item)
+        else:
+            self._record.add_log(item)
 
     def _stop(self, *, failed: bool) -> None:
         timeout_s = BROKEN_OFF_S if failed else STOP_TIMEOUT_S
@@ -161,6 +213,10 @@ class Hosts:
     def _end(self, error: WorkerEndedError) -> None:
         with suppress(InvalidStateError):  # several threads report it
             self._lost.set_exception(error)
+
+
+def _merged(parts: Sequence[dict[str, T]]) -> dict[str, T]:
+    return dict(ChainMap(*parts))
 
 
 def _from_here(config: Mapping[str, Any]) -> dict[str, Any]:

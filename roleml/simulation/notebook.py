@@ -9,18 +9,24 @@ from html import escape
 from typing import Any
 
 from roleml.library.recorder.progress import MOST_METRICS, OnProgress, Progress, clock
+from roleml.shared.printable import printable
 
-__all__ = ["progress_in_notebook"]
+__all__ = ["in_notebook", "progress_in_notebook"]
 
-MOST_MEMBERS = 40
+MOST_MEMBERS, MOST_WARNINGS = 40, 3
 BAR, LINE = "#0f766e", "#14b8a6"
+WARNING = "border-left:3px solid #f59e0b;margin:6px 0;padding-left:.6em;white-space:pre-wrap"
+
+
+def in_notebook() -> bool:
+    """Tell whether this process is the kernel of a notebook."""
+    ipython = sys.modules.get("IPython")  # a notebook has loaded it
+    return ipython is not None and getattr(ipython.get_ipython(), "kernel", None) is not None
 
 
 def progress_in_notebook() -> OnProgress | None:
     """Return a function that shows the progress below the current cell, or None outside of notebooks."""
-    ipython = sys.modules.get("IPython")  # a notebook has loaded it
-    shell = None if ipython is None else ipython.get_ipython()
-    if getattr(shell, "kernel", None) is None:
+    if not in_notebook():
         return None
     from IPython.display import display
 
@@ -54,12 +60,19 @@ def html(progress: Progress) -> str:
         dots = [
             f'<span style="opacity:{1 if each.busy else 0.4};white-space:nowrap">'
             f"{'●' if each.busy else '○'} {escape(each.name)}</span>"
-            for each in progress.members[:MOST_MEMBERS]
+            for each in progress.some_members(MOST_MEMBERS)
         ]
         left = len(progress.members) - MOST_MEMBERS
         more = f"<span>and {left} more</span>" if left > 0 else ""
         parts.append(f'<div style="display:flex;flex-wrap:wrap;gap:.2em 1em">{"".join(dots)}{more}</div>')
-    return f'<div style="max-width:46em;line-height:1.6">{"".join(parts)}</div>'
+    warnings = [
+        f'<pre style="{WARNING}">{escape(printable(text, indent=""))}</pre>' for text in progress.warnings
+    ]
+    parts += warnings[:MOST_WARNINGS]
+    if rest := warnings[MOST_WARNINGS:]:
+        parts.append(f"<details><summary>more warnings</summary>{''.join(rest)}</details>")
+    plain = "tex2jax_ignore mathjax_ignore"  # a name with $ is not a formula
+    return f'<div class="{plain}" style="max-width:46em;line-height:1.6">{"".join(parts)}</div>'
 
 
 def _curve(name: str, values: Sequence[float]) -> str:
@@ -69,6 +82,7 @@ def _curve(name: str, values: Sequence[float]) -> str:
     points = " ".join(f"{100 * i / last:.1f},{26 - 24 * (y - low) / span:.1f}" for i, y in enumerate(finite))
     line = f'<polyline points="{points}" fill="none" stroke="{LINE}" stroke-width="1.5"/>'
     return (
-        f'<span>{escape(name)} <b>{values[-1]:.4g}</b> <svg viewBox="0 0 100 28" width="100" height="28" '
+        f"<span>{escape(printable(name))} <b>{values[-1]:.4g}</b> "
+        '<svg viewBox="0 0 100 28" width="100" height="28" '
         f'style="vertical-align:middle">{line}</svg></span>'
     )

@@ -8,12 +8,13 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
 from roleml.core.actor import rng_state
 from roleml.core.actor.actor import Actor
+from roleml.core.actor.reports import Report
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.metrics import METRICS
@@ -24,6 +25,7 @@ from roleml.messaging.stats import Sent
 from roleml.messaging.transport import Transport, wrapped_transports
 from roleml.shared.executors import shared_pool
 from roleml.simulation.devices import Device
+from roleml.simulation.feed import Feed
 from roleml.simulation.idle import IdleModels
 from roleml.simulation.network import SimulatedTransport
 from roleml.simulation.pacing import Pacer
@@ -43,20 +45,28 @@ class SimulatedProcess:
     """
 
     def __init__(
-        self, config: Mapping[str, Any], broker: str, device: Device, timeline: Timeline, idle: IdleModels
+        self,
+        config: Mapping[str, Any],
+        broker: str,
+        device: Device,
+        timeline: Timeline,
+        idle: IdleModels,
+        feed: Feed | None = None,
     ) -> None:
         self._config = config
         self._broker = broker
         self._device = device
         self._timeline = timeline
         self._idle = idle
+        self._feed = feed or Feed()
         self._lock = threading.Lock()  # held while the process starts or ends
         self._stopped = False
         self._running = True
         self._sent = Sent(0, 0)  # sent by earlier processes
         self._listener: Listener = lambda role, error: None
         self._transport: SimulatedTransport | None = None
-        self._logged: list[tuple[str, Message]] = []
+        self._logged: list[Entry] = []
+        self._last_report: Report = {}
         self.actor = self._build(config)
 
     @property
@@ -68,11 +78,11 @@ class SimulatedProcess:
     @property
     def metrics(self) -> list[Entry]:
         """The metrics that the roles of this actor have logged, in all of its processes."""
-        entries = []
-        for role, message in list(self._logged):
-            with suppress(KeyError, TypeError, ValueError):  # a role's own event with the same name
-                entries.append(Entry.of_event(RoleInstanceID(self._config["name"], role), message.args))
-        return entries
+        return list(self._logged)
+
+    def report(self) -> Report:
+        """Return the report of the actor. While it is down, this is the one from before its crash."""
+        return self.actor.report() if self._running else self._last_report
 
     def when_returned(self, listener: Listener) -> None:
         """See `BaseActor.when_returned`. After a final crash, all roles count as returned."""
@@ -108,6 +118,7 @@ class SimulatedProcess:
     def _crash(self, time_s: float) -> None:
         name = self.actor.profile.name
         logger.info("%s crashes", name)
+        self._last_report = self.actor.report()
         self._sent, self._running = self.sent, False
         if self._transport is not None:
             self._transport.crash()
@@ -137,7 +148,7 @@ class SimulatedProcess:
         pace: Pace = partial(in_one_thread, partial(self._idle.pace, actor))
         if self._device.slows_handlers:
             pace = partial(_both, Pacer(self._device, self._timeline), pace)
-        actor.pace_with(pace)
+        actor.pace_with(partial(self._feed.pace, pace))
         actor.when_returned(partial(self._returned, actor))
         actor.when_emitted(self._emitted)
         return actor
@@ -149,8 +160,15 @@ class SimulatedProcess:
         return self._transport
 
     def _emitted(self, role: str, channel: str, message: Message) -> None:
-        if channel == METRICS:
-            self._logged.append((role, as_message(message)))
+        if channel != METRICS:
+            return
+        try:
+            entry = Entry.of_event(RoleInstanceID(self._config["name"], role), as_message(message).args)
+        except (KeyError, TypeError, ValueError):  # a role's own event with the same name
+            return
+        self._feed.add(entry)
+        if self._feed.keeps_metrics:
+            self._logged.append(entry)
 
     def _returned(self, actor: Actor, role: str, error: BaseException | None) -> None:
         if not actor.killed:

@@ -23,6 +23,7 @@ from roleml.core.context import Context
 from roleml.core.logs import logged_warnings
 from roleml.library.conductor.base import Conductor
 from roleml.library.recorder.progress import OnProgress
+from roleml.library.recorder.record import Record
 from roleml.library.recorder.recording import Recording
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.stats import Sent
@@ -34,7 +35,7 @@ from roleml.shared.waiting import take
 from roleml.simulation.experiment import CONDUCTOR, Experiment
 from roleml.simulation.host import total
 from roleml.simulation.hosts import Hosts
-from roleml.simulation.notebook import progress_in_notebook
+from roleml.simulation.notebook import in_notebook, progress_in_notebook
 
 __all__ = ["Outcome", "RunEndedError", "Unrecorded", "conduct", "conductor_of", "recorded", "run", "total"]
 
@@ -75,6 +76,8 @@ def run(
     record: Path | None = None,
     on_progress: OnProgress | None = None,
     workers: int | None = None,
+    keep_metrics: bool = True,
+    verbose: bool = False,
 ) -> Outcome:
     """Run an experiment in this process and its workers, and stop all actors.
 
@@ -82,9 +85,9 @@ def run(
     the last command. If the experiment has no commands, the Conductor reads them from the standard input.
     Without a Conductor, the run ends when ``run()`` of all ``Runnable`` roles has returned.
 
-    With ``record``, an additional actor writes the metrics of all others to that folder: see `Recording`.
-    ``on_progress`` is called with the `Progress` several times per second. In a notebook, the progress is
-    shown by default.
+    With ``record``, the metrics and logs of all actors are written to that folder. Without ``keep_metrics``,
+    the outcome has no metrics, and they need no memory. ``on_progress`` is called with the `Progress`: see
+    `Record`. A notebook shows the progress and the warnings, and the log only with ``verbose``.
 
     With several ``workers``, actors with equal roles are distributed over this number of processes. The
     default is that of the experiment.
@@ -102,25 +105,17 @@ def run(
         experiment = experiment.with_defaults(log_remote=False)  # nobody can ask for the logs
     logged_warnings.clear()
     url = broker or f"embedded://simulation-{uuid.uuid4().hex}"
-    on_progress = on_progress or progress_in_notebook()
+    if in_notebook() and not verbose:  # the notebook's own display has the warnings
+        experiment = experiment.with_defaults(log_console_level="WARNING" if on_progress else "CRITICAL")
     with (
         Interruptions() as interruptions,
         importing_from(experiment.sources),
         _Restored(),
-        recorded(url, record, on_progress) as recording,
-        Hosts(experiment, url) as hosts,
+        Record(record, on_progress=on_progress or progress_in_notebook()) as written,
+        Hosts(experiment, url, written, keep_metrics=keep_metrics) as hosts,
         ExitStack() as before_cleanup,
     ):
         before_cleanup.callback(interruptions.hold)
-
-        def begin() -> None:
-            recording.follow(hosts.names)
-            hosts.begin()
-
-        def end() -> Sent:
-            recording.finish()
-            return hosts.sent()
-
         if experiment.conducted:
             conductor = conductor_of(hosts.here.processes[CONDUCTOR].actor)
             hosts.start()
@@ -129,10 +124,10 @@ def run(
                 conductor.take_charge()
                 conductor.deploy(experiment.run_spec())
             roles = sum(map(len, hosts.roles().values())) - 1  # without the Conductor
-            begin()
-            outcome = hosts.watch(lambda: conduct(experiment, conductor, roles, end))
+            hosts.begin()
+            outcome = hosts.watch(lambda: conduct(experiment, conductor, roles, hosts.sent))
         else:
-            outcome = hosts.watch(lambda: run_until_returned(hosts, begin, end))
+            outcome = hosts.watch(lambda: run_until_returned(hosts, hosts.begin, hosts.sent))
         entries = sorted(hosts.metrics(), key=lambda entry: entry.time)
         rows = [entry.to_row() for entry in entries]
         return replace(outcome, metrics=rows, warnings=hosts.warnings())

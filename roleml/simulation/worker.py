@@ -7,17 +7,22 @@ import pickle
 import shutil
 import socket
 import sys
+import traceback
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from roleml.library.data.reading import SHARED_DATA
+from roleml.library.recorder.entries import Entry
 from roleml.messaging.link import Link, LinkedTransport, ObjectSocket
 from roleml.messaging.transport import SCHEMES
 from roleml.shared.importing import importing_from
 from roleml.simulation.experiment import Experiment
 from roleml.simulation.host import Host
 
-__all__ = ["Setup", "serve"]
+__all__ = ["LOGGED", "RETURNED", "Setup", "serve"]
+
+#: The numbers of a worker's messages that do not answer a call.
+RETURNED, LOGGED = 0, -1
 
 
 class Setup(NamedTuple):
@@ -44,7 +49,8 @@ def serve(control_fd: int, link_fd: int) -> None:
 
 def _host(control: ObjectSocket) -> None:
     host = Host(*control.receive())
-    host.returned = lambda *what: control.send((0, *_portable(what)))
+    host.returned = lambda *what: control.send((RETURNED, *_portable(what)))
+    host.logged = lambda item: control.send((LOGGED, item.portable() if isinstance(item, Entry) else item))
     method = ""
     while method != "stop":
         number, method, args = control.receive()
@@ -79,8 +85,10 @@ def _portable(values: Sequence[Any]) -> list[Any]:
 
 
 def _portable_error(error: BaseException) -> BaseException:
+    text = "".join(traceback.format_exception(error))  # a pickle has neither the traceback nor the cause
     try:
         pickle.loads(pickle.dumps(error))
     except Exception:  # noqa: BLE001  # any class may raise anything
-        return RuntimeError(f"{type(error).__name__}: {error}")
+        error = RuntimeError(f"{type(error).__name__}: {error}")
+    vars(error)["remote_traceback"] = text
     return error

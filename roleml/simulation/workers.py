@@ -27,13 +27,15 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.builders.errors import Problems
+from roleml.core.role.exceptions import RemoteTraceback
 from roleml.messaging.link import Gateway, ObjectSocket
 from roleml.shared.children import Children, signal_name
 from roleml.shared.errors import RoleMLError
 from roleml.shared.waiting import take
 from roleml.simulation.experiment import CONDUCTOR
+from roleml.simulation.feed import Logged
 from roleml.simulation.host import Returned
-from roleml.simulation.worker import Setup
+from roleml.simulation.worker import LOGGED, RETURNED, Setup
 
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
@@ -131,7 +133,7 @@ class Answer:
 class Worker:
     """A process that hosts some actors of an experiment. It carries out the methods of a `Host`.
 
-    `returned` is called as by a `Host`, and `on_lost` with the error if the process ends too early.
+    `returned` and `logged` are called as by a `Host`. `on_lost` gets the error if the process ends too early.
 
     Raises:
         OSError: the process cannot be created.
@@ -145,7 +147,9 @@ class Worker:
         setup: Setup,
         returned: Returned,
         on_lost: Callable[[WorkerEndedError], object],
+        logged: Logged = lambda item: None,
     ) -> None:
+        self._logged = logged
         self._title = f"worker {number} of {count}"
         self.names = [config["name"] for config in setup.configs]
         self._returned = returned
@@ -215,10 +219,14 @@ class Worker:
         with contextlib.suppress(EOFError, OSError):
             while True:
                 number, *values = self._control.receive()
-                if number:
-                    self._answers.pop(number).put(*values)
-                else:
+                if isinstance(values[-1], BaseException):
+                    values[-1].__cause__ = RemoteTraceback(vars(values[-1]).get("remote_traceback", ""))
+                if number == LOGGED:
+                    self._logged(*values)
+                elif number == RETURNED:
                     self._returned(*values)
+                else:
+                    self._answers.pop(number).put(*values)
         error = self._lost()
         for answer in list(self._answers.values()):
             answer.put(None, error)

@@ -107,3 +107,9 @@ def test_the_display_needs_a_terminal_with_cursor_movement(
         assert isinstance(show, live.LiveDisplay if expected else PlainDisplay)
     with displayed(quiet=True) as show:
         assert show is None
+
+
+@pytest.mark.parametrize("name", ["images [/s]", "loss [bold]", ":smile:", "a\x1b[2Jb"])
+def test_a_terminal_shows_names_as_text(name: str) -> None:
+    shown = Progress(5, steps=[Step(1, {name: 1.0}, 0, [name])], members=[Member(name, True, None)])
+    assert [line.count(name.replace("\x1b", r"\x1b")) for line in drawn(shown)] == [1, 1, 1, 1]

@@ -7,14 +7,14 @@ import sys
 from collections.abc import Sequence
 from types import FrameType, TracebackType
 
-from rich.columns import Columns
+from rich.cells import cell_len, set_cell_size
 from rich.console import Console, Group, RenderableType
 from rich.live import Live
 from rich.progress_bar import ProgressBar
 from rich.table import Table
 from rich.text import Text
 
-from roleml.library.recorder.progress import MOST_METRICS, Member, Progress, clock
+from roleml.library.recorder.progress import MOST_METRICS, Progress, clock
 from roleml.shared.printable import printable
 
 __all__ = ["LiveDisplay"]
@@ -35,7 +35,7 @@ class LiveDisplay:
     """
 
     def __init__(self) -> None:
-        self._console = Console(stderr=True)
+        self._console = Console(stderr=True, markup=False, emoji=False, highlight=False)
         self._live: Live | None = None
 
     def __enter__(self) -> LiveDisplay:
@@ -68,7 +68,7 @@ def picture(progress: Progress, width: int) -> RenderableType:
     """Return the picture for a terminal with this width."""
     parts = [_headline(progress, width)]
     if not progress.finished:
-        parts.append(_members(progress.members))
+        parts.append(_members(progress, width))
     if progress.steps:
         parts.append(_table(progress, width))
     return Group(*parts)
@@ -96,19 +96,21 @@ def _headline(progress: Progress, width: int) -> RenderableType:
     return line
 
 
-def _members(members: Sequence[Member]) -> RenderableType:
+def _members(progress: Progress, width: int) -> RenderableType:
     """Return the members with their last metrics. If there are too many, the busy ones come first."""
-    chosen = {each.name for each in sorted(members, key=lambda each: not each.busy)[:VISIBLE_MEMBERS]}
-    cells: list[RenderableType] = []
-    for member in members:
-        if member.name in chosen:
-            text = member.name if member.metric is None else f"{member.name} {member.metric:.3f}"
-            cells.append(Text.assemble(("● ", "yellow"), text) if member.busy else Text(f"○ {text}", "dim"))
-    # columns, because a paragraph could break a line between a member and its metric
-    parts: list[RenderableType] = [Columns(cells, padding=(0, 2, 0, 0))]
-    if left := len(members) - len(cells):
-        parts.append(Text(f"and {left} more", style="dim"))
-    return Group(*parts)
+    shown, text, free = progress.some_members(VISIBLE_MEMBERS), Text(no_wrap=True), width
+    cells = [printable(name if metric is None else f"{name} {metric:.3f}") for name, _, metric in shown]
+    widest = max(map(cell_len, cells), default=0)
+    for member, cell in zip(shown, cells, strict=True):  # rich's `Columns` takes much longer
+        if free < min(width, widest + 2):
+            text.append("\n")
+            free = width
+        text.append(*(("● ", "yellow") if member.busy else ("○ ", "dim")))
+        text.append(set_cell_size(cell, min(widest + 2, free - 2)), "" if member.busy else "dim")
+        free -= widest + 4
+    if left := len(progress.members) - len(shown):
+        text.append(f"\nand {left} more", "dim")
+    return text
 
 
 def _table(progress: Progress, width: int) -> Table:
@@ -118,7 +120,7 @@ def _table(progress: Progress, width: int) -> Table:
     table = Table(box=None, header_style="bold", padding=(0, 2, 0, 0))
     table.add_column(progress.unit, justify="right", no_wrap=True)
     for i, name in enumerate(metrics):
-        table.add_column(printable(name), justify="right", style="" if i else "green", no_wrap=True)
+        table.add_column(Text(printable(name)), justify="right", style="" if i else "green", no_wrap=True)
     if wide:
         table.add_column("seconds", justify="right", style="dim", no_wrap=True)
     if any(step.participants for step in steps):
@@ -129,7 +131,8 @@ def _table(progress: Progress, width: int) -> Table:
         if wide:
             cells.append(f"{step.seconds:.3f}")
         if step.participants:
-            cells.append(Text(" ".join(step.participants), no_wrap=True, overflow="ellipsis"))
+            names = printable(" ".join(step.participants[: width // 2]))
+            cells.append(Text(names, no_wrap=True, overflow="ellipsis"))
         table.add_row(*cells)
     return table
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from roleml.core.actor.callers import Callers
 from roleml.core.actor.checkpoints import Checkpoints
-from roleml.core.actor.error_translation import at_caller, of_handler
+from roleml.core.actor.error_translation import at_caller, log_failure, of_handler
 from roleml.core.actor.handler_stats import HandlerStats
 from roleml.core.actor.idempotency import TaskName
 from roleml.core.actor.status import RoleStatusManager
@@ -396,6 +396,7 @@ class Calls:
                 else:
                     self._stats.failed(name, where, e)
                     logger.debug("%s failed; the caller gets the error", where, exc_info=e)
+                    log_failure(e, where)
                 raise of_handler(e, where) from e
 
 

@@ -5,6 +5,7 @@ Each direction is one function with one table. No other code in core translates 
 
 from __future__ import annotations
 
+import logging
 import traceback
 
 from roleml.core.role.exceptions import (
@@ -23,8 +24,11 @@ from roleml.messaging.exceptions import (
     InvocationRefusedError,
     MessagingError,
 )
+from roleml.shared.tracebacks import own_frames
 
-__all__ = ["at_caller", "describe", "of_handler"]
+__all__ = ["at_caller", "describe", "log_failure", "of_handler"]
+
+logger = logging.getLogger("roleml.handlers")
 
 _OUTWARD: dict[type[BaseException], FailureKind] = {
     CallerError: FailureKind.ABORTED,
@@ -52,6 +56,16 @@ def of_handler(error: BaseException, where: str) -> RoleInteractionError:
     if isinstance(error, AssertionError):
         return CallerError(text or f"an assertion of {where} failed")
     return HandlerError(f"{where} raised {type(error).__name__}{text and f': {text}'}")
+
+
+def log_failure(error: BaseException, where: str) -> None:
+    """Log an error in the user's code. It is not a warning, because the caller gets it and may expect it."""
+    if (
+        logger.isEnabledFor(logging.INFO)
+        and not isinstance(error, RoleInteractionError)
+        and own_frames(error)
+    ):
+        logger.info("%s raised %s: %s", where, type(error).__name__, error)
 
 
 def describe(error: BaseException) -> Failure:

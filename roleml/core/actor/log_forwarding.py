@@ -13,10 +13,11 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from roleml.core.logs import Sink, active_actor, let_pass
+from roleml.core.logs import Sink, active_actor, frames_of, let_pass
 from roleml.shared.clock import shared_clock
+from roleml.shared.tracebacks import with_frames
 
-__all__ = ["LogBuffer", "tap"]
+__all__ = ["LogBuffer", "is_forwarded", "line_of", "tap"]
 
 #: Limits for forwarded records: per second, and in a burst after silence.
 RATE, BURST = 50.0, 200.0
@@ -50,7 +51,7 @@ class LogBuffer:
         """Add a record, unless there is no subscriber or the record was caused by forwarding."""
         if getattr(self._flushing, "now", False) or not self._heard():
             return
-        line = _line(record)
+        line = line_of(record)
         with self._lock:
             now = time.monotonic()
             self._allowed = min(BURST, self._allowed + RATE * (now - self._last_s))
@@ -88,7 +89,7 @@ class _Tap(Sink):
         self._buffers: dict[str, LogBuffer] = {}
 
     def emit(self, record: logging.LogRecord) -> None:
-        if record.levelno < logging.WARNING and record.name.startswith(MOVERS):
+        if not is_forwarded(record):
             return
         buffer = self._buffers.get(active_actor() or "")
         if buffer is not None:
@@ -115,13 +116,22 @@ class _Tap(Sink):
 tap = _Tap()
 
 
-def _line(record: logging.LogRecord) -> dict[str, Any]:
-    text = record.getMessage()
-    if record.exc_info:
-        text += "\n" + logging.Formatter().formatException(record.exc_info)
+def is_forwarded(record: logging.LogRecord) -> bool:
+    """Return False for a record that forwarding itself may have caused."""
+    return record.levelno >= logging.WARNING or not record.name.startswith(MOVERS)
+
+
+def line_of(record: logging.LogRecord) -> dict[str, Any]:
+    """Return a record in JSON types. A long text is cut, but keeps the place of its error."""
+    text, place = record.getMessage(), frames_of(record)
+    if record.exc_info and (error := record.exc_info[1]) is not None:
+        place = "\n" + logging.Formatter().formatException(record.exc_info)
+        if len(text + place) > MOST_CHARACTERS and (frames := with_frames("", error)):
+            text, place = f"{text}\n{type(error).__name__}: {error}", frames
+    place = place[-max(MOST_CHARACTERS // 2, MOST_CHARACTERS - len(text)) :]
     return {
         "time": record.created,
         "level": record.levelname,
         "logger": record.name,
-        "text": text[:MOST_CHARACTERS],
+        "text": text[: MOST_CHARACTERS - len(place)] + place,
     }

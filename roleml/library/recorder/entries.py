@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import os
 import sys
 from collections.abc import Collection, Container, Iterator, Mapping
 from pathlib import Path
@@ -18,6 +19,7 @@ __all__ = [
     "SECONDS",
     "STEPS",
     "Entry",
+    "RecordReader",
     "checked_time",
     "leading_role",
     "read_record",
@@ -57,6 +59,8 @@ class Entry(NamedTuple):
     @staticmethod
     def of_event(source: RoleInstanceID, args: Mapping[str, Any]) -> Entry:
         """Make an entry from an event of `Metrics`. Raises ValueError for an impossible time."""
+        if not isinstance(args["values"], Mapping):
+            raise TypeError(f"{source} logged metrics without names")
         try:
             return Entry(checked_time(args["time"]), source, args["step"], args["values"])
         except ValueError as e:
@@ -94,9 +98,43 @@ class Entry(NamedTuple):
 
     def numbers(self) -> Iterator[tuple[str, float]]:
         """Yield the values that are numbers, with their names."""
-        for name, value in ((name, _plain(value)) for name, value in self.values.items()):
-            if isinstance(value, int | float) and not isinstance(value, bool):
+        for name, value in self.values.items():
+            if type(value) is float:  # the usual case, and much faster
+                yield name, value
+            elif isinstance(value := _plain(value), int | float) and not isinstance(value, bool):
                 yield name, _float(value)
+
+    def portable(self) -> Entry:
+        """Return the entry with only the types of JSON, which any other process can read."""
+        return self._replace(step=_plain(self.step), values=_all_plain(self.values))
+
+
+class RecordReader:
+    """A reader of a `record.jsonl` that may still grow."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._lines = 0
+        #: the number of bytes that were read
+        self.position = 0
+
+    def new(self) -> Iterator[Entry]:
+        """Yield the entries that were written since the last call. Raises the errors of `read_record`."""
+        with self._path.open("rb") as file:
+            end = os.fstat(file.fileno()).st_size  # a fast writer must not keep this reader forever
+            file.seek(max(0, self.position - 1))
+            if self.position and file.read(1) != b"\n":  # the last entry was read before its line had ended
+                self.position += len(file.readline())
+            while self.position < end and (line := file.readline()):
+                try:
+                    entry = Entry.of_json(line.decode())
+                except ValueError as e:
+                    if not line.endswith(b"\n"):
+                        return
+                    raise ValueError(f"{self._path}:{self._lines + 1}: {e}") from e
+                self._lines += 1
+                self.position += len(line)
+                yield entry
 
 
 def read_record(path: Path) -> list[Entry]:
@@ -108,16 +146,7 @@ def read_record(path: Path) -> list[Entry]:
         OSError: the file cannot be read.
         ValueError: another line is invalid; the message contains its number.
     """
-    entries = []
-    lines = path.read_text(encoding="utf-8").splitlines(keepends=True)
-    for number, line in enumerate(lines, 1):
-        try:
-            entries.append(Entry.of_json(line))
-        except ValueError as e:
-            if number == len(lines) and not line.endswith("\n"):
-                break
-            raise ValueError(f"{path}:{number}: {e}") from e
-    return sorted(entries, key=lambda entry: entry.time)
+    return sorted(RecordReader(path).new(), key=lambda entry: entry.time)
 
 
 def leading_role(actors: Mapping[str, Collection[str]], in_rounds: Container[str]) -> str:
@@ -147,3 +176,9 @@ def _plain(value: Any) -> Any:
         return value
     item = getattr(value, "item", None)  # a number of numpy or torch
     return item() if callable(item) and getattr(value, "ndim", 1) == 0 else str(value)
+
+
+def _all_plain(value: Any) -> Any:
+    if isinstance(value, Mapping):
+        return {_plain(key): _all_plain(each) for key, each in value.items()}
+    return [_all_plain(each) for each in value] if isinstance(value, list | tuple) else _plain(value)

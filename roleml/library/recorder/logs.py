@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import threading
+import time
 from collections.abc import Iterable
 from operator import methodcaller
 from pathlib import Path
@@ -16,6 +17,7 @@ from roleml.core.role.channels import EventHandler
 from roleml.core.role.elements import Element
 from roleml.core.role.types import Args, Payloads
 from roleml.library.recorder.entries import checked_time
+from roleml.library.recorder.writers import open_to_append
 
 __all__ = ["LOGS", "LogFile", "LogLine", "LogRecorder", "read_logs"]
 
@@ -34,13 +36,18 @@ class LogLine(NamedTuple):
     logger: str
     text: str
 
+    @property
+    def is_warning(self) -> bool:
+        """True for warnings and errors."""
+        return self.level in ("WARNING", "ERROR", "CRITICAL")
+
     def to_json(self) -> str:
         return json.dumps(self._asdict())
 
     @staticmethod
     def of_event(source: RoleInstanceID, args: Args) -> list[LogLine]:
         """Parse an event with records. Raises ValueError, KeyError or TypeError if it is invalid."""
-        return [
+        lines = [
             LogLine(
                 checked_time(each["time"]),
                 source.actor_name,
@@ -50,6 +57,12 @@ class LogLine(NamedTuple):
             )
             for each in args["records"]
         ]
+        if dropped := args.get("dropped"):
+            text = f"{dropped} lines are missing here: the actor logs faster than it may send"
+            lines.append(
+                LogLine(lines[-1].time if lines else time.time(), source.actor_name, "INFO", "roleml", text)
+            )
+        return lines
 
 
 class LogFile:
@@ -64,7 +77,7 @@ class LogFile:
         with self._lock:
             if self._file is None:
                 folder.mkdir(parents=True, exist_ok=True)
-                self._file = (folder / LOGS).open("a", encoding="utf-8", buffering=1)
+                self._file = open_to_append(folder / LOGS)
             self._file.write(text)
 
     def close(self) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -22,6 +23,7 @@ __all__ = ["MOST_METRICS", "Member", "OnProgress", "Progress", "Step", "Tracker"
 MOST_METRICS = 3
 #: The number of last steps to remember for each role.
 _KEPT_STEPS = 64
+_KEPT_WARNINGS = 100
 
 
 class Step(NamedTuple):
@@ -58,6 +60,8 @@ class Progress:
     steps: Sequence[Step] = ()
     members: Sequence[Member] = ()
     finished: bool = False
+    #: the first different warnings in the logs of a simulation
+    warnings: Sequence[str] = ()
 
     @property
     def metrics(self) -> list[str]:
@@ -70,6 +74,12 @@ class Progress:
         if not self.steps and self.total is None:
             return ""
         return f"{self.unit} {self.done:g}" + ("" if self.total is None else f"/{self.total:g}")
+
+    def some_members(self, number: int) -> list[Member]:
+        """Return up to this number of members, in their order. Busy ones are preferred."""
+        busy = [i for i, member in enumerate(self.members) if member.busy][:number]
+        chosen = list(dict.fromkeys([*busy, *range(len(self.members))[:number]]))[:number]
+        return [self.members[i] for i in sorted(chosen)]
 
     def __str__(self) -> str:
         """Return the progress in one line, as for a log."""
@@ -99,13 +109,15 @@ OnProgress = Callable[[Progress], object]
 class _Logged:
     """The entries of all roles with one name."""
 
-    sources: dict[str, Entry | None] = field(default_factory=dict)
+    sources: set[str] = field(default_factory=set)
     #: the entries of each step, by actor
     steps: dict[float, dict[str, Entry]] = field(default_factory=dict)
     #: the last step of each actor
     last: dict[str, float] = field(default_factory=dict)
     total: float | None = None
     in_rounds: bool = False
+    #: the steps that have not changed since they were summed up
+    summed: dict[float, Step] = field(default_factory=dict)
 
     def add(self, entry: Entry) -> None:
         actor = entry.source.actor_name
@@ -113,12 +125,20 @@ class _Logged:
         step = before + 1 if entry.step_number is None else entry.step_number
         if step < before:  # a new run
             self.steps.clear()
-        self.last[actor], self.sources[actor] = step, entry
+        self.last[actor] = step
+        self.sources.add(actor)
         self.steps.setdefault(step, {})[actor] = entry
-        if len(self.steps) > _KEPT_STEPS:
-            del self.steps[min(self.steps)]
-        self.total = dict(entry.numbers()).get(STEPS, self.total)
+        self.summed.pop(step, None)
+        if len(self.steps) > 2 * _KEPT_STEPS:
+            self.steps = dict(sorted(self.steps.items())[-_KEPT_STEPS:])
+        if STEPS in entry.values:
+            self.total = dict(entry.numbers()).get(STEPS, self.total)
         self.in_rounds = self.in_rounds or PARTICIPANTS in entry.values
+
+    def last_steps(self) -> list[Step]:
+        numbers = sorted(self.steps)[-_KEPT_STEPS:]
+        self.summed = {each: self.summed.get(each) or _step(each, self.steps[each]) for each in numbers}
+        return list(self.summed.values())
 
 
 class Tracker:
@@ -128,9 +148,15 @@ class Tracker:
         self._lock = threading.Lock()
         self._began_s = time.monotonic()
         self._arrived_s = self._began_s
-        self._roles: dict[str, _Logged] = {}
-        self._actors: dict[str, bool] = {}
+        self._roles: defaultdict[str, _Logged] = defaultdict(_Logged)
+        self._actors: set[str] = set()
         self._busy: set[str] = set()
+        self._warnings: dict[str, None] = {}
+        #: Thousands of members are shown again and again, so only those that have changed are made anew.
+        self._shown: dict[str, Member] = {}
+        self._shown_of: object = None
+        self._changed: set[str] = set()
+        self._latest: dict[str, Entry] = {}
 
     def begin(self) -> None:
         """Count the time from now."""
@@ -139,33 +165,48 @@ class Tracker:
     def expect(self, source: RoleInstanceID) -> None:
         """Expect metrics of a role instance."""
         with self._lock:
-            self._roles.setdefault(source.instance_name, _Logged()).sources.setdefault(source.actor_name)
+            self._roles[source.instance_name].sources.add(source.actor_name)
 
     def add(self, entry: Entry) -> None:
         """Add metrics that were logged now."""
         with self._lock:
-            self._roles.setdefault(entry.source.instance_name, _Logged()).add(entry)
-            self._busy.add(entry.source.actor_name)
+            self._roles[entry.source.instance_name].add(entry)
+            actor = entry.source.actor_name
+            self._latest[actor] = entry
+            self._busy.add(actor)
+            self._changed.add(actor)
             self._arrived_s = time.monotonic()
 
     def update(self, reports: Mapping[str, Mapping[str, Any]]) -> None:
         """Use new reports of all actors. They show who is busy."""
         working = {name: _own_roles(report) for name, report in reports.items()}
+        self.set_actors(name for name, roles in working.items() if roles)
+        self.set_busy(name for name, roles in working.items() if any(role["executing"] for role in roles))
+
+    def set_actors(self, names: Iterable[str]) -> None:
+        """Set the actors that work for the run. They are its members as long as there are no metrics."""
         with self._lock:
-            self._actors = {name: bool(roles) for name, roles in working.items()}
-            self._busy = {name for name, roles in working.items() if any(role["executing"] for role in roles)}
+            self._actors, self._shown_of = set(names), None
+
+    def set_busy(self, names: Iterable[str]) -> None:
+        """Set the actors that are busy."""
+        with self._lock:
+            before, self._busy = self._busy, set(names)
+            self._changed |= before ^ self._busy
+
+    def warn(self, text: str) -> None:
+        """Add a warning."""
+        if len(self._warnings) < _KEPT_WARNINGS:  # without the lock, since a finaliser may log under it
+            self._warnings[text] = None
 
     def now(self, *, finished: bool = False) -> Progress:
         """Return the current progress."""
         with self._lock:
             elapsed_s = time.monotonic() - self._began_s
             leading = self._leading()
+            members, warnings = self._members(leading), tuple(self._warnings.copy())
             if leading is None:
-                members = self._members(name for name, works in self._actors.items() if works)
-                return Progress(elapsed_s, members=members, finished=finished)
-            others = [role for role in self._roles.values() if role is not leading]
-            followers = {name for role in others for name in role.sources}
-            steps = [_step(number, leading.steps[number]) for number in sorted(leading.steps)]
+                return Progress(elapsed_s, members=members, finished=finished, warnings=warnings)
             done = min(leading.last.values())  # all actors have completed this step
             return Progress(
                 elapsed_s,
@@ -173,8 +214,9 @@ class Tracker:
                 done=done,
                 total=leading.total,
                 left_s=self._left_s(leading, done),
-                steps=[step for step in steps if step.metrics or step.seconds],
-                members=self._members(followers or leading.sources),
+                steps=[step for step in leading.last_steps() if step.metrics or step.seconds],
+                members=members,
+                warnings=warnings,
                 finished=finished,
             )
 
@@ -192,12 +234,20 @@ class Tracker:
         pace_s = (times[1] - times[0]) / (done - first)
         return max(0.0, pace_s * (role.total - done) - (time.monotonic() - self._arrived_s))
 
-    def _members(self, names: Iterable[str]) -> list[Member]:
-        latest = {name: entry for role in self._roles.values() for name, entry in role.sources.items()}
-        return [
-            Member(name, name in self._busy, next(iter(_metrics(latest.get(name)).values()), None))
-            for name in sorted(names, key=lambda name: (len(name), name))  # client2 before client10
-        ]
+    def _members(self, leading: _Logged | None) -> list[Member]:
+        shown_of = [(role is leading, len(role.sources)) for role in self._roles.values()]
+        if shown_of != self._shown_of:
+            others = {name for role in self._roles.values() if role is not leading for name in role.sources}
+            names = self._actors if leading is None else others or leading.sources
+            ordered = sorted(sorted(names), key=len)  # client2 before client10
+            self._shown = {name: self._shown.get(name) or self._member(name) for name in ordered}
+            self._shown_of = shown_of
+        self._shown.update({name: self._member(name) for name in self._changed if name in self._shown})
+        self._changed.clear()
+        return list(self._shown.values())
+
+    def _member(self, name: str) -> Member:
+        return Member(name, name in self._busy, next(iter(_metrics(self._latest.get(name)).values()), None))
 
 
 def _own_roles(report: Mapping[str, Any]) -> list[Mapping[str, Any]]:

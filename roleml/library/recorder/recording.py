@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-import json
 import logging
+import math
 import os
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack
+from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -16,29 +18,23 @@ from typing import Any
 from roleml.core.actor.actor import BaseActor
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.context import ActorProfile, Context, RoleInstanceID
-from roleml.core.logs import warn_once
 from roleml.core.role.metrics import METRICS
 from roleml.library.recorder.base import MetricsRecorder
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogRecorder
-from roleml.library.recorder.progress import OnProgress, Tracker
+from roleml.library.recorder.progress import OnProgress
+from roleml.library.recorder.record import ACTORS, SURVEY_S, Record
 from roleml.library.recorder.writers import DEFAULT_FORMATS
 from roleml.messaging.exceptions import MessagingError
-from roleml.shared.system_errors import explain, require_writable
 
 __all__ = ["ACTORS", "Recording"]
 
 logger = logging.getLogger("roleml.recorder")
 
-ACTORS = "actors.json"
-"""The file with the last report of each actor, and the start and end time of the recording."""
 ROLE = "recorder"
+#: The time without any new entry after which the remaining ones count as missing.
 LAST_ENTRIES_S = 5.0
-POLL_S = 0.01
-#: The interval at which progress is shown.
-SHOW_S = 0.25
-#: The shortest interval between two surveys of all actors, and the maximum share of time that they may take.
-SURVEY_S, SURVEY_SHARE = 1.0, 0.05
+POLL_S, LONGEST_POLL_S = 0.01, 0.5
 
 
 class Recording:
@@ -48,10 +44,8 @@ class Recording:
     needed, and then :meth:`finish`. A thread of the recording looks for new roles of these actors, and
     updates their reports.
 
-    Args:
-        folder: the folder for the files; with None, nothing is written.
-        on_progress: called with the progress, several times per second, in a thread of the recording. After
-            :meth:`finish`, it is called once more.
+    If entries are missing at the end, the log and the folder say so: see `gaps_of`. For ``folder``,
+    ``on_progress`` and ``on_entry``, see `Record`.
 
     Raises:
         MsgConnectionError: the broker cannot be used, or has an actor with this ``name`` already.
@@ -66,154 +60,167 @@ class Recording:
         *,
         name: str | None = None,
         on_progress: OnProgress | None = None,
+        on_entry: Callable[[Entry], object] | None = None,
     ) -> None:
         self.folder = folder
-        self._tracker = Tracker()
-        self._on_progress = on_progress or (lambda progress: None)
-        self._recorder = _Recorder(str(folder), formats if folder else (), self._tracker.add)
+        self._record = Record(folder, formats, on_progress=on_progress, on_entry=on_entry)
         self.actor = BaseActor(Context.build(ActorProfile(name or f"recorder-{os.getpid()}")), broker=broker)
-        self._began = time.time()
         self._lock = threading.RLock()  # held while actors are asked for reports
+        self._begun = False
         self._names: set[str] = set()
-        self._reports: dict[str, Any] = {}
-        self._before: dict[RoleInstanceID, int] = {}
+        self._silent: set[str] = set()
+        self._counts: dict[RoleInstanceID, _Count] = {}
         self._logged: set[str] = set()
-        self._ended = threading.Event()
-        self._thread = threading.Thread(target=self._watch, name="roleml-recording", daemon=True)
+        self._stack = ExitStack()
 
     def __enter__(self) -> Recording:
-        with ExitStack() as on_error:
-            on_error.callback(self.actor.stop)
-            self.actor.add_role(ROLE, self._recorder)
-            if self.folder is not None:
-                require_writable(self.folder)
-                self.actor.add_role("logs", LogRecorder(str(self.folder)))
+        with ExitStack() as stack:
+            files = stack.enter_context(ExitStack())  # they are closed after the last handler
+            stack.callback(self.actor.stop)
+            stack.callback(self._record.stop_watching)
+            files.enter_context(self._record)
+            self.actor.add_role(ROLE, _Recorder(self._record))
+            if self._record.folder is not None:
+                self.actor.add_role("logs", LogRecorder(str(self._record.folder)))
             self.actor.start()
-            self._write()
-            self._thread.start()
-            on_error.pop_all()
+            self._stack = stack.pop_all()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._ended.set()
-        try:
-            self._thread.join()
-        finally:
-            self.actor.stop()
+        self._stack.close()
 
     @property
     def sources(self) -> Collection[RoleInstanceID]:
         """The role instances whose metrics are recorded."""
-        return self._before.keys()
+        return self._counts.keys()
 
     @property
     def entries(self) -> int:
         """The number of entries that were written."""
-        return self._recorder.number
+        return self._record.numbers.total()
 
     def follow(self, actors: Collection[str], timeout_s: float = 5.0) -> None:
         """Start to record the roles of these actors that log metrics. Nothing is missed after this returns.
 
-        Actors that do not answer in time are asked again later. An actor that goes offline and returns is
-        still recorded.
+        This waits for all of them, however many there are, unless none has answered for ``timeout_s``.
+        Silent actors are asked again later. An actor that goes offline and returns is still recorded.
         """
         with self._lock:
-            if not self._names:
-                self._began = time.time()
-                self._tracker.begin()
             self._names.update(actors)
-            self._look(actors, timeout_s)
-        deadline_s, pause_s = time.monotonic() + timeout_s, POLL_S
-        while self._not_subscribed() and time.monotonic() < deadline_s:
-            time.sleep(pause_s)
-            pause_s *= 2  # with thousands of actors, looking takes longer than subscribing
+            new = self._look(actors, timeout_s)
+        _wait_for_none(lambda: self._not_subscribed(new), timeout_s)
+        if not self._begun:
+            self._begun = True
+            self._record.begin(len(actors), self._survey)
 
     def finish(self, timeout_s: float = 5.0) -> None:
         """Wait for all metrics that were logged until now, and write the report of each actor.
 
         For an actor that is offline, this is its last known report.
         """
-        self._ended.set()
-        self._thread.join()
-        reports = self._ask(self._reports, timeout_s)
-        due: dict[RoleInstanceID, int] = {}
-        for source, before in self._before.items():
-            role = reports.get(source.actor_name, {}).get("roles", {}).get(source.instance_name, {})
-            due[source] = role.get("events", {}).get(METRICS, 0) - before
-        if not self._recorder.wait_for(due, LAST_ENTRIES_S):
-            logger.warning("the last metrics may be missing in %s", self.folder)
-        self._write(ended=time.time())
-        self._on_progress(self._tracker.now(finished=True))
+        self._record.stop_watching()
+        self._look(self._names, timeout_s)
+        due = Counter({source: count.due for source, count in self._counts.items()})
+        _wait_for_none(lambda: sum((due - self._record.numbers).values()), LAST_ENTRIES_S)
+        early = Counter({source: count.early for source, count in self._counts.items()})
+        if missing := due - self._record.numbers + early:
+            expected = missing.total() + self.entries
+            self._record.add_gap(f"it lacks {missing.total()} of {expected} entries, from {_some(missing)}")
+        if self._silent:
+            self._record.add_gap(f"{_some(self._silent)} did not answer at the end, and may have logged more")
+        self._record.finish({})
 
-    def _watch(self) -> None:
-        """Show the progress, and survey the actors, until the recording ends."""
-        next_s = 0.0
-        while not self._ended.wait(SHOW_S):
-            began_s = time.monotonic()
-            if began_s >= next_s:
-                try:
-                    with self._lock:
-                        self._look(self._names, SURVEY_S)
-                except MessagingError as error:
-                    logger.warning("cannot ask the actors for their reports: %s", error)
-                try:
-                    self._write()
-                except OSError as error:  # `finish` raises it, if it lasts
-                    warn_once(logger, f"the reports of the actors are not recorded: {explain(error)}")
-                took_s = time.monotonic() - began_s
-                next_s = began_s + max(SURVEY_S, took_s / SURVEY_SHARE)
-            self._on_progress(self._tracker.now())
+    def _survey(self) -> None:
+        try:
+            with self._lock:
+                self._look(self._names, SURVEY_S)
+        except MessagingError as error:
+            logger.warning("cannot ask the actors for their reports: %s", error)
 
-    def _look(self, actors: Collection[str], timeout_s: float) -> None:
-        """Ask for reports, and subscribe to roles that are new."""
-        logged, recorded = list[RoleInstanceID](), list[RoleInstanceID]()
+    def _look(self, actors: Collection[str], timeout_s: float) -> list[RoleInstanceID]:
+        """Ask for reports, and subscribe to roles that are new. Return all sources of these actors."""
+        logged, recorded, sources = list[RoleInstanceID](), list[RoleInstanceID](), []
         for name, report in self._ask(actors, timeout_s).items():
             if self.folder is not None and report["log_remote"] and name not in self._logged:
                 self._logged.add(name)
                 logged.append(RoleInstanceID(name, NATIVE_ROLE_NAME))
             for role, told in report["roles"].items():
-                source = RoleInstanceID(name, role)
-                if METRICS in told["events"] and source not in self._before:
-                    self._before[source] = told["events"][METRICS]
-                    self._tracker.expect(source)
+                source, emitted = RoleInstanceID(name, role), told["events"].get(METRICS)
+                if emitted is None:
+                    continue
+                if source not in self._counts:
+                    self._counts[source] = _Count(report["pid"], emitted, early=emitted if self._begun else 0)
+                    self._record.tracker.expect(source)
                     recorded.append(source)
+                self._counts[source].update(report["pid"], emitted)
+                sources.append(source)
         for relationship, members in (("logged", logged), ("recorded", recorded)):
             if members:
                 self.actor.ctx.relationships.add_to_relationship(relationship, *members)
+        return sources
 
-    def _not_subscribed(self) -> set[str]:
-        return set(map(str, list(self._before))) - {
-            subscription["source"] for subscription in self.actor.report()["subscriptions"]
-        }
-
-    def _write(self, **more: float) -> None:
-        """Write the reports. The file is replaced at once, because others may read it during the run."""
-        if self.folder is None:
-            return
-        self.folder.mkdir(parents=True, exist_ok=True)
-        written = {"began": self._began, **more, "actors": self._reports}
-        new = self.folder / f"{ACTORS}.new"
-        new.write_text(json.dumps(written, indent=1) + "\n", encoding="utf-8")
-        new.replace(self.folder / ACTORS)
+    def _not_subscribed(self, sources: Collection[RoleInstanceID]) -> int:
+        return len(set(map(str, sources)) - {each["source"] for each in self.actor.report()["subscriptions"]})
 
     def _ask(self, actors: Collection[str], timeout_s: float) -> dict[str, Any]:
-        with self._lock:
-            answers = self.actor.reports_of(sorted(actors), timeout_s)
-            found = {name: answer for name, answer in answers.items() if isinstance(answer, dict)}
-            self._reports |= found
-            self._tracker.update(self._reports)
+        """Return the reports of the actors. Wait as long as answers arrive."""
+        found: dict[str, Any] = {}
+        silent = sorted(actors)
+        while silent:
+            answers = self.actor.reports_of(silent, timeout_s)
+            found |= {name: answer for name, answer in answers.items() if isinstance(answer, dict)}
+            silent = [name for name, answer in answers.items() if answer is None]
+            if len(silent) == len(answers):
+                break
+        self._silent = set(silent)
+        self._record.add_reports(found)
+        self._record.tracker.update(self._record.reports)
         return found
 
 
-class _Recorder(MetricsRecorder):
-    """A recorder that also passes on each entry."""
+@dataclass
+class _Count:
+    """The number of entries that a source has logged, according to its reports."""
 
-    def __init__(self, folder: str, formats: Sequence[str], then: Callable[[Entry], object]) -> None:
-        super().__init__(folder, formats)
-        self._then = then
+    pid: int
+    #: by the process of the last report
+    emitted: int
+    #: during the recording, but before the source was found
+    early: int
+    #: since the source was found
+    due: int = 0
+
+    def update(self, pid: int, emitted: int) -> None:
+        restarted = pid != self.pid or emitted < self.emitted
+        self.due += emitted if restarted else emitted - self.emitted
+        self.pid, self.emitted = pid, emitted
+
+
+class _Recorder(MetricsRecorder):
+    """A recorder that writes to a `Record`."""
+
+    def __init__(self, record: Record) -> None:
+        super().__init__(str(record.folder), ())
+        self._record = record
 
     def write(self, entry: Entry) -> None:
-        self._then(entry)
-        super().write(entry)
+        self._record.add(entry)
+        super().write(entry)  # without formats, it only counts
+
+
+def _wait_for_none(remaining: Callable[[], int], timeout_s: float) -> None:
+    """Wait until nothing remains, or until the number has not fallen for `timeout_s`."""
+    least, end_s, pause_s = math.inf, math.inf, POLL_S
+    while number := remaining():
+        if number < least:
+            least, end_s = number, time.monotonic() + timeout_s
+        elif time.monotonic() >= end_s:
+            return
+        time.sleep(pause_s)
+        pause_s = min(2 * pause_s, LONGEST_POLL_S)  # with thousands of actors, looking takes long
+
+
+def _some(names: Collection[object]) -> str:
+    return ", ".join(sorted(map(str, names))[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")

@@ -3,16 +3,41 @@
 from __future__ import annotations
 
 import csv
+import io
+import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import IO, Any, Protocol
 
 from roleml.library.recorder.entries import RECORD, Entry
+from roleml.shared.printable import as_cell
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["DEFAULT_FORMATS", "FORMATS", "CSVWriter", "JSONLinesWriter", "Writer", "Writers"]
+__all__ = [
+    "DEFAULT_FORMATS",
+    "FORMATS",
+    "CSVWriter",
+    "JSONLinesWriter",
+    "Writer",
+    "Writers",
+    "open_to_append",
+]
 
 DEFAULT_FORMATS = ("jsonl", "csv")
+
+
+def open_to_append(path: Path) -> IO[str]:
+    """Open a file of lines at its end. A last line that a killed process left incomplete is removed."""
+    with path.open("a+b") as file:
+        size = file.seek(0, os.SEEK_END)
+        end, found = size, -1
+        while end and found < 0:
+            begin = file.seek(max(0, end - io.DEFAULT_BUFFER_SIZE))
+            found = file.read(end - begin).rfind(b"\n")
+            end = begin + found + 1
+        if end < size:
+            file.truncate(end)
+    return path.open("a", encoding="utf-8", errors="backslashreplace", newline="", buffering=1)
 
 
 class Writer(Protocol):
@@ -27,7 +52,7 @@ class JSONLinesWriter:
     """`record.jsonl`: one JSON object per line."""
 
     def __init__(self, folder: Path) -> None:
-        self._file = (folder / RECORD).open("a", encoding="utf-8", buffering=1)
+        self._file = open_to_append(folder / RECORD)
 
     def write(self, entry: Entry) -> None:
         self._file.write(entry.to_json() + "\n")
@@ -44,18 +69,18 @@ class CSVWriter:
 
     def __init__(self, folder: Path) -> None:
         path = folder / "record.csv"
-        new = not path.exists()
-        self._file: IO[str] = path.open(
-            "a", encoding="utf-8", errors="backslashreplace", newline="", buffering=1
-        )
+        self._file = open_to_append(path)
         self._rows = csv.writer(self._file, lineterminator="\n")
-        if new:
+        if not self._file.tell():
             self._rows.writerow(["time", "source", "step", "name", "value"])
 
     def write(self, entry: Entry) -> None:
-        step = "" if entry.step is None else entry.step
-        for name, value in entry.numbers():
-            self._rows.writerow([entry.time, entry.source, step, name, value])
+        head = [
+            entry.time,
+            as_cell(str(entry.source)),
+            "" if entry.step is None else as_cell(str(entry.step)),
+        ]
+        self._rows.writerows([*head, as_cell(str(name)), value] for name, value in entry.numbers())
 
     def close(self) -> None:
         self._file.close()

@@ -69,3 +69,17 @@ def test_an_application_without_metrics_shows_its_busy_actors() -> None:
 
 def test_durations_are_formatted_like_a_clock() -> None:
     assert [clock(seconds) for seconds in (0.4, 59.6, 3599, 3600)] == ["0:00", "1:00", "59:59", "1:00:00"]
+
+
+def test_only_what_has_changed_is_calculated_again() -> None:
+    found = tracker(
+        (101, "a/peer", 1, {"loss": 1.0}),
+        (101, "b/peer", 1, {"loss": 3.0}),
+        (102, "a/peer", 2, {"loss": 1.0}),
+    )
+    before = found.now()
+    found.add(Entry(103, rml.RoleInstanceID("b", "peer"), 2, {"loss": 2.0}))
+    after = found.now()
+    assert after.steps[0] is before.steps[0]
+    assert after.members[0] is before.members[0]
+    assert (after.steps[1].metrics, after.members[1].metric) == ({"loss": 1.5}, 2.0)

@@ -1,0 +1,73 @@
+"""The metrics, logs and activity of the simulated actors in one process, on their way to the record.
+
+No message and no subscription is needed for them. So nothing can be missed, and idle actors cost nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Container
+from typing import Any
+
+from roleml.core.actor.log_forwarding import is_forwarded, line_of
+from roleml.core.logs import Sink, active_actor, let_pass
+from roleml.library.recorder.entries import Entry
+from roleml.library.recorder.logs import LogLine
+from roleml.messaging.server import Pace, Request
+
+__all__ = ["Feed", "Logged"]
+
+#: Called with each entry of metrics and each line of a log, in the thread that logs it.
+Logged = Callable[[Entry | LogLine], object]
+
+
+class Feed(Sink):
+    """A logging handler that also takes metrics. It passes both on between :meth:`open` and :meth:`end`."""
+
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+        #: true if metrics also stay in memory, for the outcome of the run
+        self.keeps_metrics = True
+        self._logged: Logged | None = None
+        self._actors: Container[str] = ()
+        self._handling: dict[object, str] = {}  # without a lock: each use is a single operation
+
+    def open(self, logged: Logged, actors: Container[str]) -> None:
+        """Begin to pass on all metrics, and the warnings of these actors."""
+        self._logged, self._actors = logged, actors
+        logging.getLogger("roleml").addHandler(self)
+
+    def include_info(self) -> None:
+        """Pass on the logs from the level INFO."""
+        self.setLevel(logging.INFO)
+        let_pass()
+
+    def end(self) -> None:
+        """Pass on nothing more."""
+        self._logged = None
+        logging.getLogger("roleml").removeHandler(self)
+        let_pass()
+
+    def add(self, item: Entry | LogLine) -> None:
+        if (logged := self._logged) is not None:
+            logged(item)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if is_forwarded(record) and (actor := active_actor() or "") in self._actors:
+            try:
+                self.add(LogLine(actor=actor, **line_of(record)))
+            except (TypeError, ValueError):  # the arguments do not fit the message
+                self.handleError(record)
+
+    def pace(self, pace: Pace, request: Request, work: Callable[[], Any]) -> Any:
+        """Run a handler, and count its actor as busy."""
+        key = object()
+        self._handling[key] = request.target[0]
+        try:
+            return pace(request, work)
+        finally:
+            del self._handling[key]
+
+    def busy(self) -> set[str]:
+        """Return the actors with a running handler."""
+        return set(self._handling.copy().values())

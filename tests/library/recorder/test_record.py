@@ -1,0 +1,128 @@
+"""A record is whole, or says that it is not."""
+
+from __future__ import annotations
+
+import csv
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import roleml.essentials as rml
+from roleml.library.recorder import recording as module
+from roleml.library.recorder.entries import RECORD, Entry, RecordReader, read_record
+from roleml.library.recorder.record import Record, gaps_of
+from roleml.library.recorder.recording import Recording
+from tests.actors import DEADLINE_S, Actors, at
+
+
+class Learner(rml.Role):
+    metrics = rml.Metrics()
+
+
+@pytest.fixture
+def actors() -> Iterator[Actors]:
+    actors = Actors()
+    yield actors
+    actors.stop()
+
+
+def test_a_recording_waits_as_long_as_actors_answer(
+    actors: Actors, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    roles = {f"c{i}": Learner() for i in range(4)}
+    for name, role in roles.items():
+        actors.start(name, {"learner": role})
+    with Recording(actors.broker, tmp_path) as recording:
+        ask = recording.actor.reports_of
+
+        def only_one_in_time(names: list[str], _: float) -> Any:
+            return dict.fromkeys(names) | ask(names[:1], DEADLINE_S)
+
+        monkeypatch.setattr(recording.actor, "reports_of", only_one_in_time)
+        recording.follow(roles)
+        for role in roles.values():
+            role.metrics.log(1, loss=1.0)
+        recording.finish()
+    assert (len(read_record(tmp_path / RECORD)), gaps_of(tmp_path)) == (4, [])
+
+
+def test_lost_entries_and_those_of_a_late_actor_are_counted(
+    actors: Actors, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(module, "LAST_ENTRIES_S", 0.01)
+    first, late, arrived = Learner(), Learner(), threading.Event()
+    actors.start("first", {"learner": first})
+    with Recording(actors.broker, tmp_path, on_entry=lambda _: arrived.set()) as recording:
+        recording.follow(["first"])
+        first.metrics.log(1, loss=threading.Lock())  # cannot be sent
+        first.metrics.log(2, loss=1.0)
+        actors.start("late", {"learner": late})
+        late.metrics.log(1, loss=1.0)
+        recording.follow(["first", "late"])
+        assert arrived.wait(DEADLINE_S)
+        recording.finish()
+    assert gaps_of(tmp_path) == ["it lacks 2 of 3 entries, from first/learner, late/learner"]
+    assert "the record is not whole: it lacks 2 of 3" in caplog.text
+
+
+def test_a_silent_actor_is_a_gap(actors: Actors, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Recording(actors.broker, tmp_path) as recording:
+        monkeypatch.setattr(recording.actor, "reports_of", lambda names, _: dict.fromkeys(names))
+        recording.follow(["frozen"])
+        recording.finish()
+    assert gaps_of(tmp_path) == ["frozen did not answer at the end, and may have logged more"]
+
+
+def test_entries_that_cannot_be_written_are_one_gap(tmp_path: Path) -> None:
+    (tmp_path / RECORD).mkdir()
+    with Record(tmp_path) as record:
+        for step in (1, 2):
+            record.add(Entry(1.0, at("a/b"), step, {}))
+    (gap,) = gaps_of(tmp_path)
+    assert gap.startswith("metrics of b could not be written: ")
+
+
+def test_a_record_continues_after_a_process_was_killed_within_a_line(tmp_path: Path) -> None:
+    first, second = (Entry(float(step), at("a/b"), step, {}) for step in (1, 2))
+    (tmp_path / RECORD).write_text(first.to_json() + '\n{"ti')
+    with Record(tmp_path) as record:
+        record.add(second)
+    assert read_record(tmp_path / RECORD) == [first, second]
+
+
+def test_a_display_that_fails_does_not_end_the_run(caplog: pytest.LogCaptureFixture) -> None:
+    with Record(None, on_progress=lambda _: 1 / 0) as record:
+        record.show()
+        record.finish({})
+    assert caplog.text.count("the progress is no longer shown") == 1
+
+
+def test_a_growing_record_yields_each_entry_once(tmp_path: Path) -> None:
+    entries = [Entry(1.0, at("a/b"), step, {}) for step in range(3)]
+    text, reader, found = (
+        "".join(each.to_json() + "\n" for each in entries),
+        RecordReader(tmp_path / RECORD),
+        [],
+    )
+    for end in range(len(text) + 1):
+        (tmp_path / RECORD).write_text(text[:end])
+        found += reader.new()
+    assert found == entries
+
+
+def test_a_spreadsheet_takes_names_for_text(tmp_path: Path) -> None:
+    names = {
+        "=1+1": "'=1+1",
+        "-log p": "'-log p",
+        " @A1": "' @A1",
+        "a;=1": "a;'=1",
+        "a\r=1": r"a\r=1",
+        "a, b": "a, b",
+    }
+    with Record(tmp_path) as record:
+        record.add(Entry(1.0, at("-a/b"), -1, dict.fromkeys(names, -0.5)))
+    _, *rows = csv.reader((tmp_path / "record.csv").read_text().splitlines())
+    assert rows == [["1.0", "'-a/b", "-1", cell, "-0.5"] for cell in names.values()]
