@@ -6,7 +6,7 @@ No message and no subscription is needed for them. So nothing can be missed, and
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Container
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from roleml.core.actor.log_forwarding import is_forwarded, line_of
@@ -29,11 +29,11 @@ class Feed(Sink):
         #: true if metrics also stay in memory, for the outcome of the run
         self.keeps_metrics = True
         self._logged: Logged | None = None
-        self._actors: Container[str] = ()
+        self._actors: Mapping[str, bool] = {}
         self._handling: dict[object, str] = {}  # without a lock: each use is a single operation
 
-    def open(self, logged: Logged, actors: Container[str]) -> None:
-        """Begin to pass on all metrics, and the warnings of these actors."""
+    def open(self, logged: Logged, actors: Mapping[str, bool]) -> None:
+        """Begin to pass on metrics and warnings. `actors` tells for each one whether its log is included."""
         self._logged, self._actors = logged, actors
         logging.getLogger("roleml").addHandler(self)
 
@@ -53,7 +53,10 @@ class Feed(Sink):
             logged(item)
 
     def emit(self, record: logging.LogRecord) -> None:
-        if is_forwarded(record) and (actor := active_actor() or "") in self._actors:
+        actor = active_actor()
+        if actor is None or actor not in self._actors:  # such as before the first one is built
+            actor = "simulation"
+        if is_forwarded(record) and self._actors.get(actor, record.levelno >= logging.WARNING):
             try:
                 self.add(LogLine(actor=actor, **line_of(record)))
             except (TypeError, ValueError):  # the arguments do not fit the message

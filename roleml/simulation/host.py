@@ -68,7 +68,7 @@ class Host:
         """
         self._feed.keeps_metrics, self._feeds_logs = keep, logs
         if pass_on:
-            names = {each["name"] for each in self._configs if not logs or each.get("log_remote", True)}
+            names = {each["name"]: not logs or each.get("log_remote", True) for each in self._configs}
             self._feed.open(self.logged, names)
 
     def measure(self, config: Mapping[str, Any]) -> int:

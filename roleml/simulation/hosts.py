@@ -79,6 +79,8 @@ class Hosts:
         self.here.returned, self.here.logged = self._returned, self._logged
 
     def __enter__(self) -> Hosts:
+        for text in self.here.warnings():  # those about the configuration
+            self._record.tracker.warn(text)
         try:
             if self._moved:
                 self._stack.enter_context(_shared_data())
