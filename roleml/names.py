@@ -27,6 +27,8 @@ SHORT_NAMES: dict[str, str] = {
     "lenet5": "roleml.library.models.zoo.lenet_5.LeNet5Model",
     "safetensors": "roleml.library.models.saving.write_safetensors",
     # data in batches
+    "data": "roleml.library.data.data.batches",
+    "table": "roleml.library.data.data.table",
     "digits": "roleml.library.data.digits.digits",
     "mnist": "roleml.library.data.digits.mnist",
     "images": "roleml.library.data.images.images",

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable
-from typing import Any, Literal
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
 
 from roleml.library.data.bases import Dataset
-from roleml.library.data.partition import (
-    check_share,
-    has_classes,
-    split_for_clients,
-    split_for_test,
-)
+from roleml.library.data.cache import Cache
+from roleml.library.data.options import DataOptions, Part, check_part
+from roleml.library.data.partition import check_share, has_classes
+from roleml.library.data.parts import Parts
 from roleml.library.data.templates import XYDataset
 from roleml.library.data.views import (
     DatasetBatchView,
@@ -24,9 +23,11 @@ from roleml.library.data.views import (
 )
 from roleml.library.models.arrays import is_tensor
 
-__all__ = ["as_labels", "combine", "in_batches", "labelled_batches"]
+__all__ = ["as_labels", "combine", "in_batches", "labelled_batches", "sampler_for"]
 
 Array = npt.NDArray[Any]
+
+_divided: Cache[tuple[Array, Parts]] = Cache()
 
 
 def as_labels(y: Any) -> Array:
@@ -77,44 +78,59 @@ def labelled_batches(
     y: Any,
     batch_size: int = 32,
     *,
-    part: Literal["train", "test"] = "train",
+    part: Part = "train",
     client: int | None = None,
     clients: int | None = None,
     alpha: float | None = None,
     seed: int = 0,
     test_fraction: float = 0.2,
+    validation: float = 0.0,
 ) -> DatasetView:
     """Return labelled samples in batches: those for training or for testing, or one client's share of them.
 
     Args:
         x: the samples: an array, a tensor, a list, or a table of pandas.
-        y: their labels: the numbers of their classes, or other numbers, such as prices. A sample may have
-            several labels, in a second dimension.
+        y: their labels: classes, or other numbers, such as prices. The names of classes are numbered in
+            sorted order. A sample may have several labels, in a second dimension.
         part: `test` has `test_fraction` of the samples of each class, `train` the others. Without classes,
             both are drawn at random.
         client: the number of the client, from 0, if there are several `clients`. Their shares are disjoint.
         alpha: makes the classes of the clients differ, as the parameter of a Dirichlet distribution; with
             0.1, a client has few classes. By default, all have similar data.
+        validation: the share of all samples that the part `validation` takes from `train`.
 
     Raises:
         ValueError: an argument is invalid, a label is missing, or there are too few samples.
     """
-    if part not in ("train", "test"):
-        raise ValueError(f"there is no part {part!r}: choose 'train' or 'test'")
+    check_part(part, validation)
     check_share(client, clients, alpha)
-    whole = XYDataset(np.asarray(x) if isinstance(x, list | tuple) else x, _as_classes(as_labels(y)))
-    labels = whole.y
+    whole = XYDataset(np.asarray(x) if isinstance(x, list | tuple) else x, _numbered(y))
+    options = DataOptions(clients=clients, alpha=alpha, seed=seed, test=test_fraction, validation=validation)
+    content = hashlib.sha256(whole.y.tobytes()).digest(), whole.y.shape, whole.y.dtype.str
+    labels, parts = _divided.get(content, vars(options), lambda: _divide(whole.y.copy(), options))
+    chosen = parts.indices(part, client)
+    return _in_order(XYDataset(whole.x[chosen], labels[chosen]), batch_size, part, client, seed)
+
+
+def _numbered(y: Any) -> Array:
+    """Return labels as in `as_labels`, with a number for each name."""
+    try:
+        return as_labels(y)
+    except ValueError:
+        if not all(isinstance(label, str) for label in y):
+            raise
+    numbers = {name: number for number, name in enumerate(sorted(set(y)))}
+    return np.array([numbers[name] for name in y], np.int64)
+
+
+def _divide(labels: Array, options: DataOptions) -> tuple[Array, Parts]:
+    labels, alpha = _as_classes(labels), options.alpha
     if labels.ndim == 1 and np.isnan(labels).any():
         raise ValueError(f"sample {np.isnan(labels).argmax()} has no label; leave out such samples")
     classes = has_classes(labels)
     if alpha is not None and not classes:
         raise ValueError(f"alpha={alpha} divides classes, and these labels have no classes; remove it")
-    train, test = split_for_test(labels, test_fraction)
-    chosen, training = (train, None) if part == "train" else (test, labels[train] if classes else None)
-    if client is not None and clients is not None:
-        shares = split_for_clients(labels[chosen], clients, alpha=alpha, seed=seed, training=training)
-        chosen = chosen[shares[client]]
-    return _in_order(XYDataset(whole.x[chosen], labels[chosen]), batch_size, part, client, seed)
+    return labels, Parts(labels if classes else np.zeros(len(labels), int), options, classes=classes)
 
 
 def in_batches(
@@ -131,15 +147,21 @@ def in_batches(
     return _in_order(dataset, batch_size, part, client, seed)
 
 
-def _in_order(dataset: Dataset, batch_size: int, part: str, client: int | None, seed: int) -> DatasetView:
+def sampler_for(client: int | None, seed: int, *, shuffle: bool) -> Any:
+    """Return the sampler for a client's batches, whose order does not depend on other clients."""
     order = {"type": "random-oneoff", "options": {"seed": 1000 * seed + (client or 0)}}
+    return order if shuffle else "sequential"
+
+
+def _in_order(dataset: Dataset, batch_size: int, part: str, client: int | None, seed: int) -> DatasetView:
+    training = part not in ("validation", "test")
     view = DatasetViewFactory(
         dataset,
         combiner=combine,
         batch_size=batch_size,
         always_combine=True,
-        sampler="sequential" if part == "test" else order,
+        sampler=sampler_for(client, seed, shuffle=training),
     )
     if isinstance(view, DatasetBatchView):
-        view.joins_single = part != "test"
+        view.joins_single = training
     return view

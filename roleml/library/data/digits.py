@@ -13,7 +13,7 @@ import threading
 from collections.abc import Callable
 from functools import lru_cache
 from importlib.resources import files
-from typing import Any, Literal
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
@@ -21,7 +21,9 @@ from sklearn.datasets import load_digits
 from sklearn.model_selection import train_test_split
 
 from roleml.library.data.batches import combine, in_batches
-from roleml.library.data.partition import check_share, describe_labels, split_for_clients
+from roleml.library.data.options import PARTS, DataOptions, Part, check_part
+from roleml.library.data.partition import check_share, describe_labels
+from roleml.library.data.parts import Parts
 from roleml.library.data.reading import read_once
 from roleml.library.data.templates import XYDataset
 from roleml.library.data.views import DatasetView
@@ -39,7 +41,8 @@ class DigitsDataset(XYDataset):
     int64 array of labels 0 to 9.
 
     The parts 'train' and 'test' are disjoint and have the same label proportions. They depend only on
-    `test_fraction`, so all actors of a run use the same ones.
+    `test_fraction`, so all actors of a run use the same ones. The part 'validation' takes the share
+    `validation` of all digits from 'train'.
 
     With `clients`, this is the training share of client number `client` (counted from 0). It is an even share
     of the shuffled training set, or, with `alpha`, a share whose labels are skewed by a Dirichlet
@@ -56,22 +59,20 @@ class DigitsDataset(XYDataset):
 
     def __init__(
         self,
-        part: Literal["train", "test"] = "train",
+        part: Part = "train",
         client: int | None = None,
         clients: int | None = None,
         alpha: float | None = None,
         seed: int = 0,
         test_fraction: float = 0.2,
         as_images: bool = False,
+        validation: float = 0.0,
     ) -> None:
-        if part not in ("train", "test"):
-            raise ValueError(f"unknown part {part!r} of the digits: choose 'train' or 'test'")
+        check_part(part, validation)
         check_share(client, clients, alpha)
         with _making:
             x, y = _read(self.read)
-            chosen = _part(self.read, part, test_fraction)
-            if client is not None and clients is not None:
-                chosen = chosen[_shares(self.read, part, clients, alpha, seed, test_fraction)[client]]
+            chosen = _parts(self.read, clients, alpha, seed, test_fraction, validation).indices(part, client)
         if as_images:
             side = math.isqrt(x.shape[1])
             x = x.reshape(-1, 1, side, side)
@@ -113,20 +114,17 @@ def _read(read: Callable[[], tuple[Images, Labels]]) -> tuple[Images, Labels]:
 
 
 @lru_cache(maxsize=8)
-def _part(read: Any, part: str, test_fraction: float) -> npt.NDArray[np.int64]:
+def _parts(
+    read: Any, clients: int | None, alpha: float | None, seed: int, test: float, validation: float
+) -> Parts:
     _, y = _read(read)
-    train, test = train_test_split(np.arange(len(y)), test_size=test_fraction, stratify=y, random_state=0)
-    return np.sort(train if part == "train" else test)
-
-
-@lru_cache(maxsize=8)
-def _shares(
-    read: Any, part: str, clients: int, alpha: float | None, seed: int, test_fraction: float
-) -> list[npt.NDArray[np.int64]]:
-    """Return the positions of each client's samples in a part."""
-    labels = _read(read)[1][_part(read, part, test_fraction)]
-    training = _read(read)[1][_part(read, "train", test_fraction)] if part == "test" else None
-    return split_for_clients(labels, clients, alpha=alpha, seed=seed, training=training)
+    train, held = train_test_split(np.arange(len(y)), test_size=test, stratify=y, random_state=0)
+    given = np.zeros(len(y), np.int8)
+    given[held] = PARTS.index("test")
+    options = DataOptions(
+        clients=clients, alpha=alpha, seed=seed, test=0, validation=validation * len(y) / len(train)
+    )
+    return Parts(y, options, classes=True, given=given)
 
 
 def digits(batch_size: int = 16, seed: int = 0, **which: Any) -> DatasetView:
@@ -145,7 +143,7 @@ def mnist(batch_size: int = 32, seed: int = 0, **which: Any) -> DatasetView:
 def _in_batches(
     dataset: XYDataset, batch_size: int, seed: int, part: str = "train", client: int | None = None, **_: Any
 ) -> DatasetView:
-    size = 500 if part == "test" else batch_size
+    size = batch_size if part == "train" else 500
     return in_batches(dataset, size, part=part, client=client, seed=seed)
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import gzip
 import math
 import os
+import re
 import struct
 from pathlib import Path
 from typing import Any, Literal
@@ -25,7 +26,7 @@ from roleml.library.data.templates import XYDataset
 __all__ = ["MNISTDataset", "combine", "read_idx"]
 
 _TYPES = {0x08: ">u1", 0x09: ">i1", 0x0B: ">i2", 0x0C: ">i4", 0x0D: ">f4", 0x0E: ">f8"}
-_FILES = {"train": ("train-images", "train-labels"), "test": ("t10k-images", "t10k-labels")}
+_FILES = {"train": "train", "test": "(t10k|test)"}
 
 
 def read_idx(path: str | os.PathLike[str]) -> npt.NDArray[Any]:
@@ -55,7 +56,8 @@ class MNISTDataset(XYDataset):
     """The images and labels in a folder of IDX files, or the share of them that one client owns.
 
     `x` is a float32 array `(n, 1, rows, columns)` scaled to [0, 1], `y` an int64 array `(n,)`. The files
-    have their original names, `train-images-idx3-ubyte` and so on, with or without `.gz`.
+    have their original names, `train-images-idx3-ubyte` and so on, with or without `.gz`. If the folder has
+    several sets, as that of EMNIST does, `name` selects one, such as `letters`.
 
     With `clients`, this is the share of client number `client` (from 0): even, or with labels skewed by a
     Dirichlet distribution of this `alpha`. The shares of one `seed` are disjoint and cover everything.
@@ -77,12 +79,13 @@ class MNISTDataset(XYDataset):
         clients: int | None = None,
         alpha: float | None = None,
         seed: int = 0,
+        name: str = "",
     ) -> None:
         if part not in _FILES:
             raise ValueError(f"unknown part {part!r}: choose 'train' or 'test'")
         check_share(client, clients, alpha)
         # a client with a share is probably not the only one on this machine
-        images, labels = (_read if clients is None else _read_for_all)(os.fspath(root), part)
+        images, labels = (_read if clients is None else _read_for_all)(os.fspath(root), part, name)
         y = labels.astype(np.int64)
         chosen = np.arange(len(y))
         if client is not None and clients is not None:
@@ -90,20 +93,32 @@ class MNISTDataset(XYDataset):
         super().__init__((images[chosen] / np.float32(255)).astype(np.float32)[:, None], y[chosen])
 
 
-def _read(root: str, part: str) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
-    images, labels = (read_idx(_find(Path(root), name)) for name in _FILES[part])
+def _read(root: str, part: str, name: str) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
+    files = [_find(Path(root), part, content, name) for content in ("images", "labels")]
+    images, labels = map(read_idx, files)
+    if labels.ndim == 2 and "idx2" in files[1].name:  # in QMNIST, the other columns describe the writer
+        labels = labels[:, 0]
     if images.ndim != 3 or labels.ndim != 1 or len(images) != len(labels):
         raise ValueError(f"images {images.shape} and labels {labels.shape} in {root} do not match")
-    return images, labels
+    # EMNIST stores its images column by column
+    return images.transpose(0, 2, 1) if files[0].name.startswith("emnist") else images, labels
 
 
 _read_for_all = read_once(_read)
 
 
-def _find(folder: Path, name: str) -> Path:
-    """Return the file whose name begins with `name`. Archives use `-idx3-ubyte` or `.idx3-ubyte`."""
-    pattern = f"{name}[-.]idx[13]-ubyte"
-    found = [*folder.glob(pattern), *folder.glob(f"{pattern}.gz")]
+def _find(folder: Path, part: str, content: str, name: str) -> Path:
+    """Return the file with the images or labels of a part. Archives use `-idx3-ubyte` or `.idx3-ubyte`."""
+    pattern = re.compile(rf"(?:(\w.*)-)?{_FILES[part]}-{content}[-.]idx\d-(ubyte|int)(\.gz)?")
+    matches = (
+        pattern.fullmatch(file.name) for file in sorted(folder.glob("*"), reverse=True) if file.is_file()
+    )
+    found = {
+        match[1] or "": folder / match[0] for match in matches if match and (match[1] or "").endswith(name)
+    }
     if not found:
-        raise FileNotFoundError(f"no file {name}-idx... in {folder}, nor {name}-idx....gz")
-    return found[0]
+        wanted = f"{name}{'-' * bool(name)}{'t10k' if part == 'test' else part}-{content}"
+        raise FileNotFoundError(f"no file {wanted}-idx... in {folder}, nor {wanted}-idx....gz")
+    if len(found) > 1 and name not in found:
+        raise ValueError(f"{folder} has the sets {', '.join(sorted(found))}; choose one with 'name'")
+    return found.get(name) or found.popitem()[1]

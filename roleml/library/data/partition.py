@@ -18,6 +18,7 @@ __all__ = [
     "check_share",
     "count_labels",
     "describe_labels",
+    "generator_of",
     "has_classes",
     "split_alike",
     "split_by_shards",
@@ -37,7 +38,7 @@ def split_evenly(size: int, parts: int, *, seed: int = 0) -> list[Indices]:
     Decentralized Data", AISTATS 2017 (arXiv:1602.05629).
     """
     _check_parts(size, parts)
-    return [np.sort(part) for part in np.array_split(_generator(seed).permutation(size), parts)]
+    return [np.sort(part) for part in np.array_split(generator_of(seed).permutation(size), parts)]
 
 
 def split_by_shards(labels: Any, parts: int, *, shards_per_part: int = 2, seed: int = 0) -> list[Indices]:
@@ -55,7 +56,7 @@ def split_by_shards(labels: Any, parts: int, *, shards_per_part: int = 2, seed: 
             "every shard needs at least one sample"
         )
     # shuffle first; otherwise, the samples of a label would be cut in file order
-    generator = _generator(seed)
+    generator = generator_of(seed)
     shuffled = generator.permutation(len(labels))
     by_label = shuffled[np.argsort(labels[shuffled], kind="stable")]
     shards = np.array_split(by_label, shard_count)
@@ -76,7 +77,7 @@ def split_dirichlet(labels: Any, parts: int, *, alpha: float, seed: int = 0) -> 
     _check_parts(len(labels), parts)
     if not 0 < alpha < np.inf:
         raise ValueError(f"alpha must be positive and finite, not {alpha}: for even parts use split_evenly")
-    generator = _generator(seed)
+    generator = generator_of(seed)
 
     def draw(_: Any) -> npt.NDArray[np.float64]:
         shares = generator.dirichlet(np.full(parts, alpha))
@@ -99,7 +100,7 @@ def split_alike(labels: Any, others: Sequence[Any], *, seed: int = 0) -> list[In
         owned = np.array([np.count_nonzero(other == label) for other in others])
         return owned / owned.sum() if owned.any() else np.full(len(owned), 1 / len(owned))
 
-    return _split_labels(labels, len(others), shares, _generator(seed))
+    return _split_labels(labels, len(others), shares, generator_of(seed))
 
 
 def split_for_test(labels: Any, fraction: float) -> tuple[Indices, Indices]:
@@ -112,11 +113,11 @@ def split_for_test(labels: Any, fraction: float) -> tuple[Indices, Indices]:
         raise ValueError(f"the fraction for testing must be between 0 and 1, not {fraction}")
     labels, shares = np.asarray(labels), np.array([1 - fraction, fraction])
     if has_classes(labels, max(2, 0.6 / shares.min())):  # with 0.5 samples, rounding leaves a set empty
-        train, test = _split_labels(labels, 2, lambda _: shares, _generator(0))
+        train, test = _split_labels(labels, 2, lambda _: shares, generator_of(0))
         return train, test
     size = len(labels)
     test_size = min(max(1, round(fraction * size)), max(0, size - 1))
-    shuffled = _generator(0).permutation(size)
+    shuffled = generator_of(0).permutation(size)
     return np.sort(shuffled[test_size:]), np.sort(shuffled[:test_size])
 
 
@@ -196,7 +197,8 @@ def describe_labels(labels: Any) -> str:
     return f"{sum(counts.values())} samples: {listed}" if counts else "no samples"
 
 
-def _generator(seed: int) -> np.random.RandomState:
+def generator_of(seed: int) -> np.random.RandomState:
+    """Return a random generator whose numbers are the same in every version of NumPy."""
     # RandomState alone accepts only 32 bits, but the seed of an actor has up to 63
     return np.random.RandomState(np.random.MT19937(np.random.SeedSequence(seed)))
 

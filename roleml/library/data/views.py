@@ -175,6 +175,9 @@ class DatasetBatchView(DatasetView):
         return _Pass(self._batches())
 
     def _batches(self) -> Iterator[Any]:
+        return (self.combiner(Samples(self, batch)) for batch in self._index_batches())
+
+    def _index_batches(self) -> Iterator[list[int]]:
         indices = iter(self.index_sampler)
         # all indices of a batch are drawn at once, so a combiner that skips samples does not shift the next
         # batch
@@ -186,7 +189,7 @@ class DatasetBatchView(DatasetView):
             if len(following) == 1 < self.batch_size:
                 batch += following
                 following = []
-            yield self.combiner(Samples(self, batch))
+            yield batch
             batch = following or list(islice(indices, self.batch_size))
 
 

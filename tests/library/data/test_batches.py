@@ -90,7 +90,6 @@ def test_the_samples_of_a_table_are_found_by_their_position() -> None:
 @pytest.mark.parametrize(
     ("y", "reason"),
     [
-        (["cat", "dog"] * 25, r"not 'dog'; .* write y = \[classes.index\(name\) for name in y\]"),
         (np.array(["cat", 1] * 25, dtype=object), "labels must be numbers, not 'cat'"),
         (np.full(50, np.datetime64("2020-01-01")), "labels must be numbers, not '2020-01-01'"),
         ([[0], [0, 2]] * 25, "each sample needs equally many labels"),
@@ -104,7 +103,12 @@ def test_labels_that_cannot_be_used_are_refused_with_the_reason(y: Any, reason: 
         labelled_batches(X, y)
 
 
-def test_text_is_also_refused_when_a_batch_is_read() -> None:
+def test_names_of_classes_are_numbered_in_sorted_order() -> None:
+    x, y = read(labelled_batches(X, ["dog", "cat"] * 25))
+    np.testing.assert_array_equal(y, 1 - CLASSES[x[:, 0].astype(int) // 2])
+
+
+def test_text_is_refused_when_a_batch_is_read() -> None:
     with pytest.raises(ValueError, match="labels must be numbers, not 'dog'"):
         next(iter(in_batches(XYDataset(X, ["dog"] * 50), 32)))
 

@@ -82,9 +82,8 @@ def test_a_file_that_cannot_be_read_is_named(tmp_path: Path) -> None:
     paint(tmp_path)
     for file in tmp_path.rglob("*.png"):
         file.write_bytes(file.read_bytes()[:60])
-    with pytest.raises(OSError) as caught:  # the error of Pillow
-        ImageFolderDataset(tmp_path)[0]
-    assert f"this is the image {tmp_path}" in "".join(caught.value.__notes__)
+    with pytest.raises(ValueError, match=r"none of the images can be read: .*blue/0\.png \(damaged\)"):
+        ImageFolderDataset(tmp_path)
 
 
 def test_mistakes_are_explained(tmp_path: Path) -> None:

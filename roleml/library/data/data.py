@@ -1,0 +1,237 @@
+"""Data of any source, with their parts and clients. `DataOptions` lists the options."""
+
+from __future__ import annotations
+
+import copy
+import logging
+import os
+from collections.abc import Callable
+from dataclasses import fields, replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from roleml.core.logs import warn_once
+from roleml.library.data.cache import Cache
+from roleml.library.data.description import describe
+from roleml.library.data.loading import Batches, Finish, Share
+from roleml.library.data.opening import open_source
+from roleml.library.data.options import BatchOptions, DataOptions, ReadOptions, listed
+from roleml.library.data.parts import Parts
+from roleml.library.data.schema import Schema, moments
+from roleml.library.data.sources import LEFT_OUT, Array, Source, blocks, some
+from roleml.library.data.tables.inputs import Encoder, inputs_of
+from roleml.library.data.tables.source import IMAGE_SUFFIXES, TableSource
+from roleml.library.data.targets import Targets
+
+__all__ = ["Data", "batches", "read", "table"]
+
+logger = logging.getLogger("roleml.data")
+
+
+class Data:
+    """Samples with their labels, parts and clients, as `read` returns them.
+
+    A `part` is `train`, `validation`, `test` or `all`. A `client` is a number from 0, a name, or None.
+    """
+
+    def __init__(self, name: str, source: Source, options: DataOptions) -> None:
+        self.name, self.source, self.options = name, source, options
+        self.targets = targets = Targets(name, source, options)
+        self.warnings = [*source.warnings, *targets.warnings]
+        given = np.where(targets.usable, source.parts, LEFT_OUT)
+        classes = targets.task == "classification"
+        self.parts = Parts(targets.strata, options, classes=classes, given=given, owners=source.owners)
+        #: the names of the clients; empty if the samples are not divided
+        self.clients = self.parts.clients
+        self.schema = Schema.of(options.schema) if options.schema else self._measure()
+        self._take = self._encoder(source)
+        self.warnings += getattr(self._take, "warnings", [])
+        shape = Finish(self.schema, "test", options)(self._take(self.indices("all")[:1])).shape[1:]
+        if self.schema.shape not in ((), shape):
+            raise ValueError(
+                f"the samples of {name} have the shape {shape}, and the others {self.schema.shape}"
+            )
+        self.schema = replace(self.schema, shape=shape)
+        self._unfit = self._why_unfit()
+
+    def indices(self, part: str = "train", client: int | str | None = None) -> Array:
+        """Return the positions of samples in the source."""
+        return self.parts.indices(part, client)
+
+    def size(self, part: str = "train", client: int | str | None = None) -> int:
+        """Return the number of samples."""
+        return len(self.indices(part, client))
+
+    def share(self, part: str = "train", client: int | str | None = None) -> Share:
+        """Return samples as a dataset. Raises ValueError if the part is empty, or a file lacks a column."""
+        if self._unfit:
+            raise ValueError(self._unfit)
+        if not self.size(part) and (part == "train" or not self.options.share(part)):
+            hint = "" if part == "train" else f"; add '{part}: 0.1' to the options of all parts"
+            raise ValueError(f"{self.name} has no {self.source.noun} in the part {part!r}{hint}")
+        for warning in self.warnings:
+            warn_once(logger, warning)
+        indices, finish = self.indices(part, client), Finish(self.schema, part, self.options)
+        return Share(self._take, indices, self.targets.y[indices], self.schema, finish)
+
+    def batches(self, part: str = "train", client: int | str | None = None) -> Batches:
+        """Return samples in batches `(x, y)` of arrays."""
+        share = self.share(part, client)
+        number = self.clients.index(client) if isinstance(client, str) else client
+        return Batches(share, part, self.options, number, self.options.seed)
+
+    def arrays(self, part: str = "train", client: int | str | None = None) -> tuple[Array, Array]:
+        """Return samples and labels as two arrays."""
+        share = self.share(part, client)
+        if not len(share):
+            return np.empty((0, *self.schema.shape), np.float32), share.y
+        return share.finish(self._take(share.indices)), share.y
+
+    @property
+    def kinds(self) -> dict[str, str]:
+        """The kind of each column of a table, except those that name clients and parts."""
+        rows = self._rows()
+        return {name: each.kind for name, each in rows.table.columns.items() if name not in rows.structure}
+
+    def columns(self, part: str = "all", client: int | str | None = None) -> dict[str, Array]:
+        """Return the columns of a table as they are: floats with NaN, or strings with None.
+
+        Dates are days since 1970. A column that a file lacks has missing values there.
+        """
+        indices = self.indices(part, client)
+        return {name: self._rows().table.values(name, indices) for name in self.kinds}
+
+    def encode(self, samples: Any) -> Array:
+        """Return new rows, image files or arrays as the model gets them. They need no labels."""
+        schema = self.schema.to_dict()
+        options = replace(
+            self.options, schema=schema, target=False, by=None, test=0, validation=0, types=None
+        )
+        finish = Finish(self.schema, "test", options)
+        if self.source.files and all(str(each).lower().endswith(IMAGE_SUFFIXES) for each in listed(samples)):
+            from roleml.library.data.pixels import ImageFiles  # needs Pillow
+
+            files = list(map(Path, listed(samples)))
+            return finish(ImageFiles(files, options)(np.arange(len(files))))
+        source = open_source(samples, options)
+        take = self._encoder(source)
+        for warning in getattr(take, "warnings", []):
+            warn_once(logger, warning)
+        return finish(take(np.arange(len(source.parts))))
+
+    def describe(self) -> list[tuple[str, str]]:
+        """Return labelled lines that say what was understood, guessed and left out."""
+        notes = [*self.source.notes[:10], *self.targets.notes]
+        return [
+            *describe(self.name, self.source, self.schema, self.parts),
+            *(("note", note) for note in notes),
+            *(("warning", warning) for warning in (*self.warnings, self._unfit) if warning),
+        ]
+
+    def __deepcopy__(self, _: Any) -> Data:
+        return self  # data never change, and configurations are copied for each client
+
+    def _rows(self) -> TableSource:
+        if isinstance(self.source, TableSource):
+            return self.source
+        raise ValueError(f"{self.name} has {self.source.noun} without columns; pass a table")
+
+    def _measure(self) -> Schema:
+        source, targets = self.source, self.targets
+        train = self.indices("train" if self.size("train") else "all")
+        if not len(train):
+            raise ValueError(f"{self.name} has no {source.noun} that can be used: {some(self.warnings)}")
+        schema = Schema(targets.task, targets.classes, target=source.target, samples=len(train))
+        if targets.task == "regression":
+            _, mean, std = moments(targets.y[block].reshape(len(block), -1) for block in blocks(train))
+            schema = replace(schema, target_mean=mean, target_std=std)
+        if isinstance(source, TableSource):
+            return replace(schema, inputs=inputs_of(source, train, self.options))
+        if self.options.normalize and source.noun != "texts":
+            samples = map(Finish(schema, "test", self.options), map(source.take, blocks(train, 64)))
+            _, mean, std = moments(np.moveaxis(x, 1, -1).reshape(-1, x.shape[1]) for x in samples)
+            schema = replace(schema, mean=mean, std=std)
+        return schema
+
+    def _encoder(self, source: Source) -> Callable[[Array], Array]:
+        if isinstance(source, TableSource) and source.noun == "rows":
+            return Encoder(source.table, self.schema.inputs, normalize=self.options.normalize is not False)
+        return source.take
+
+    def _why_unfit(self) -> str | None:
+        """Return why a model cannot get the rows of a table, although its columns can be read."""
+        if not isinstance(source := self.source, TableSource):
+            return None
+        if not source.inputs:
+            return f"{self.name} has no inputs, only {some(self.kinds)}; set 'delimiter' or 'columns'"
+        for grid in source.table.grids:
+            if lacking := sorted(set(source.inputs) - set(grid.names)):
+                return f"{grid.name} lacks the columns {some(lacking)}; add them, or list them in 'ignore'"
+        return None
+
+
+_sources: Cache[Source] = Cache()
+_divided: Cache[Data] = Cache()
+_READING = [each.name for each in fields(ReadOptions)]
+_BATCHING = {each.name for each in fields(BatchOptions)} - {"transforms"}
+
+
+def read(source: Any, **options: Any) -> Data:
+    """Read and divide data. Files are read once in a process, and again if they have changed.
+
+    Args:
+        source: the path of images, a table, or a folder of them; `(x, y)`; a table of pandas or polars; a
+            dataset of torch or Hugging Face; `digits` or `mnist`. For clients that are already apart, a list
+            or a mapping of sources, or a function of the client's number.
+        options: see `DataOptions`.
+
+    Raises:
+        FileNotFoundError: a path does not exist.
+        ValueError: the data cannot be read, are ambiguous, or do not fit an option.
+    """
+    return _read(source, options, anew=not isinstance(source, str | os.PathLike))
+
+
+def batches(
+    source: Any, part: str = "train", client: int | str | None = None, seed: int = 0, **options: Any
+) -> Batches:
+    """Return a part of some data in batches, or one client's share of it. In a configuration, this is `data`.
+
+    The arguments are those of `read`, and `source` may be its result. All clients of a process share one
+    division, so call `read` again after you have changed an object in place.
+    """
+    if not isinstance(source, Data):  # else they have their seed
+        options["seed"] = seed
+    data = read(source, **options) if client is None else _read(source, options, anew=False)
+    return data.batches(part, client)
+
+
+def table(
+    file: Any, part: str = "train", client: int | str | None = None, seed: int = 0, **options: Any
+) -> Batches:
+    """Return the rows of a table in batches: see `batches`."""
+    return batches(file, part, client, seed, **options)
+
+
+def _read(source: Any, given: dict[str, Any], *, anew: bool) -> Data:
+    if isinstance(source, Data):
+        data, options = source, DataOptions.of({**vars(source.options), **given})
+        for name in given.keys() - _BATCHING:
+            if given[name] is not (own := getattr(data.options, name)) and given[name] != own:
+                raise ValueError(f"the data are already read and divided; pass {name!r} to 'read'")
+    else:
+        options = DataOptions.of(given)
+        is_path = isinstance(source, str | os.PathLike)
+        name = os.fspath(source) if is_path else "the data"
+        reading = [getattr(options, each) for each in _READING]
+        if not (is_path and os.path.exists(source)):  # a function is called for each client
+            reading.append(options.clients)
+        sources = [source, options.test, options.validation]
+        samples = _sources.get(sources, reading, lambda: open_source(source, options), anew=anew)
+        dividing = {key: value for key, value in vars(options).items() if key not in _BATCHING}
+        data = _divided.get(samples, dividing, lambda: Data(name, samples, options))
+    data = copy.copy(data)
+    data.options = options
+    return data

@@ -1,0 +1,80 @@
+"""The lines that tell a user how data were understood."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+
+from roleml.library.data.options import PARTS
+from roleml.library.data.parts import Parts
+from roleml.library.data.schema import Schema
+from roleml.library.data.sources import Source, some
+from roleml.library.data.tables.source import TableSource
+from roleml.library.data.targets import Targets
+
+__all__ = ["aligned", "describe", "plot"]
+
+_PURPOSES = ("to train", "to choose the model", "to test it")
+_MOST_CLIENTS, _MOST_CLASSES = 20, 40
+
+
+def describe(name: str, source: Source, schema: Schema, parts: Parts) -> list[tuple[str, str]]:
+    """Return lines about the samples, the clients and the columns, each with its label."""
+    sizes = [len(parts.indices(part)) for part in PARTS]
+    purposes = ", ".join(
+        f"{size:,} {purpose}" for size, purpose in zip(sizes, _PURPOSES, strict=True) if size
+    )
+    classes = f"({some(schema.classes, 10)})"
+    labels = {
+        "classification": f" of {len(schema.classes):,} class{'es' * (len(schema.classes) > 1)} {classes}",
+        "multilabel": f" with any of {len(schema.classes):,} labels {classes}",
+        "regression": " with a number to predict" if schema.outputs == 1 else " with numbers to predict",
+    }
+    lines = [(name, f"{sum(sizes):,} {source.noun}{labels.get(schema.task, '')}: {purposes}")]
+    if parts.clients:
+        own = sorted(len(parts.indices("train", client)) for client in range(len(parts.clients)))
+        names = f" ({some(parts.clients, 5)})" if parts.natural and parts.clients[0] != "0" else ""
+        amount = f"{own[0]:,}" if own[0] == own[-1] else f"{own[0]:,} to {own[-1]:,}"
+        lines.append(("clients", f"{len(own):,}{names}, with {amount} {source.noun} each"))
+    if schema.target:
+        scale = f", mean {schema.target_mean[0]:,.6g}" if len(schema.target_mean) == 1 else ""
+        lines.append(("target", some(schema.target) + scale))
+    if isinstance(source, TableSource):
+        kinds: dict[str, list[str]] = {}
+        for each in schema.inputs:
+            count = f" ({len(each.categories)})" if each.categories else ""
+            kinds.setdefault("categories" if count else f"{each.kind}s", []).append(each.name + count)
+        lines.append(("columns", "; ".join(f"{kind}: {some(names)}" for kind, names in kinds.items())))
+        gaps = {name: len(source.parts) - source.table.columns[name].filled for name in source.inputs}
+        if any(gaps.values()):
+            lines.append(("missing", some(f"{count:,} in {name}" for name, count in gaps.items() if count)))
+    return lines
+
+
+def plot(targets: Targets, parts: Parts, marks: str = "·▁▂▃▄▅▆▇█") -> list[str]:
+    """Return a row for each client: its number of training samples, and a bar for each class."""
+    shares = {name: parts.indices("train", at) for at, name in enumerate(parts.clients[:_MOST_CLIENTS])}
+    shares = shares or {"all": parts.indices("train")}
+    if targets.task == "multilabel":
+        counts = np.array([targets.y[share].sum(axis=0) for share in shares.values()])
+    else:
+        labels = targets.y if targets.classes else targets.strata
+        width = len(targets.classes) or labels.max() + 1
+        counts = np.array([np.bincount(labels[share].ravel(), minlength=width) for share in shares.values()])
+    heights = np.ceil(counts / max(counts.max(), 1) * (len(marks) - 1)).astype(int)[:, :_MOST_CLASSES]
+    named = 0 < len(targets.classes) <= 10
+    titles = [name[:8] for name in targets.classes] if named else ["."] * heights.shape[1]
+    title = " ".join(titles) if named else some(targets.classes, 5)
+    lines = [("client", f"{'samples':>9}  {'low to high' if targets.task == 'regression' else title}")]
+    for (name, share), row in zip(shares.items(), heights, strict=True):
+        bars = (" " * named).join(marks[height] * len(each) for height, each in zip(row, titles, strict=True))
+        lines.append((name, f"{len(share):>9,}  {bars}"))
+    more = len(parts.clients) - _MOST_CLIENTS
+    return aligned(lines) + [f"and {more:,} more"] * (more > 0)
+
+
+def aligned(lines: Sequence[tuple[str, str]]) -> list[str]:
+    """Return labelled lines with their texts below each other."""
+    width = max(len(label) for label, _ in lines)
+    return [f"{label:<{width}}  {text}".rstrip() for label, text in lines]

@@ -1,0 +1,113 @@
+"""The ways to divide samples among clients. A seed gives the same shares on every machine."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from roleml.library.data.options import DataOptions
+from roleml.library.data.partition import generator_of, split_dirichlet, split_evenly
+from roleml.library.data.sources import Array
+from roleml.shared.importing import load
+
+__all__ = ["ClassesPerClient", "Dirichlet", "Division", "Equal", "Sizes", "division_of"]
+
+
+class Division(ABC):
+    """A way to divide the samples for training. Validation and test samples follow them."""
+
+    @abstractmethod
+    def split(self, labels: Array, clients: int, seed: int) -> list[Array]:
+        """Return the indices of each client's samples. Each sample belongs to one client.
+
+        `labels` has a whole number for each sample: its class, the rarest of its several labels, or the tenth
+        of all targets in which its own is.
+        """
+
+
+@dataclass(frozen=True)
+class Equal(Division):
+    """Random shares of the same size."""
+
+    def split(self, labels: Array, clients: int, seed: int) -> list[Array]:
+        return split_evenly(len(labels), clients, seed=seed)
+
+
+@dataclass(frozen=True)
+class Dirichlet(Division):
+    """Shares whose classes differ: see `split_dirichlet`."""
+
+    alpha: float
+
+    def split(self, labels: Array, clients: int, seed: int) -> list[Array]:
+        return split_dirichlet(labels, clients, alpha=self.alpha, seed=seed)
+
+
+@dataclass(frozen=True)
+class ClassesPerClient(Division):
+    """Shares with exactly `count` classes each. All classes have about equally many clients."""
+
+    count: int
+
+    def split(self, labels: Array, clients: int, seed: int) -> list[Array]:
+        classes, generator = np.unique(labels), generator_of(seed)
+        if not self.count <= len(classes) <= self.count * clients:
+            raise ValueError(
+                f"'classes_per_client' is {self.count}; for {len(classes)} classes and {clients} clients, "
+                f"write a number from {-(-len(classes) // clients)} to {len(classes)}"
+            )
+        owners: list[list[int]] = [[] for _ in classes]
+        for client in range(clients):
+            for at in sorted(generator.permutation(len(classes)), key=lambda at: len(owners[at]))[
+                : self.count
+            ]:
+                owners[at].append(client)
+        shares: list[list[Array]] = [[] for _ in range(clients)]
+        for label, own in zip(classes, owners, strict=True):
+            members = generator.permutation(np.flatnonzero(labels == label))
+            if len(members) < len(own):
+                raise ValueError(
+                    f"a class has {len(members)} samples for {len(own)} clients; lower 'clients' or "
+                    "'classes_per_client'"
+                )
+            for client, piece in zip(own, np.array_split(members, len(own)), strict=True):
+                shares[client].append(piece)
+        return [np.sort(np.concatenate(share)) for share in shares]
+
+
+@dataclass(frozen=True)
+class Sizes(Division):
+    """Random shares of unequal sizes: a weight for each client, or the sigma of log-normal weights."""
+
+    sizes: Sequence[float] | float
+
+    def split(self, labels: Array, clients: int, seed: int) -> list[Array]:
+        generator, weights = generator_of(seed), np.array(self.sizes, float)
+        if weights.ndim == 0 and weights >= 0:
+            weights = generator.lognormal(0, weights, clients)
+        if weights.shape != (clients,) or not (np.isfinite(weights) & (weights > 0)).all():
+            raise ValueError(
+                f"'sizes' is {self.sizes}; write {clients} positive weights, or a spread such as 1.0"
+            )
+        sizes = np.diff(np.round(np.cumsum(weights) / weights.sum() * len(labels)).astype(int), prepend=0)
+        for client in np.flatnonzero(sizes == 0):
+            sizes[sizes.argmax()] -= 1
+            sizes[client] = 1
+        return [
+            np.sort(share) for share in np.split(generator.permutation(len(labels)), np.cumsum(sizes)[:-1])
+        ]
+
+
+def division_of(options: DataOptions) -> Division:
+    """Return the division that the options ask for."""
+    if options.division is not None:
+        own: Division = load(options.division, Division)
+        return own
+    if options.alpha is not None:
+        return Dirichlet(options.alpha)
+    if options.classes_per_client is not None:
+        return ClassesPerClient(options.classes_per_client)
+    return Equal() if options.sizes is None else Sizes(options.sizes)

@@ -1,0 +1,120 @@
+"""Images whose labels are the names of their folders, or stand in a table."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Sequence
+from functools import cache
+from pathlib import Path
+
+import numpy as np
+
+from roleml.library.data.layout import Placed, files_in, placed
+from roleml.library.data.options import ReadOptions, listed
+from roleml.library.data.pixels import ImageFiles, is_image
+from roleml.library.data.sources import Piece, Source, name_of, some
+
+__all__ = ["named_images", "read_folders"]
+
+
+def read_folders(pieces: Sequence[Piece], options: ReadOptions) -> Source:
+    """Return the images in folders by class, which may be in folders by part and by client.
+
+    Raises:
+        ValueError: there are no such images.
+    """
+    if options.by not in (None, False, "folder"):
+        raise ValueError(f"'by' is {options.by!r}, but {pieces[0].content} has no table; write 'by: folder'")
+    classes = set(map(name_of, listed(options.classes) or (options.schema or {}).get("classes", ())))
+    images, labels = [], []
+    notes: list[str] = []
+    warnings: list[str] = []
+    for root, client, part in pieces:
+        found = _images_in(root, classes, warnings)
+        nested = options.by == "folder" or _has_clients(found, classes)
+        outer = some(sorted({each.names[0] for each in found}))
+        if nested and options.by is False and not classes:
+            nested = False
+            warnings.append(
+                f"the folders {outer} of {root} are read as classes, but they contain the same folders; "
+                "if they are clients, write 'by: folder', or else list the 'classes'"
+            )
+        elif nested and options.by is None and not classes:
+            notes.append(f"the folders {outer} are clients; if they are classes, list them in 'classes'")
+        for file, names, own_part in found:
+            if nested and len(names) < 2:
+                raise ValueError(f"{file} lacks a folder: 'by: folder' needs paths such as north/cat/1.jpg")
+            inner = names[1:] if nested else names
+            labels.append(next((name for name in inner if name in classes), inner[0]))
+            images.append(Piece(file, client or (names[0] if nested else None), part or own_part))
+    files = [image.content for image in images]
+    take = ImageFiles(files, options)
+    source = Source("images", take, np.array(labels, object), *Source.places(images), files=files)
+    source.task, source.notes, source.warnings = "classification", notes, warnings
+    take.check(source)
+    return source
+
+
+def named_images(rows: Source, names: Sequence[str], folders: Sequence[Path], options: ReadOptions) -> Source:
+    """Return the images that the rows of a table name. Each name is looked for in and below its folder."""
+
+    @cache
+    def below(folder: Path) -> dict[str, list[Path]]:
+        found = defaultdict(list)
+        for file in filter(is_image, files_in(folder)):
+            found[name_of(file.name).lower()].append(file)
+            found[name_of(file.stem).lower()].append(file)
+        return found
+
+    def find(name: str, folder: Path) -> Path:
+        file = folder / name.replace("\\", "/")
+        if file.is_file():
+            return file
+        inside = file.parent.name if file.parent != folder else None
+        found = [each for each in below(folder)[file.name.lower()] if inside in (None, each.parent.name)]
+        if len(found) > 1:
+            raise ValueError(f"{name!r} may be {found[0]} or {found[1]}; write its folder in the table, too")
+        return found[0] if found else file
+
+    files = [find(name or "(no name)", folder) for name, folder in zip(names, folders, strict=True)]
+    take = ImageFiles(files, options)
+    source = Source("images", take, rows.labels, rows.parts, rows.owners, rows.target, files=files)
+    source.notes, source.warnings = rows.notes, rows.warnings
+    take.check(source)
+    return source
+
+
+def _images_in(root: Path, classes: Collection[str], warnings: list[str]) -> list[Placed]:
+    images, others, depth = [], Counter[str](), len(root.parts)
+    for file in files_in(root):
+        names = tuple(map(name_of, file.parts[depth:-1]))
+        if is_image(file):
+            images.append(Placed(file, names))
+        elif names:
+            others[file.suffix.lower() or "without a suffix"] += 1
+    found = [each for each in placed(images, classes) if each.names]
+    unread = ", ".join(f"{count} {suffix}" for suffix, count in others.items())
+    if not found:
+        raise ValueError(
+            f"there are no images with a class in {root}: it needs a table of files and labels, or a folder "
+            f"for each class, such as {root.name}/cat/1.jpg"
+            + (f"; Pillow cannot read the files there ({unread})" if others else "")
+        )
+    if others:
+        warnings.append(f"{root} has files that Pillow cannot read, and they are left out: {unread}")
+    if lost := {each.file for each in images} - {each.file for each in found}:
+        warnings.append(
+            f"{len(lost):,} images are left out, as they are not in the folder of a class and a part: "
+            f"{some(sorted(lost), 3)}"
+        )
+    return found
+
+
+def _has_clients(images: Sequence[Placed], classes: Collection[str]) -> bool:
+    """Tell whether the outer folders are clients: they contain only folders, with common names."""
+    pairs = {each.names[:2] for each in images}
+    if any(len(pair) < 2 or pair[0] in classes for pair in pairs):
+        return False
+    if classes:
+        return any(name in classes for each in images for name in each.names)
+    return 1 < len({inner for _, inner in pairs}) < len(pairs)

@@ -1,0 +1,69 @@
+"""The JSON files of LEAF, such as FEMNIST and Shakespeare, whose users are the clients.
+
+Caldas et al., "LEAF: A Benchmark for Federated Settings", 2018 (arXiv:1812.01097).
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from roleml.library.data.objects import read_objects, stored
+from roleml.library.data.options import ReadOptions
+from roleml.library.data.sources import Piece, Source
+
+__all__ = ["is_leaf", "read_leaf"]
+
+
+def is_leaf(path: Path) -> bool:
+    """Tell by its beginning whether a file is one of LEAF."""
+    if path.suffix.lower() != ".json":
+        return False
+    with path.open("rb") as file:
+        return bool(
+            re.match(rb'\s*\{\s*"(users|num_samples|user_data|hierarchies)"\s*:\s*[\[{]', file.read(200))
+        )
+
+
+def read_leaf(pieces: Sequence[Piece], options: ReadOptions) -> Source:
+    """Return the samples of all users. One file at a time is in memory.
+
+    An image of FEMNIST has the shape `(1, 28, 28)`. A line of Shakespeare is the ASCII codes of its
+    characters, and its class is the next character. A tweet of Sent140 is a text.
+    """
+    users, sizes = [], []
+
+    def batches() -> Iterator[tuple[Any, Any]]:
+        for file, _, part in pieces:
+            try:
+                data = json.loads(file.read_bytes())["user_data"]
+                found = {user: list(zip(own["x"], own["y"], strict=True)) for user, own in data.items()}
+            except (ValueError, KeyError, TypeError, AttributeError) as error:
+                raise ValueError(
+                    f"{file} needs 'user_data' with 'x' and 'y' for each user: {error}"
+                ) from error
+            for user, pairs in found.items():
+                if pairs:
+                    users.append(Piece(file, user, part))
+                    sizes.append(len(pairs))
+                    yield [_sample(x, y) for x, y in pairs], [y for _, y in pairs]
+
+    source = read_objects([Piece(stored(batches(), options))], replace(options, by=None))
+    source.parts, source.owners = Source.places(users, sizes)
+    source.task = "classification"
+    return source
+
+
+def _sample(x: Any, y: Any) -> Any:
+    if isinstance(x, str):
+        return np.frombuffer(x.encode("ascii", "replace"), np.uint8) if isinstance(y, str) else x
+    if isinstance(x[-1], str):
+        return x[4] if len(x) > 4 else x[-1]  # id, date, query, user, text
+    values = np.array(x, np.float32)
+    return values.reshape(1, 28, 28) if values.size == 784 else values

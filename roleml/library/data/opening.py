@@ -1,0 +1,201 @@
+"""The choice of the reader for a path or an object."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from roleml.library.data.layout import PART_NAMES, Placed, files_in, placed
+from roleml.library.data.leaf import is_leaf, read_leaf
+from roleml.library.data.objects import image_column, read_objects
+from roleml.library.data.options import DataOptions
+from roleml.library.data.sources import Piece, Source, extra, name_of, some
+from roleml.library.data.tables.formats import FORMATS, is_frame, suffix_of
+from roleml.library.data.tables.source import IMAGE_SUFFIXES, read_tables
+from roleml.shared.importing import load_definition
+from roleml.shared.suggestions import did_you_mean
+
+__all__ = ["open_source"]
+
+
+def open_source(source: Any, options: DataOptions) -> Source:
+    """Return all samples of a source, with those that the options `validation` and `test` name.
+
+    Raises:
+        FileNotFoundError: a path does not exist.
+        ValueError: the data cannot be read, or are ambiguous.
+    """
+    own = [Piece(options.validation, part="validation"), Piece(options.test, part="test")]
+    given = [Piece(source), *(each for each in own if not isinstance(each.content, int | float | None))]
+    warnings: list[str] = []
+    pieces = [piece for each in given for piece in _pieces(each, options, warnings)]
+    if isinstance(first := pieces[0].content, tuple) and is_frame(first[0]):
+        options = replace(options, target=list(_target_columns(first[1])))
+        pieces = [each._replace(content=_joined(*each.content)) for each in pieces]
+    kinds = {_kind(piece.content) for piece in pieces}
+    if len(kinds) > 1:
+        raise ValueError(f"the data are a mix of {' and '.join(sorted(kinds))}; use one kind")
+    if kinds == {"image folders"}:
+        from roleml.library.data.folders import read_folders  # needs Pillow
+
+        return read_folders(pieces, options)
+    readers = {"tables": read_tables, "files of LEAF": read_leaf, "arrays": read_objects}
+    found = readers[kinds.pop()](pieces, options)
+    found.warnings += warnings
+    return found
+
+
+def _kind(content: Any) -> str:
+    if isinstance(content, Path):
+        return "image folders" if content.is_dir() else "files of LEAF" if is_leaf(content) else "tables"
+    rows = isinstance(content, list) and content and isinstance(content[0], Mapping)
+    return "tables" if rows or (is_frame(content) and not image_column(content)) else "arrays"
+
+
+def _pieces(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator[Piece]:
+    """Yield the files, image folders and objects that a source consists of."""
+    content, client, part = piece
+    if isinstance(content, str | os.PathLike):
+        path = Path(content).expanduser().absolute()
+        if (loaded := _loaded(path, os.fspath(content))) is None:
+            for each in _in_folder(path, options, warnings) if path.is_dir() else [Piece(path)]:
+                yield Piece(each.content, client or each.client, part or each.part)
+            return
+        inner = [Piece(loaded, client, part)]
+    elif callable(content) and not hasattr(content, "__len__"):
+        if options.clients is None:
+            raise ValueError("the data are a function of the client's number; add 'clients'")
+        inner = [Piece(content(number), str(number), part) for number in range(options.clients)]
+    elif hasattr(type(content), "collect"):  # a LazyFrame of polars
+        inner = [Piece(content.collect(), client, part)]
+    elif isinstance(content, Mapping) and {"data", "target", "DESCR"} <= content.keys():  # of scikit-learn
+        inner = [Piece((content["data"], content["target"]), client, part)]
+    elif isinstance(content, Mapping) and content and all(map(_is_source, content.values())):
+        parts = {name: PART_NAMES[str(name).lower()] for name in content if str(name).lower() in PART_NAMES}
+        inner = [Piece(content[name], client, part or own) for name, own in parts.items()]
+        inner = inner or [Piece(each, client or name_of(name), part) for name, each in content.items()]
+        if parts and (others := content.keys() - parts.keys()):
+            warnings.append(f"left out, as these are not names of parts: {some(sorted(others))}")
+    elif isinstance(content, list | tuple) and _is_pair(content):
+        yield Piece(tuple(content), client, part)
+        return
+    elif isinstance(content, list | tuple) and content and _is_source(content[0], among_clients=True):
+        inner = [Piece(each, client or str(number), part) for number, each in enumerate(content)]
+    else:
+        yield Piece(list(content), client, part) if isinstance(content, tuple) else piece
+        return
+    for each in inner:
+        yield from _pieces(each, options, warnings)
+
+
+def _is_pair(value: list[Any] | tuple[Any, ...]) -> bool:
+    """Tell whether a value is `(x, y)`, and not one sample or the data of two clients."""
+    if len(value) != 2 or not all(
+        isinstance(each, list | range) or getattr(each, "shape", ()) for each in value
+    ):
+        return False
+    return isinstance(value, tuple) or (hasattr(value[0], "shape") and not is_frame(value[1]))
+
+
+def _is_source(value: Any, *, among_clients: bool = False) -> bool:
+    """Tell whether a value has samples, and is not a sample, a row or a column."""
+    if isinstance(value, str):
+        suffix = re.fullmatch(r"\S+(\.\w+)", value)
+        return os.path.exists(value) or bool(suffix and suffix[1].lower() in FORMATS)
+    if isinstance(value, tuple | list):
+        return _is_pair(value) if isinstance(value, tuple) else among_clients
+    if isinstance(value, Mapping):
+        return all(
+            _is_source(each, among_clients=True) or getattr(each, "shape", ()) for each in value.values()
+        )
+    dataset = hasattr(value, "__len__") and not hasattr(value, "shape") and not isinstance(value, range)
+    return isinstance(value, os.PathLike) or is_frame(value) or dataset
+
+
+def _target_columns(y: Any) -> dict[str, Any]:
+    if is_frame(y):
+        return {str(name): np.asarray(y[name]) for name in y.columns}
+    return {str(getattr(y, "name", None) or "target"): y if isinstance(y, list) else np.asarray(y)}
+
+
+def _joined(x: Any, y: Any) -> Any:
+    """Return a table with the labels as further columns, matched by position."""
+    if len(x) != len(y):
+        raise ValueError(f"there are {len(x)} samples x, but {len(y)} labels y")
+    if hasattr(x, "assign"):  # this keeps the types of pandas
+        return x.assign(**{name: list(values) for name, values in _target_columns(y).items()})
+    return {name: x[name] for name in x.columns} | _target_columns(y)
+
+
+def _loaded(path: Path, name: str) -> Any:
+    """Return the object that a name or a path stands for, or None if its files have to be read."""
+    if not path.exists():
+        if name in ("digits", "mnist"):
+            from roleml.library.data.digits import DigitsDataset, MNIST5kDataset
+
+            x, y = (DigitsDataset if name == "digits" else MNIST5kDataset).read()
+            return x if name == "digits" else x.reshape(-1, 1, 28, 28), y
+        beside = os.listdir(path.parent) if path.parent.is_dir() else []
+        missing = FileNotFoundError(f"there is no folder or file {path}{did_you_mean(path.name, beside)}")
+        if not re.fullmatch(r"\w+(\.\w+)+", name) or suffix_of(path) in (*FORMATS, ".npz", ".zip", ".xls"):
+            raise missing
+        try:
+            return load_definition(name)
+        except ImportError as error:
+            raise missing from error
+    if suffix_of(path) == ".npz":
+        with np.load(path) as file:
+            arrays = {key.lower(): file[key] for key in file}
+        pairs = {
+            key[2:] or "train": (x, arrays.get(f"y{key[1:]}")) for key, x in arrays.items() if key[0] == "x"
+        }
+        if not pairs or any(y is None for _, y in pairs.values()):
+            raise ValueError(f"{path} has {some(arrays)}; it needs x and y, or x_train, y_train and so on")
+        return pairs
+    if (path / "dataset_dict.json").exists() or (
+        (path / "state.json").exists() and any(path.glob("*.arrow"))
+    ):
+        return extra("datasets", "datasets", path).load_from_disk(str(path))
+    return None
+
+
+def _in_folder(root: Path, options: DataOptions, warnings: list[str]) -> list[Piece]:
+    """Return the tables in a folder with their clients and parts, or the folder if it has images by class."""
+    files = files_in(root)
+    images = [file for file in files if file.name.lower().endswith(IMAGE_SUFFIXES)]
+    known = [file for file in files if file.name.lower().removesuffix(".gz").endswith(tuple(FORMATS))]
+    known = [file for file in known if file.stem.lower() not in ("readme", "license")]
+    tables = [file for file in known if suffix_of(file) not in (".txt", ".md", ".json") or is_leaf(file)]
+    if 2 * len(images) >= len(known) and images:
+        folders = placed(
+            [Placed(each, each.relative_to(root).parts) for each in {file.parent for file in images}]
+        )
+        by_table = options.target or options.files or options.by not in (None, False, "folder")
+        by_table = by_table or (any(file.stem == "metadata" for file in tables) and options.by is not False)
+        if not by_table and len({each.names for each in folders} - {()}) > 1:
+            return [Piece(root)]
+    else:
+        tables = tables or known
+    if not tables:
+        return [Piece(root)]
+    stems = (re.sub(r"(-\d+-of-\d+.*)?\.\w+$", "", file.name.removesuffix(".gz")) for file in tables)
+    paths = [
+        Placed(file, (*file.parent.relative_to(root).parts, stem))
+        for file, stem in zip(tables, stems, strict=True)
+    ]
+    found = placed(paths)
+    if unused := set(tables) - {each.file for each in found}:
+        warnings.append(f"left out, as these files do not belong to a part: {some(sorted(unused))}")
+    clients = ["/".join(each.names[: None if options.by == "file" else 1]) or None for each in found]
+    training = {client for client, each in zip(clients, found, strict=True) if each.part in (None, "train")}
+    natural = len(training) > 1 or options.by in ("file", "folder")
+    return [
+        Piece(each.file, client if natural else None, each.part)
+        for client, each in zip(clients, found, strict=True)
+    ]

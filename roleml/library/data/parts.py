@@ -1,0 +1,156 @@
+"""The samples of each part and of each client."""
+
+from __future__ import annotations
+
+from collections.abc import Sized
+
+import numpy as np
+
+from roleml.library.data.divisions import Division, Equal, division_of
+from roleml.library.data.layout import in_natural_order
+from roleml.library.data.options import PARTS, DataOptions, check_part
+from roleml.library.data.partition import generator_of, split_alike, split_evenly, split_for_test
+from roleml.library.data.sources import Array
+from roleml.shared.suggestions import did_you_mean
+
+__all__ = ["Parts"]
+
+#: smaller clients are split together, or else a client with three samples would train with one
+_SPLIT_ALONE = 10
+
+
+class Parts:
+    """Samples, split into parts and divided among clients.
+
+    The parts do not depend on the seed or the division. A natural client splits its own samples, as it
+    would on its own machine.
+
+    Raises:
+        ValueError: the options do not fit the samples.
+    """
+
+    def __init__(
+        self,
+        strata: Array,
+        options: DataOptions,
+        *,
+        classes: bool,
+        given: Array | None = None,
+        owners: Array | None = None,
+    ) -> None:
+        """
+        Args:
+            strata: the labels by which samples are divided: see `Division.split`.
+            classes: True if these are classes, which then have the same proportions in all parts.
+            given: the parts that the data define, as in `Source.parts`.
+            owners: the name of each sample's client, or None.
+        """
+        self._strata, self._options, self._classes = strata, options, classes
+        parts = np.zeros(len(strata), np.int8) if given is None else given.copy()
+        count = options.clients or (len(options.sizes) if isinstance(options.sizes, Sized) else 0)
+        names = (
+            []
+            if owners is None or options.by is False
+            else in_natural_order(set(owners[parts >= 0]) - {None})
+        )
+        #: True if the data say whose each sample is
+        self.natural = bool(names) and options.ways in ([], ["by"])
+        if options.ways and not self.natural and not count:
+            raise ValueError(f"{options.ways[0]!r} divides the samples among clients; add 'clients'")
+        numbers = {name: at for at, name in enumerate(names)}
+        owner = np.full(len(parts), -1, np.int32)
+        if self.natural and owners is not None:
+            owner[:] = [numbers.get(name, -1) for name in owners]
+        self._hold_out(parts, owner, len(names))
+        self._indices: dict[str, Array] = {part: np.flatnonzero(parts == at) for at, part in enumerate(PARTS)}
+        #: the names of the clients
+        self.clients = names if self.natural and count in (0, len(names)) else list(map(str, range(count)))
+        if self.natural and len(self.clients) != len(names):
+            owner = self._grouped(owner, len(names))
+        self._shares: dict[str, list[Array]] = {}
+        for part, indices in self._indices.items():
+            if self.natural and (part == "train" or (owner[indices] >= 0).any()):
+                shares = _members(owner[indices], len(self.clients))
+            else:
+                shares = self._divide(part, None if self.natural else division_of(options))
+            self._shares[part] = [indices[share] for share in shares]
+
+    def indices(self, part: str, client: int | str | None = None) -> Array:
+        """Return the samples of a part, or of `all` parts: of one client, by number or name, or of all."""
+        if part == "all":
+            return np.sort(np.concatenate([self.indices(each, client) for each in PARTS]))
+        check_part(part)
+        if client is None:
+            return self._indices[part]
+        if not self.clients:
+            raise ValueError(f"'client' is {client!r}, but the data have no clients; add 'clients' or 'by'")
+        if isinstance(client, str):
+            if client not in self.clients:
+                raise ValueError(f"there is no client {client!r}{did_you_mean(client, self.clients)}")
+            client = self.clients.index(client)
+        if not 0 <= client < len(self.clients):
+            raise ValueError(
+                f"there is no client {client}: the {len(self.clients)} clients are numbered from 0"
+            )
+        return self._shares[part][client]
+
+    def _hold_out(self, parts: Array, owner: Array, clients: int) -> None:
+        """Take the parts that the data lack from the samples for training."""
+        lacking = [part for part in ("test", "validation") if PARTS.index(part) not in parts]
+        train = np.flatnonzero(parts == 0)
+        group = owner[train] + 1
+        group[np.bincount(group)[group] < _SPLIT_ALONE] = 0
+        for members in _members(group, clients + 1):
+            rest, left = train[members], 1.0
+            for part in lacking:
+                if (share := self._options.share(part)) and len(rest) > 1:
+                    labels = self._strata[rest] if self._classes else np.empty((len(rest), 0))
+                    kept, held = split_for_test(labels, share / left)
+                    parts[rest[held]] = PARTS.index(part)
+                    rest, left = rest[kept], left - share
+
+    def _grouped(self, owner: Array, owners: int) -> Array:
+        """Give several natural clients to each client."""
+        if len(self.clients) > owners:
+            raise ValueError(
+                f"'clients' is {len(self.clients)}, but the data have {owners} clients of their own; remove "
+                "'clients', or write 'by: false' to divide all samples anew"
+            )
+        client = np.full(owners + 1, -1)
+        for number, members in enumerate(split_evenly(owners, len(self.clients), seed=self._options.seed)):
+            client[members] = number
+        return np.asarray(client[owner])
+
+    def _divide(self, part: str, division: Division | None) -> list[Array]:
+        labels, count, seed = self._strata[self._indices[part]], len(self.clients), self._options.seed
+        if not count:
+            return []
+        if part == "train" and division is not None:
+            if count > len(labels):
+                raise ValueError(
+                    f"cannot divide {len(labels)} samples among {count} clients; lower 'clients'"
+                )
+            shares = [np.asarray(share, np.int64) for share in division.split(labels, count, seed)]
+            if len(shares) != count or not np.array_equal(
+                np.sort(np.concatenate(shares)), np.arange(len(labels))
+            ):
+                raise ValueError(f"'division' must give each sample to exactly one of {count} clients")
+            return shares
+        trained = [self._strata[share] for share in self._shares["train"]]
+        if len(labels) >= count:
+            if isinstance(division, Equal) and not self._classes:
+                return division.split(labels, count, seed)
+            return split_alike(labels, trained, seed=seed)
+        # not all clients get a sample: each goes to the owner of a random one with its label
+        known, owners = np.concatenate(trained), np.arange(count).repeat(list(map(len, trained)))
+        generator, chosen = generator_of(seed), np.zeros(len(labels), int)
+        for label in np.unique(labels):
+            alike = owners[known == label] if label in known else owners
+            chosen[labels == label] = generator.choice(alike, np.count_nonzero(labels == label))
+        return _members(chosen, count)
+
+
+def _members(groups: Array, count: int) -> list[Array]:
+    """Return the positions of 0, 1 and so on in an array."""
+    order = np.argsort(groups, kind="stable")
+    return np.split(order, np.searchsorted(groups[order], np.arange(count)))[1:]

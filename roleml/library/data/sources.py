@@ -1,0 +1,143 @@
+"""The form in which all readers return their samples."""
+
+from __future__ import annotations
+
+import importlib
+import re
+import tempfile
+import unicodedata
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+
+from roleml.library.data.options import PARTS
+
+__all__ = [
+    "LEFT_OUT",
+    "Array",
+    "Piece",
+    "Source",
+    "Store",
+    "blocks",
+    "extra",
+    "key_of",
+    "name_of",
+    "some",
+    "tidy",
+]
+
+Array = npt.NDArray[Any]
+
+#: the part of a sample that cannot be used
+LEFT_OUT = -1
+#: larger arrays stay in a temporary file
+IN_MEMORY_BYTES = 16 << 20
+
+
+class Piece(NamedTuple):
+    """A file, folder or object with samples, and the client and the part that they belong to."""
+
+    content: Any
+    client: str | None = None
+    part: str | None = None
+
+
+@dataclass
+class Source:
+    """All samples of some data, before they are divided."""
+
+    #: the word for the samples, such as `images`
+    noun: str
+    #: returns the samples with these indices, as one array
+    take: Callable[[Array], Array]
+    #: the labels as the data have them: numbers with NaN, or names with None
+    labels: Array | None
+    #: the position in `PARTS` of each sample, or `LEFT_OUT`
+    parts: Array
+    #: the name of each sample's client, or None
+    owners: Array
+    #: the columns that the labels come from
+    target: list[str] = field(default_factory=list)
+    #: the names of the classes, if the data define their order
+    classes: list[str] | None = None
+    #: the task, if the format defines it
+    task: str | None = None
+    files: list[Path] = field(default_factory=list)
+    #: guesses that a user should check
+    notes: list[str] = field(default_factory=list)
+    #: samples that are left out, and other things that a user must know
+    warnings: list[str] = field(default_factory=list)
+
+    @staticmethod
+    def places(pieces: Sequence[Piece], sizes: Sequence[int] | int = 1) -> tuple[Array, Array]:
+        """Return `parts` and `owners` for pieces with so many samples."""
+        parts = np.array([PARTS.index(piece.part or "train") for piece in pieces], np.int8)
+        return parts.repeat(sizes), np.array([piece.client for piece in pieces], object).repeat(sizes)
+
+
+class Store:
+    """An array that is written once, block by block. A large one is read from disk as it is needed."""
+
+    def __enter__(self) -> Store:
+        self._file = tempfile.SpooledTemporaryFile(IN_MEMORY_BYTES)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._file.close()
+
+    def add(self, block: bytes) -> tuple[int, int]:
+        """Append bytes, and return where they begin and end."""
+        begin = self._file.tell()
+        return begin, begin + self._file.write(block)
+
+    def array(self, dtype: npt.DTypeLike) -> Array:
+        """Return all values. The array stays valid after the store is closed."""
+        size = self._file.tell()
+        self._file.seek(0)
+        if size > IN_MEMORY_BYTES:
+            return np.asarray(np.memmap(self._file, dtype, "r"))
+        return np.frombuffer(self._file.read(), dtype)
+
+
+def blocks(indices: Array, size: int = 1024) -> Iterator[Array]:
+    """Yield the indices in blocks whose samples fit in memory."""
+    return (indices[begin : begin + size] for begin in range(0, len(indices), size))
+
+
+def extra(module: str, name: str, file: object) -> Any:
+    """Import a module of the extra `name`, which is needed to read a file."""
+    try:
+        return importlib.import_module(module)
+    except ModuleNotFoundError as error:
+        raise ModuleNotFoundError(
+            f"{file} needs the package {error.name}: install the extra {name!r}"
+        ) from error
+
+
+def name_of(value: Any) -> str:
+    """Return a class, category or client as a string, so that 1, 1.0 and '1' are the same."""
+    if isinstance(value, bool | np.bool_):
+        return str(value).lower()
+    if isinstance(value, float | np.floating) and float(value).is_integer():
+        return str(int(value))
+    return unicodedata.normalize("NFC", value.decode() if isinstance(value, bytes) else str(value))
+
+
+def tidy(cell: str) -> str:
+    """Return a cell without the differences that a reader cannot see."""
+    return " ".join(unicodedata.normalize("NFC", cell).split())
+
+
+def key_of(name: object) -> str:
+    """Return the form in which the names of columns are compared: `Sale Price` is `sale_price`."""
+    return re.sub(r"(?<=\w)[ _-]+(?=\w)", " ", tidy(unicodedata.normalize("NFKC", str(name))).casefold())
+
+
+def some(names: Iterable[object], most: int = 8) -> str:
+    """Return the first names of a list, for a message."""
+    every = [str(name) for name in names]
+    return ", ".join(every[:most]) + (f" and {len(every) - most:,} more" if len(every) > most else "")

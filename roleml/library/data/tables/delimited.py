@@ -1,0 +1,149 @@
+"""Text files: their encoding, and the rows of CSV and TSV."""
+
+from __future__ import annotations
+
+import codecs
+import csv
+import gzip
+import io
+import re
+import zlib
+from collections import Counter
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import closing, contextmanager
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+from roleml.library.data.options import ReadOptions
+from roleml.library.data.tables.grid import Grid, Rows, grid_of_rows
+from roleml.library.data.tables.values import is_value
+
+__all__ = ["TextFile", "read_delimited"]
+
+_MARKS = {
+    codecs.BOM_UTF32_LE: "utf-32",
+    codecs.BOM_UTF32_BE: "utf-32",
+    codecs.BOM_UTF16_LE: "utf-16",
+    codecs.BOM_UTF16_BE: "utf-16",
+    codecs.BOM_UTF8: "utf-8",
+}
+#: in Western text, other bytes than ASCII stand alone or in pairs, and no symbol is inside a word
+_NOT_WESTERN = re.compile(
+    rb"[\x80-\xff]{4}|[\x81\x8d\x8f\x90\x9d]|[\xc0-\xff]{3}|[a-z][\xb3\xb9\xbf\x9f][a-z]"
+)
+
+
+class TextFile:
+    """A text file in any encoding, which may be compressed with gzip."""
+
+    def __init__(self, path: Path, encoding: str | None) -> None:
+        self.path = path
+        self.encoding = encoding or self._find_encoding()
+        self.notes = []
+        if self.encoding == "cp1252" != encoding:
+            self.notes.append(f"{path} is read as Western European text (cp1252); else set 'encoding'")
+
+    def lines(self) -> Generator[str, None, None]:
+        """Yield the lines with their ends. Raises ValueError if the file has another encoding."""
+        try:
+            with self._open() as file, io.TextIOWrapper(file, self.encoding, newline="") as text:
+                for line in text:
+                    yield line.lstrip("\ufeff").replace("\0", "")
+        except (UnicodeError, LookupError) as error:
+            raise ValueError(f"{self.path} cannot be read as {self.encoding}; set 'encoding'") from error
+
+    @contextmanager
+    def _open(self) -> Iterator[Any]:
+        try:
+            with gzip.open(self.path) if self.path.suffix.lower() == ".gz" else self.path.open("rb") as file:
+                yield file
+        except (gzip.BadGzipFile, EOFError, zlib.error) as error:
+            raise ValueError(f"{self.path} is damaged: {error}") from error
+
+    def _find_encoding(self) -> str:
+        with self._open() as file:
+            block = file.read(1 << 20)
+            for mark, encoding in _MARKS.items():
+                if block.startswith(mark):
+                    return encoding
+            if block.startswith(
+                (b"PK\3\4", b"\xd0\xcf\x11\xe0", b"PAR1\x15", b"\x89", b"\xff\xd8", b"\x93N")
+            ):
+                raise ValueError(f"{self.path} is not a text file; unpack it, or save it as CSV or .xlsx")
+            if 4 * block.count(0) > len(block):
+                return "utf-16-le" if block[1::2].count(0) > block[::2].count(0) else "utf-16-be"
+            decoder = codecs.getincrementaldecoder("utf-8")()
+            try:
+                while decoder.decode(block, final=not block) or block:
+                    block = file.read(1 << 20)
+            except UnicodeDecodeError as error:
+                if _NOT_WESTERN.search(block):
+                    raise ValueError(
+                        f"{self.path} is neither UTF-8 nor Western European text; set 'encoding' to its code "
+                        "page: cp1250 (Central European), cp1251 (Cyrillic), cp1253 (Greek), cp932 "
+                        "(Japanese), gbk (Chinese), cp949 (Korean) or another"
+                    ) from error
+                return "cp1252"
+        return "utf-8"
+
+
+def read_delimited(path: Path, options: ReadOptions) -> Grid:
+    """Return the cells of a CSV or TSV file."""
+    file = TextFile(path, options.encoding)
+    with closing(file.lines()) as lines:
+        top = list(islice(lines, 100))
+    stated = re.fullmatch(r'"?sep=(.)"?[\r\n]*', top[0]) if top else None
+    delimiter = options.delimiter or (stated[1] if stated else _find_delimiter(top))
+    delimiter = "\t" if delimiter in ("tab", "\\t") else delimiter
+    if len(delimiter) != 1:
+        raise ValueError(f"'delimiter' is {delimiter!r}; write one character, or 'tab'")
+    escaped = any(re.search(r'\\"\w', line) for line in top)
+
+    def rows() -> Rows:
+        with closing(file.lines()) as lines:
+            # a space may follow a closing quote
+            spaces = re.compile(rf'(?<=[^"]") +(?={re.escape(delimiter)}|[\r\n]*$)')
+            reader = csv.reader(
+                (spaces.sub("", line) if '" ' in line else line for line in lines),
+                delimiter=delimiter,
+                escapechar="\\" if escaped else None,
+                skipinitialspace=True,
+                strict=True,
+            )
+            line = 1
+            try:
+                for row in reader:
+                    cells = [cell.strip() for cell in row]
+                    fence = len(cells) == 1 and cells[0].startswith("```")
+                    if any(cells) and not fence and not (stated and line == 1):
+                        yield line, cells
+                    line = reader.line_num + 1
+            except csv.Error as error:
+                raise ValueError(
+                    f"line {line} of {path} has a wrong quote or a cell that is too long ({error}); put the "
+                    'cell in quotes, and write "" for a quote inside it'
+                ) from error
+
+    grid = grid_of_rows(str(path), rows, options)
+    grid.delimiter = delimiter
+    grid.notes += file.notes
+    return grid
+
+
+def _find_delimiter(lines: Sequence[str]) -> str:
+    """Return the delimiter that gives most lines the same number of cells."""
+
+    def fit(delimiter: str) -> int:
+        try:
+            rows = list(csv.reader(filter(str.strip, lines), delimiter=delimiter, skipinitialspace=True))
+        except csv.Error:
+            return 0
+        widths = Counter(len(row) for row in rows if len(row) > 1)
+        return max(widths.values()) if 2 * widths.total() > len(rows) else 0
+
+    best = max("\t;,|", key=fit)
+    if fit(best):
+        return best
+    words = " ".join(lines[-5:]).split()
+    return " " if fit(" ") and 2 * sum(map(is_value, words)) >= len(words) else ","

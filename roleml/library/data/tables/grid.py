@@ -1,0 +1,172 @@
+"""The cells of a table, found among its title, header, empty rows and totals."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Any
+
+from roleml.library.data.options import ReadOptions, listed
+from roleml.library.data.sources import key_of, tidy
+from roleml.library.data.tables.values import UNKNOWN, is_value
+
+__all__ = ["Chunk", "Grid", "Rows", "chunk_rows", "grid_of_rows", "unique_names"]
+
+#: the number of a line, and its cells
+Row = tuple[int, list[str]]
+Rows = Generator[Row, None, None]
+#: the numbers of some lines, and their cells by column: strings, or an array of numbers
+Chunk = tuple[Sequence[int], Sequence[Any]]
+
+_TOTAL = re.compile(r"(grand )?(totals?|totale|totaal|sum|summe|gesamt|合计|合計|итого):?", re.IGNORECASE)
+
+
+@dataclass
+class Grid:
+    """The cells of one file or object, which can be read several times."""
+
+    name: str
+    names: list[str]
+    chunks: Callable[[], Iterator[Chunk]]
+    #: the delimiter, which is a hint for the decimal sign
+    delimiter: str = ","
+    #: the columns that are categories by their type
+    categories: Sequence[str] = ()
+    notes: list[str] = field(default_factory=list)
+
+    def note(self, text: str) -> None:
+        """Add a note, once for all passes."""
+        if (line := f"{self.name}: {text}") not in self.notes:
+            self.notes.append(line)
+
+
+def chunk_rows(width: int) -> int:
+    """Return the number of rows that are read at once."""
+    return max(100, 50_000 // max(width, 1))
+
+
+def unique_names(cells: Iterable[object]) -> list[str]:
+    """Return the names of columns. Empty and repeated names get their position."""
+    names: dict[str, None] = {}
+    for number, cell in enumerate(cells, 1):
+        name = tidy(str(cell))
+        names[name if name and name not in names else f"{name or 'unnamed'} {number}"] = None
+    return list(names)
+
+
+def grid_of_rows(name: str, rows: Callable[[], Rows], options: ReadOptions) -> Grid:
+    """Return the table in the rows of a file. `rows` yields those that are not empty.
+
+    Raises:
+        ValueError: the file is empty, or lacks the line of the option `header`.
+    """
+    with closing(rows()) as reading:
+        top = list(islice(reading, 100 + (options.header or 0)))
+    if not top:
+        raise ValueError(f"{name} is empty")
+    header, begin = _find_header(top, options)
+    if header is None and options.header:
+        raise ValueError(f"'header' is {options.header}, but that line of {name} is empty")
+    cells = [str(number + 1) for number in range(len(top[begin][1]))] if header is None else top[header][1]
+
+    def chunks() -> Iterator[Chunk]:
+        with closing(rows()) as reading:
+            body = _body(islice(reading, begin, None), None if header is None else cells, grid)
+            while block := list(islice(body, chunk_rows(len(cells)))):
+                yield [line for line, _ in block], list(zip(*(row for _, row in block), strict=True))
+
+    grid = Grid(name, unique_names(cells), chunks)
+    if header is None and options.header is None:
+        grid.note("there is no header, so the columns are named 1, 2 and so on; else set 'header'")
+    if begin > (header is not None) and options.header is None and begin < len(top):
+        grid.note(f"the rows begin in line {top[begin][0]}; else set 'header'")
+    return grid
+
+
+def _find_header(top: Sequence[Row], options: ReadOptions) -> tuple[int | None, int]:
+    """Return the positions of the header, if there is one, and of the first row of data."""
+    if options.header is not None:
+        given = next((at for at, (line, _) in enumerate(top) if line == options.header), None)
+        return given, 0 if given is None else given + 1
+    rows = [{at: cell for at, cell in enumerate(row) if cell.lower() not in UNKNOWN} for _, row in top]
+    lower, votes = rows[len(rows) // 2 :][-20:], Counter[int]()
+    for row in lower:
+        votes.update({at: 1 if is_value(cell) else -1 for at, cell in row.items()})
+    typed = {at for at, vote in votes.items() if vote > 0}
+    usual = sorted(map(len, lower))[len(lower) // 2]
+
+    def values(at: int) -> list[bool]:
+        return [is_value(cell) for column, cell in rows[at].items() if column in typed]
+
+    def is_data(at: int) -> bool:
+        full = len(rows[at]) >= usual
+        return full and all(values(at)) and not _counts_up(rows[at], typed, rows[at + 1 : at + 3])
+
+    first = next(filter(is_data, range(len(rows))), len(rows) - 1)
+    wanted = {key_of(name) for name in listed(options.target) if not is_value(str(name))}
+    named = [at for at in range(len(rows)) if wanted and wanted <= set(map(key_of, rows[at].values()))]
+    above = [
+        at
+        for at in range(first + (not typed))
+        if 2 * len(rows[at]) > usual and (len(rows[at]) >= usual or not any(values(at)))
+    ]
+    found = [at for at in named if 2 * len(rows[at]) > usual] or above
+    if not found:
+        return None, next(at for at in range(len(rows)) if len(top[at][1]) >= usual and any(values(at)))
+    header = max(found, key=lambda at: min(usual, len(set(rows[at].values()))))
+    if not typed and len(rows) > 9 and not named:
+        repeated = (any(row.get(at) == cell for row in lower) for at, cell in rows[header].items())
+        if 2 * sum(repeated) >= len(rows[header]) and rows[header] not in lower:
+            return None, header
+    below = header + 1
+    units = (
+        below < first
+        and not any(values(below))
+        and not any(row.get(at) == cell for row in lower for at, cell in rows[below].items())
+    )
+    return header, below + units
+
+
+def _counts_up(row: dict[int, str], typed: set[int], following: Sequence[dict[int, str]]) -> bool:
+    """Tell whether a row has names such as 0, 1, 2 or 2019, 2020, unlike the following rows."""
+    cells = [cell for at, cell in row.items() if at in typed]
+    if len(cells) < 2 or not all(map(str.isdecimal, cells)):
+        return False
+    first = int(cells[0])
+    counts = list(map(int, cells)) == list(range(first, first + len(cells)))
+    fractions = not all(other.get(at, "0").isdecimal() for other in following for at in typed)
+    plausible = 1900 < first < 2100 or (first <= 1 and (fractions or len(cells) > 3))
+    return counts and plausible and not any(_counts_up(other, typed, ()) for other in following)
+
+
+def _body(rows: Iterable[Row], header: list[str] | None, grid: Grid) -> Iterator[Row]:
+    """Yield the rows with equally many cells, without repeated headers and a last row of totals."""
+    width, short, totals = len(grid.names), False, 0
+    last: Row | None = None
+    for line, cells in rows:
+        if any(cells[width:]):
+            raise ValueError(
+                f"line {line} of {grid.name} has {len(cells)} cells, and the table has {width} columns; put "
+                f"cells that contain {grid.delimiter!r} in quotes, or set 'delimiter' or 'header'"
+            )
+        if cells == header or (len(cells) < width and cells[0].startswith("#")):
+            continue
+        if len(cells) < width and not short:
+            short = True
+            grid.note(f"line {line} is the first with too few cells; its last columns count as missing")
+        if last is not None:
+            yield last
+        last = line, cells if len(cells) == width else (cells + [""] * width)[:width]
+        totals += _is_total(cells)
+    if last is not None and totals == 1 and _is_total(last[1]):
+        grid.note(f"line {last[0]} has totals, and is left out")
+    elif last is not None:
+        yield last
+
+
+def _is_total(cells: list[str]) -> bool:
+    return any(map(_TOTAL.fullmatch, cells))

@@ -1,0 +1,186 @@
+"""The purpose of each column of a table: input, target, client or part."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from roleml.library.data.layout import PART_NAMES
+from roleml.library.data.options import PARTS, ReadOptions, listed
+from roleml.library.data.sources import LEFT_OUT, Array, Piece, Source, key_of, some
+from roleml.library.data.tables.formats import grid_of
+from roleml.library.data.tables.table import Table, common_names
+from roleml.shared.suggestions import did_you_mean
+
+__all__ = ["IMAGE_SUFFIXES", "TARGETS", "TableSource", "read_tables"]
+
+IMAGE_SUFFIXES = tuple(".jpg .jpeg .png .tif .tiff .bmp .gif .webp .pgm .ppm .jp2 .avif".split())
+#: the usual names of a target
+TARGETS = ("target", "label", "labels", "class")
+_IDENTIFIER = re.compile(r"(?i:(.*[ _])?id|index|unnamed:? \d+|__index_level_\d+__)|.*[a-z]I[dD]")
+_TRUTH = {"true": 1, "yes": 1, "false": 0, "no": 0, None: np.nan}
+
+
+@dataclass(kw_only=True)
+class TableSource(Source):
+    """The rows of a table. `take` returns texts, or else rows that still have to be encoded."""
+
+    table: Table
+    inputs: list[str] = field(default_factory=list)
+    #: the columns that name clients and parts
+    structure: list[str] = field(default_factory=list)
+
+
+def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
+    """Return the rows of files or objects, or the images that they name.
+
+    Raises:
+        ValueError: a table cannot be read, or lacks a column that an option names.
+    """
+    grids = [grid_of(piece.content, options) for piece in pieces]
+    schema = options.schema or {}
+    agreed = {each["name"]: each["kind"] for each in schema.get("inputs", ())}
+    names = common_names(grids, [*agreed, *schema.get("target", ())])
+    if not names:
+        raise ValueError(f"{grids[0].name} is empty")
+    spelling = {key_of(name): name for name in names} | {name: name for name in names}
+
+    def find(option: str, given: Any) -> list[str]:
+        found = {str(name): spelling.get(name) or spelling.get(key_of(name)) for name in listed(given)}
+        for name in (name for name in found if not found[name]):
+            who = "the other clients have" if option == "schema" else f"{option!r} names"
+            hint = did_you_mean(name, names) or f"; it has {some(names)}"
+            raise ValueError(f"{grids[0].name} has no column {name!r}, which {who}{hint}")
+        return list(filter(None, found.values()))
+
+    by = find("by", None if options.by in ("file", "folder") and pieces[0].client else options.by)
+    target = (
+        find("schema", schema.get("target")) if options.target is None else find("target", options.target)
+    )
+    text, files = find("text", options.text), find("files", options.files)
+    chosen = find("schema", list(agreed)) or text or files or find("columns", options.columns)
+    kinds = {name: "category" for grid in grids for name in grid.categories}
+    for name, kind in (options.types or {}).items():
+        if isinstance(kind, str) and kind not in ("number", "date", "category", "text"):
+            raise ValueError(f"'types' has {kind!r} for {name!r}; write number, date, category or a list")
+        kinds[find("types", name)[0]] = kind if isinstance(kind, str) else "category"
+    kinds |= {name: kind for name, kind in agreed.items() if kind != "vector"}
+    kinds |= dict.fromkeys(text + files + (names if names == ["text"] else []), "text")
+    kinds |= dict.fromkeys(by, "category")
+    splits = [name for name in names if key_of(name) in ("split", "part", "set", "subset")]
+    ignored = [] if agreed else find("ignore", options.ignore)
+    if chosen and (target or options.target is False):
+        ignored += [name for name in names if name not in chosen + splits]
+    table = Table(
+        grids, [name for name in names if name not in ignored or name in by + target], kinds, options
+    )
+
+    source = TableSource(
+        "rows", table.rows.__getitem__, None, *Source.places(pieces, table.sizes), table=table
+    )
+    source.notes = [*(note for grid in grids for note in grid.notes), *table.notes]
+    _read_structure(source, by, [name for name in splits if name in table.columns and name not in target])
+    free = [name for name, each in table.columns.items() if each.filled and name not in source.structure]
+    files = files or ([] if chosen else [name for name in free if _names_images(table, name)][:1])
+    if not target and options.target is None and "text" not in (options.task, schema.get("task")):
+        target = _guess_target(source, [name for name in free if name not in chosen + files], bool(text))
+    source.target, source.labels = target, _labels(table, target)
+    if files:
+        return _images(source, files[0], pieces, options)
+    source.inputs = [name for name in chosen if name not in target] or _guess_inputs(source, free)
+    if texts := [name for name in source.inputs if table.columns[name].kind == "text"]:
+        if len(source.inputs) > 1:
+            raise ValueError(
+                f"the column {texts[0]!r} of {grids[0].name} has texts, which cannot be one of several "
+                f"inputs; write 'text: {texts[0]}' or 'types: {{{texts[0]}: category}}'"
+            )
+        source.noun = "texts"
+        source.take = lambda rows: np.array([each or "" for each in table.values(texts[0], rows)], object)
+    return source
+
+
+def _read_structure(source: TableSource, by: list[str], splits: list[str]) -> None:
+    """Take the clients and the parts from their columns."""
+    table = source.table
+    for name in splits:
+        column = table.columns[name]
+        parts = {word: PART_NAMES.get(word.lower()) for word in column.categories}
+        if "train" in parts.values() and all(parts.values()) and not source.parts.any():
+            source.parts[:] = [PARTS.index(parts.get(word, "train")) for word in table.values(name)]
+            source.structure.append(name)
+            source.notes.append(f"the column {name!r} names the parts")
+    if len(by) > 1:
+        raise ValueError(f"'by' has {len(by)} columns; write one")
+    for name in by:
+        source.structure.append(name)
+        source.owners = table.values(name)
+        nobody = ~source.owners.astype(bool) & (source.parts == 0)
+        if nobody.any():
+            source.parts[nobody] = LEFT_OUT
+            source.warnings.append(f"{nobody.sum():,} rows are left out, as they have no {name!r}")
+
+
+def _guess_target(source: TableSource, names: list[str], optional: bool) -> list[str]:
+    usual = [name for key in TARGETS for name in names if key_of(name) == key]
+    rest = [name for name in names if not _is_identifier(source.table, name)]
+    only_texts = all(source.table.columns[name].kind == "text" for name in rest)
+    if usual or optional or only_texts:
+        return usual[:1]
+    source.notes.append(f"the target is the last column, {rest[-1]!r}; else set 'target'")
+    return rest[-1:]
+
+
+def _guess_inputs(source: TableSource, free: list[str]) -> list[str]:
+    table, names = source.table, [name for name in free if name not in source.target]
+    unnamed = [name for name in names if not _is_identifier(table, name)]
+    inputs = [name for name in unnamed if table.columns[name].kind != "text"] or unnamed
+    if unused := [name for name in names if name not in inputs]:
+        source.notes.append(
+            f"not used, as texts or identifiers: {some(unused)}; else set 'columns' or 'text'"
+        )
+    return inputs
+
+
+def _is_identifier(table: Table, name: str) -> bool:
+    if not _IDENTIFIER.fullmatch(name) or table.columns[name].kind == "vector":
+        return False
+    values = table.values(name, slice(min(1000, table.sizes[0] or 1000))).tolist()
+    return len(set(values)) == len(values) and all(
+        not isinstance(each, float) or each % 1 == 0 for each in values
+    )
+
+
+def _names_images(table: Table, name: str) -> bool:
+    values = table.values(name, slice(20)) if table.columns[name].kind in ("text", "category") else []
+    found = [each for each in values if each and each.lower().endswith(IMAGE_SUFFIXES) and "://" not in each]
+    return 2 * len(found) > len(values)
+
+
+def _labels(table: Table, target: list[str]) -> Array | None:
+    columns = [table.values(name) for name in target]
+    if len(columns) < 2:
+        return columns[0] if columns else None
+    for at, values in enumerate(columns):
+        if values.dtype == object:
+            try:
+                columns[at] = np.array([_TRUTH[each and each.lower()] for each in values], float)
+            except KeyError as error:
+                raise ValueError(
+                    f"the column {target[at]!r} has {error}; several columns in 'target' need numbers, or "
+                    "yes and no"
+                ) from None
+    return np.column_stack(columns)
+
+
+def _images(source: TableSource, column: str, pieces: Sequence[Piece], options: ReadOptions) -> Source:
+    from roleml.library.data.folders import named_images  # needs Pillow
+
+    folders = [piece.content.parent if isinstance(piece.content, Path) else Path.cwd() for piece in pieces]
+    of_rows = np.array(folders, object).repeat(source.table.sizes).tolist()
+    source.notes.append(f"the column {column!r} names the images; else list it in 'ignore'")
+    return named_images(source, source.table.values(column).tolist(), of_rows, options)

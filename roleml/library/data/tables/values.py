@@ -1,0 +1,82 @@
+"""Numbers and dates as people and spreadsheets write them."""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from datetime import date
+
+__all__ = ["MISSING", "UNKNOWN", "date_of", "is_value", "number_of"]
+
+#: missing values in any column, in lower case
+MISSING = frozenset(
+    {"", *"n/a n.a. <na> nan nat null ? \\n #n/a #na #nv #div/0! #value! #ref! #name? #num! #null!".split()}
+)
+#: missing values among numbers and dates; in other columns, `NA` and `none` may be categories
+UNKNOWN = MISSING | {"na", "none", "-", "--", "–", "—", ".", "..", "inf", "-inf", "infinity", "-infinity"}
+
+_NUMBER = re.compile(
+    r"([-+]?)((?:[A-Z]{0,2}[$€£¥₹₩₽]|USD|EUR|GBP|CHF) ?)?([-+]?)"
+    r"([.,]?\d(?:[\d.,'’ ]*\d)?\.?)([eE][-+]?\d+)?(-?)"
+    r"( ?[%$€£¥₹₩₽]| ?°[CF]?| [^\W\d_]{1,6}[23]?(?:/\w{1,3})?|[kmc][gml])?"
+)
+_DIGITS = {
+    sign: re.compile(rf"(\d*|[1-9]\d{{0,2}}(?:[{other}'’ ]\d{{2,3}})*[{other}'’ ]\d{{3}})(?:[{sign}](\d*))?")
+    for sign, other in (".,", ",.")
+}
+_DATE = re.compile(
+    r"(\d{1,4}|[a-z]{3,9})([-/. ]) ?(\d{1,2}|[a-z]{3,9})[-/., ] ?(\d{1,4})"
+    r"(?:(?:t|,? )(\d\d?):(\d\d)(?::(\d\d(?:\.\d+)?))? ?([ap]m)? ?(?:z|utc|([-+])(\d\d):?(\d\d)?)?)?"
+)
+_MONTHS = "january february march april may june july august september october november december".split()
+
+
+def number_of(cell: str) -> tuple[dict[str, float], str]:
+    """Return the value of a cell for each decimal sign with which it is a number, and its unit."""
+    text = unicodedata.normalize("NFKC", cell).replace("−", "-")
+    if text.startswith("(") and text.endswith(")"):  # as accountants write it
+        text = f"-{text[1:-1]}"
+    if not (match := _NUMBER.fullmatch(text)):
+        return {}, ""
+    first, currency, second, digits, exponent, last, unit = match.groups("")
+    unit, sign, values = (currency + unit).strip(), "-" * ("-" in first + second + last), {}
+    for decimal, pattern in _DIGITS.items():
+        if found := pattern.fullmatch(digits):
+            whole = "".join(filter(str.isdecimal, found[1]))
+            values[decimal] = float(f"{sign}{whole}.{found[2] or 0}{exponent}") / (100 if unit == "%" else 1)
+    return values, unit
+
+
+def date_of(cell: str) -> dict[str, float]:
+    """Return the days since 1970 for each order, `day-first` and `month-first`, in which a cell is a date."""
+    if not (match := _DATE.fullmatch(cell.lower())):
+        return {}
+    a, between, b, c, hour, minute, second, half, zone, zone_hours, zone_minutes = match.groups("")
+    orders = [(c, b, a), (c, a, b)]
+    if a.isdecimal() and len(a) == 4:
+        orders = [(a, b, c)] * 2
+    elif a.isalpha():
+        orders = [(c, a, b)] * 2
+    elif b.isalpha() or between == ".":
+        orders = [(c, b, a)] * 2
+    hours = int(hour) % 12 + 12 * (half == "pm") if half else int(hour or 0)
+    offset = (int(zone_hours or 0) * 60 + int(zone_minutes or 0)) * (-1 if zone == "-" else 1)
+    time = ((hours * 60 + int(minute or 0) - offset) * 60 + float(second or 0)) / 86400
+    days = {"day-first": _days(*orders[0]), "month-first": _days(*orders[1])}
+    return {order: day + time for order, day in days.items() if day is not None}
+
+
+def is_value(cell: str) -> bool:
+    """Tell whether a cell is a number or a date."""
+    return bool(number_of(cell)[0] or date_of(cell))
+
+
+def _days(year: str, month: str, day: str) -> int | None:
+    if len(year) not in (2, 4):
+        return None
+    century = 0 if len(year) == 4 else 2000 if int(year) < 30 else 1900  # as in Excel
+    named = next((number for number, name in enumerate(_MONTHS, 1) if name.startswith(month)), None)
+    try:
+        return (date(century + int(year), named or int(month), int(day)) - date(1970, 1, 1)).days
+    except ValueError:
+        return None

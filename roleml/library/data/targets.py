@@ -1,0 +1,174 @@
+"""The task that labels define, and the labels as the numbers that a model gets."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+
+import numpy as np
+
+from roleml.library.data.options import ReadOptions, listed
+from roleml.library.data.sources import LEFT_OUT, Array, Source, name_of, some
+
+__all__ = ["Targets", "positions"]
+
+#: YAML reads the names yes and no as true and false
+_SAME = {"yes": "true", "no": "false", "on": "true", "off": "false"}
+
+
+def positions(names: Sequence[str], known: Sequence[str]) -> Array:
+    """Return the position of each name in `known`, or -1. `Cat` is `cat` and `01` is 1, unless both occur."""
+
+    def plain(name: str) -> str:
+        if re.fullmatch(r"\d+(\.0+)?", name):
+            return str(int(name.partition(".")[0]))
+        return _SAME.get(name.casefold(), name.casefold())
+
+    exact = {name: at for at, name in enumerate(known)}
+    similar = {plain(name): at for at, name in enumerate(known)}
+    return np.array([exact.get(name, similar.get(plain(name), -1)) for name in names], np.int64)
+
+
+class Targets:
+    """The labels of a source.
+
+    Raises:
+        ValueError: the labels do not fit the task or the classes.
+    """
+
+    def __init__(self, name: str, source: Source, options: ReadOptions) -> None:
+        schema, size = options.schema or {}, len(source.parts)
+        self._where = f"the column {some(map(repr, source.target))} of {name}" if source.target else name
+        self._noun = source.noun
+        self._given = list(map(name_of, schema.get("classes") or listed(options.classes)))
+        if len(set(self._given)) < len(self._given):
+            raise ValueError(f"'classes' has {Counter(self._given).most_common(1)[0][0]!r} twice")
+        self.classes = self._given or source.classes or []
+        self.notes: list[str] = []
+        self.warnings: list[str] = []
+        #: True for each sample that can be used
+        self.usable = source.parts != LEFT_OUT
+        #: a number for each sample that is equal for similar labels, by which samples are divided
+        self.strata: Array = np.zeros(size, np.int32)
+        self.y: Array = np.zeros(size, np.int64)
+        task = schema.get("task") or options.task or source.task
+        if source.labels is None:
+            if options.task not in (None, "text") and options.target is not False:
+                raise ValueError(f"{name} has no labels for {task}; name their column with 'target'")
+            self.task: str = "text" if source.noun == "texts" else "none"
+            return
+        labels = source.labels[:, 0] if source.labels.shape[1:] == (1,) else source.labels
+        self.task = task or self._guess(labels[self.usable & _present(labels)])
+        if self.task != "multilabel" or labels.ndim > 1:  # else an empty cell is an empty list
+            self._leave_out(self.usable & ~_present(labels))
+        read = {"regression": self._numbers, "multilabel": self._several}.get(self.task, self._classes)
+        if self.task == "multilabel" and len(source.target) > 1:
+            self.classes = source.target
+        y, self.strata[self.usable] = read(labels[self.usable])
+        self.y = np.zeros((size, *y.shape[1:]), y.dtype)
+        self.y[self.usable] = y
+
+    def _leave_out(self, lacking: Array) -> None:
+        self.usable &= ~lacking
+        if not self.usable.any():
+            raise ValueError(f"{self._where} has no labels; choose another 'target'")
+        if lacking.any():
+            self.warnings.append(
+                f"{lacking.sum():,} {self._noun} are left out: {self._where} has no label for them"
+            )
+
+    def _guess(self, labels: Array) -> str:
+        if labels.ndim > 1:
+            if labels.ndim == 2 and np.isin(labels, (0, 1)).all():
+                return "multilabel"
+            return "classification" if labels.ndim > 2 and labels.dtype.kind != "f" else "regression"
+        if labels.dtype == object:
+            names = set(labels)
+            if any(re.search("[|;]", name) for name in names - set(self.classes)):
+                return "multilabel"
+            if any("," in name and set(re.split(", ?", name)) <= names for name in names):
+                return "multilabel"
+            if len(names) > max(20, len(labels) / 2) and not self.classes:
+                raise ValueError(
+                    f"{self._where} has {len(names):,} values in {len(labels):,} {self._noun}, which "
+                    "are too many classes; choose another 'target', or set 'task'"
+                )
+            return "classification"
+        values = np.unique(labels).astype(float)
+        if self.classes or not len(values):
+            return "classification"
+        if (values % 1).any():
+            return "regression"
+        counting = values[0] in (0, 1) and values[-1] - values[0] < len(values)
+        few = (len(values) <= 20 and values[-1] - values[0] <= 20) or counting
+        classes = len(values) <= 2 or (few and 2 * len(values) <= len(labels))
+        task, other = ("classification", "regression")[:: 1 if classes else -1]
+        if 2 < len(values) <= len(labels) / 2 and not (classes and counting and values[0] == 0):
+            self.notes.append(f"the labels are whole numbers, read for {task}; else write 'task: {other}'")
+        return task
+
+    def _classes(self, labels: Array) -> tuple[Array, Array]:
+        if labels.ndim == 2 and np.isin(labels, (0, 1)).all() and (labels.sum(axis=1) == 1).all():
+            labels = labels.argmax(axis=1)
+        values = np.array(sorted(set(labels.flat)), object) if labels.dtype == object else np.unique(labels)
+        codes = np.searchsorted(values, labels)
+        if labels.dtype.kind == "f" and (values % 1).any() and len(values) > 20:
+            raise ValueError(
+                f"{self._where} has {len(values):,} different numbers, such as {values[values % 1 > 0][0]:g}, "
+                "which are too many classes; write 'task: regression'"
+            )
+        names = list(map(name_of, values))
+        if labels.dtype != object and self.classes and not any(each[-1].isdigit() for each in self.classes):
+            by_number = {str(at): each for at, each in enumerate(self.classes)}
+            names = [by_number.get(name, name) for name in names]
+        y = self._numbers_of(names)[codes]
+        if len(self.classes) == 1:
+            self.warnings.append(f"{self._where} has only the class {names[0]!r}, so every model is right")
+        elif labels.dtype != object and not self._given and not np.array_equal(y, labels):
+            self.notes.append(f"the model gets the labels {some(names)} as 0 to {len(names) - 1}")
+        return y, codes.reshape(len(codes), -1).max(axis=1)
+
+    def _numbers_of(self, names: list[str]) -> Array:
+        self.classes = self.classes or names
+        found = positions(names, self.classes)
+        if (found < 0).any():
+            raise ValueError(
+                f"{self._where} has {self._noun} of {names[found.argmin()]!r}, which is not in 'classes' "
+                f"({some(self.classes)})"
+            )
+        if lacking := [name for at, name in enumerate(self._given) if at not in found]:
+            self.warnings.append(f"{self._where} has no {self._noun} of the classes {some(lacking)}")
+        return found
+
+    def _numbers(self, labels: Array) -> tuple[Array, Array]:
+        try:
+            y = labels.astype(np.float32)
+        except ValueError as error:
+            raise ValueError(
+                f"a regression needs numbers in {self._where} ({error}); change 'task'"
+            ) from None
+        self.classes, first = [], y.reshape(len(y), -1)[:, 0]
+        return y, np.searchsorted(np.quantile(first, np.arange(1, 10) / 10), first)
+
+    def _several(self, labels: Array) -> tuple[Array, Array]:
+        if labels.ndim == 2 and np.isin(labels, (0, 1)).all():
+            self.classes = self.classes or list(map(str, range(labels.shape[1])))
+            y = labels.astype(np.float32)
+        elif labels.dtype != object:
+            raise ValueError(f"'task: multilabel' needs names, or columns of 0 and 1, in {self._where}")
+        else:
+            cells = set(labels) - {None}
+            sign = next((sign for sign in "|;," if any(sign in cell for cell in cells)), None)
+            lists = {cell: {each.strip(" []'\"") for each in cell.split(sign)} - {""} for cell in cells}
+            names = sorted(set().union(*lists.values()))
+            numbers = dict(zip(names, self._numbers_of(names), strict=True))
+            y = np.zeros((len(labels), len(self.classes)), np.float32)
+            for row, cell in zip(y, labels, strict=True):
+                row[[numbers[name] for name in lists.get(cell, ())]] = 1
+        return y, (y / (y.sum(axis=0) + 1)).argmax(axis=1)  # the rarest label of each sample
+
+
+def _present(labels: Array) -> Array:
+    found = labels.astype(bool) if labels.dtype == object else np.isfinite(labels)
+    return np.asarray(found.reshape(len(labels), -1).all(axis=1))
