@@ -13,8 +13,8 @@ from roleml.shared.waiting import Milestone
 __all__ = ["register", "run"]
 
 DESCRIPTION = """\
-Create a report of a recorded run, as one self-contained HTML page: metrics, a timeline, participation, calls
-between roles, traffic, logs, configuration and versions. Commands that record a run create the report, too.
+Create a report of a recorded run, as one self-contained HTML page: its result or failure, curves, a
+timeline, participation, traffic, logs and configuration. Commands that record a run create the report, too.
 Use this one to update it, or to watch a run of another program with --live."""
 
 
@@ -24,9 +24,15 @@ def register(commands: Any) -> None:
         "report",
         help="create a report of a recorded run",
         description=DESCRIPTION,
-        epilog="exit codes: 0 success; 2 the folder has no valid record",
+        epilog="exit codes: 0 success; 2 there is no such run, or its record is damaged",
     )
-    parser.add_argument("folder", metavar="FOLDER", type=Path, help="with record.jsonl")
+    parser.add_argument(
+        "folder",
+        metavar="RUN",
+        nargs="?",
+        default="last",
+        help="the folder or id of a run, or 'last' (default)",
+    )
     parser.add_argument(
         "-o", "--output", type=Path, metavar="FILE", help="output file (default: report.html in the folder)"
     )
@@ -40,14 +46,16 @@ def register(commands: Any) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Create the page, print its path, and return the exit code."""
+    from roleml.runs.finding import find_folder
     from roleml.runs.report.page import write
 
+    folder = find_folder(arguments.folder)
     try:
-        print(write(arguments.folder, arguments.output))
+        print(write(folder, arguments.output))
         if arguments.live:
-            serve(arguments.folder)
+            serve(folder)
     except OSError as error:
-        raise CommandError(f"{error.filename or arguments.folder}: {error.strerror}") from error
+        raise CommandError(f"{error.filename or folder}: {error.strerror}") from error
     except ValueError as error:
         raise CommandError(str(error)) from error
     return 0

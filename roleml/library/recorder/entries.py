@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from roleml.core.context import RoleInstanceID
 
 __all__ = [
+    "CHOSEN_STEP",
     "OF_THE_WORK",
     "PARTICIPANTS",
     "RECORD",
@@ -28,6 +29,8 @@ __all__ = [
 RECORD = "record.jsonl"
 #: Values with a meaning: the duration of a step, who took part in it, and the planned number of steps.
 SECONDS, PARTICIPANTS, STEPS = "seconds", "participants", "steps"
+#: An entry with this value has the test of the model of that step, and does not describe its own step.
+CHOSEN_STEP = "chosen_step"
 #: Numbers about the work itself, which say nothing about its quality.
 OF_THE_WORK = (SECONDS, STEPS, "bytes", "update_bytes", "model_bytes")
 #: The time at the end of the year 9999, the last valid date, and the largest integer that floats count to.

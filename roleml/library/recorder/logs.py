@@ -19,11 +19,12 @@ from roleml.core.role.types import Args, Payloads
 from roleml.library.recorder.entries import checked_time
 from roleml.library.recorder.writers import open_to_append
 
-__all__ = ["LOGS", "LogFile", "LogLine", "LogRecorder", "read_logs"]
+__all__ = ["LOGS", "LogFile", "LogLine", "LogReader", "LogRecorder", "read_logs"]
 
 LOGS = "logs.jsonl"
 #: An actor's event channel with its log, which its native role emits.
 CHANNEL = "log"
+LAST_BYTES = 4_000_000
 
 
 class LogLine(NamedTuple):
@@ -101,7 +102,30 @@ class LogRecorder(Role):
         self.file().write(self.folder, LogLine.of_event(source, args))
 
 
-def read_logs(path: Path, last_bytes: int = 4_000_000) -> list[LogLine]:
+class LogReader:
+    """A reader of a `logs.jsonl` that may still grow."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._position = 0
+
+    def new(self, last_bytes: int = LAST_BYTES) -> list[LogLine]:
+        """Return the last of the lines that were written since the last call: see `read_logs`."""
+        if not self._path.exists():
+            return []
+        with self._path.open("rb") as file:
+            if file.seek(max(self._position, file.seek(0, os.SEEK_END) - last_bytes)) > self._position:
+                file.readline()  # the rest of a line
+            *complete, rest = file.read().split(b"\n")
+            try:
+                lines = sorted(LogLine(**json.loads(line)) for line in complete)
+            except (TypeError, ValueError) as error:
+                raise ValueError(f"{self._path} is damaged: {error}") from error
+            self._position = file.tell() - len(rest)
+        return lines
+
+
+def read_logs(path: Path, last_bytes: int = LAST_BYTES) -> list[LogLine]:
     """Return the last lines of a `logs.jsonl`, sorted by time. If there is no such file, there are none.
 
     An incomplete last line is ignored.
@@ -110,13 +134,4 @@ def read_logs(path: Path, last_bytes: int = 4_000_000) -> list[LogLine]:
         OSError: the file cannot be read.
         ValueError: a line is invalid.
     """
-    if not path.exists():
-        return []
-    with path.open("rb") as file:
-        skipped = max(0, file.seek(0, os.SEEK_END) - last_bytes)
-        file.seek(skipped)
-        lines = file.read().splitlines(keepends=True)[1 if skipped else 0 :]
-    try:
-        return sorted(LogLine(**json.loads(line)) for line in lines if line.endswith(b"\n"))
-    except (TypeError, ValueError) as error:
-        raise ValueError(f"{path} is damaged: {error}") from error
+    return LogReader(path).new(last_bytes)

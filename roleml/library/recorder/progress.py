@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.context import RoleInstanceID
-from roleml.library.recorder.entries import OF_THE_WORK, PARTICIPANTS, STEPS, Entry, leading_role
+from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK, PARTICIPANTS, STEPS, Entry, leading_role
 
 __all__ = ["MOST_METRICS", "Member", "OnProgress", "Progress", "Step", "Tracker", "clock"]
 
@@ -73,7 +73,7 @@ class Progress:
         """How far the run is, such as `round 3/10`. Empty if no role logs steps."""
         if not self.steps and self.total is None:
             return ""
-        return f"{self.unit} {self.done:g}" + ("" if self.total is None else f"/{self.total:g}")
+        return f"{self.unit} {self.done:.10g}" + ("" if self.total is None else f"/{self.total:.10g}")
 
     def some_members(self, number: int) -> list[Member]:
         """Return up to this number of members, in their order. Busy ones are preferred."""
@@ -127,7 +127,9 @@ class _Logged:
             self.steps.clear()
         self.last[actor] = step
         self.sources.add(actor)
-        self.steps.setdefault(step, {})[actor] = entry
+        entries = self.steps.setdefault(step, {})
+        earlier = entries.get(actor)  # a role may log the values of a step in several calls
+        entries[actor] = entry._replace(values={**earlier.values, **entry.values}) if earlier else entry
         self.summed.pop(step, None)
         if len(self.steps) > 2 * _KEPT_STEPS:
             self.steps = dict(sorted(self.steps.items())[-_KEPT_STEPS:])
@@ -169,6 +171,8 @@ class Tracker:
 
     def add(self, entry: Entry) -> None:
         """Add metrics that were logged now."""
+        if CHOSEN_STEP in entry.values:
+            return
         with self._lock:
             self._roles[entry.source.instance_name].add(entry)
             actor = entry.source.actor_name
@@ -203,7 +207,7 @@ class Tracker:
         """Return the current progress."""
         with self._lock:
             elapsed_s = time.monotonic() - self._began_s
-            leading = self._leading()
+            leading = self._roles.get(self._leading())
             members, warnings = self._members(leading), tuple(self._warnings.copy())
             if leading is None:
                 return Progress(elapsed_s, members=members, finished=finished, warnings=warnings)
@@ -220,11 +224,16 @@ class Tracker:
                 finished=finished,
             )
 
-    def _leading(self) -> _Logged | None:
-        """Return the roles whose steps are those of the run."""
+    @property
+    def role(self) -> str:
+        """The name of the roles whose steps are those of the run. Empty without entries."""
+        with self._lock:
+            return self._leading()
+
+    def _leading(self) -> str:
         logged = {name: role.sources for name, role in self._roles.items() if role.steps}
         in_rounds = {name for name, role in self._roles.items() if role.in_rounds}
-        return self._roles.get(leading_role(logged, in_rounds))
+        return leading_role(logged, in_rounds)
 
     def _left_s(self, role: _Logged, done: float) -> float | None:
         first = min(role.steps)

@@ -1,4 +1,4 @@
-"""The charts of a report, as HTML with SVG lines.
+"""The charts and tables of a report, as HTML with SVG lines.
 
 The lines stretch with the page, and the text is HTML, so that it is as readable on a phone as on a desktop.
 """
@@ -6,27 +6,23 @@ The lines stretch with the page, and the text is HTML, so that it is as readable
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from html import escape
 from itertools import count, takewhile
 
-from roleml.runs.report.data import Curve, Span, in_order
+from roleml.runs.report.curves import Curve, Points, in_order
+from roleml.runs.report.digest import MOST_BARS, Span
 from roleml.shared.printable import printable
+from roleml.shared.units import counted
 
-__all__ = ["MOST_BARS", "MOST_ROWS", "curve", "log_button", "number", "timeline"]
+__all__ = ["MOST_BARS", "MOST_ROWS", "curve", "lines", "log_button", "number", "table", "text", "timeline"]
 
-#: With more series than this, each one is drawn faintly, with their mean in front.
-MOST_SERIES = 8
-#: The maximum number of faint lines, and of points of a line. More would only make the page slow.
-MOST_FAINT, MOST_POINTS = 60, 300
-#: The maximum number of rows and bars in a timeline.
-MOST_ROWS, MOST_BARS = 40, 3000
+#: The maximum number of rows in a timeline.
+MOST_ROWS = 40
 #: The size of a chart in its own units. The page stretches it.
 SIZE = 1000
 #: The number of colours in page.css.
 COLORS = 8
-
-Points = Sequence[tuple[float, float]]
 
 
 class _Axis:
@@ -53,33 +49,38 @@ def _round_step(least: float) -> float:
     return next(factor * power for factor in (1, 2, 5, 10) if factor * power >= least * 0.999)
 
 
-def curve(data: Curve) -> str:
-    """Draw one value over the steps."""
-    series = {
-        name: known for name, points in data.series.items() if (known := [p for p in points if _drawn(p)])
-    }
-    if not series:
+def curve(data: Curve, chosen: float | None = None) -> str:
+    """Draw one value over the steps, with a mark at the `chosen` one."""
+    if not data.series:
         return ""
-    crowded = len(series) > MOST_SERIES
-    named: Mapping[str, Points] = {f"mean of {len(series)}": _mean(series)} if crowded else series
-    shown = [*(list(series.values())[:: -(-len(series) // MOST_FAINT)] if crowded else ()), *named.values()]
-    x = _Axis((step for points in shown for step, _ in points), 6, whole=True)
-    y = _Axis((value for points in shown for _, value in points), 4)
-    lines = [f'<path class="grid" d="M0 {_down(y, tick)}h{SIZE}"/>' for tick in y.ticks]
-    lines += [_line(points, x, y, "faint") for points in shown[: len(shown) - len(named)]]
-    lines += [_line(points, x, y, f"c{i % COLORS}", name) for i, (name, points) in enumerate(named.items())]
-    ends = [
-        f'<i class="end c{i % COLORS}" style="left:{100 * x.share(points[-1][0]):.2f}%;'
-        f'top:{100 - 100 * y.share(points[-1][1]):.2f}%"></i>'
-        for i, points in enumerate(named.values())
+    named, outlines = data.series, [[*low, *reversed(high)] for low, high in data.bands.values()]
+    shown = [point for points in (*named.values(), *outlines) for point in points]
+    x = _Axis([*(step for step, _ in shown), *([] if chosen is None else [chosen])], 6, whole=True)
+    y = _Axis((value for _, value in shown), 4)
+    parts = [f'<path class="grid" d="M0 {_down(y, tick)}h{SIZE}"/>' for tick in y.ticks]
+    parts += [f'<polygon class="band" points="{_points(outline, x, y)}"/>' for outline in outlines]
+    keys = {name: f"c{i % COLORS}" for i, name in enumerate(named)}
+    parts += [
+        f'<polyline class="line {keys[name]}" points="{_points(points, x, y)}" data-name="{text(name)}"/>'
+        for name, points in named.items()
     ]
-    title = f"{escape(printable(data.role))} <b>{escape(printable(data.name))}</b>"
-    last = f"<output>{number(next(iter(named.values()))[-1][1])}</output>" if len(named) == 1 else ""
+    ends = [
+        f'<i class="end {keys[name]}" style="left:{x.share(step):.2%};top:{1 - y.share(value):.2%}"></i>'
+        for name, (*_, (step, value)) in named.items()
+    ]
+    keys = (keys if data.last is None or data.bands else {}) | dict.fromkeys(data.bands, "band")
+    if chosen is not None:
+        parts.append(f'<path class="chosen" d="M{SIZE * x.share(chosen):.1f} 0v{SIZE}"/>')
+        keys["chosen model"] = "chosen"
+    last = "" if data.last is None else f"<output><small>last</small> {number(data.last)}</output>"
+    legend = "".join(f'<li><i class="{kind}"></i>{text(name)}</li>' for name, kind in keys.items())
+    if data.left_out:
+        legend += f'<li class="bad">{counted(data.left_out, "value")} not finite</li>'
     return (
-        f'<figure class="chart"><figcaption>{title}{last}</figcaption>'
-        f'<div class="plot" data-range="{x.low} {x.high} {y.low} {y.high}">'
-        f"{_svg(lines)}{''.join(ends)}{_labels(y, 'top')}{_labels(x, 'left')}</div>"
-        f"{_legend(named) if len(named) > 1 or crowded else ''}</figure>"
+        f'<figure class="chart"><figcaption><span>{text(data.role)} <b>{text(data.name)}</b></span>{last}'
+        f'</figcaption><div class="plot" data-range="{x.low} {x.high} {y.low} {y.high}">'
+        f"{_svg(parts)}{''.join(ends)}{_labels(y, 'top')}{_labels(x, 'left')}</div>"
+        f'<ul class="legend">{legend}</ul></figure>'
     )
 
 
@@ -94,7 +95,8 @@ def timeline(spans: Sequence[Span]) -> str:
         bars.setdefault(str(span.source), []).append(span)
     busiest = sorted(bars, key=lambda row: -sum(span.seconds for span in bars[row]))[:MOST_ROWS]
     roles = in_order({bars[row][0].source.instance_name for row in busiest})
-    x = _Axis([0.0, *(span.begin for span in spans), *(span.begin + span.seconds for span in spans)], 6)
+    first = spans[0].begin if len(spans) == MOST_BARS else 0.0
+    x = _Axis([first, *(span.begin + span.seconds for span in spans)], 5)
     rows = []
     for row in in_order(busiest):
         source = bars[row][0].source
@@ -121,23 +123,36 @@ def number(value: float) -> str:
     return f"{value:,.0f}" if 1e4 <= abs(value) < 1e9 else f"{value:.4g}"
 
 
-def _drawn(point: tuple[float, float]) -> bool:
-    return all(map(math.isfinite, point))
+def text(value: object) -> str:
+    """Return any value as one line of text in HTML."""
+    return escape(printable(str(value)))
 
 
-def _mean(series: Mapping[str, Points]) -> Points:
-    at: dict[float, list[float]] = {}
-    for points in series.values():
-        for step, value in points:
-            at.setdefault(step, []).append(value)
-    return [(step, sum(at[step]) / len(at[step])) for step in sorted(at)]
+def lines(value: str) -> str:
+    """Return a text as HTML, with its line breaks."""
+    return escape(printable(value, indent=""))
 
 
-def _line(points: Points, x: _Axis, y: _Axis, kind: str, name: str = "") -> str:
-    thinned = [*points[: -1 : -(-len(points) // MOST_POINTS)], points[-1]]
-    drawn = " ".join(f"{SIZE * x.share(step):.1f},{_down(y, value)}" for step, value in thinned)
-    label = f' data-name="{escape(printable(name))}"' if name else ""
-    return f'<polyline class="line {kind}" points="{drawn}"{label}/>'
+def table(
+    heads: Sequence[str],
+    rows: Iterable[Sequence[str]],
+    numbers: frozenset[int] | set[int] | None = None,
+    texts: frozenset[int] | set[int] = frozenset(),
+) -> str:
+    """Return a table of HTML cells. `numbers` and `texts` are the columns with numbers and long texts."""
+    right = set(range(1, len(heads))) if numbers is None else numbers
+    classes = {**dict.fromkeys(right, ' class="number"'), **dict.fromkeys(texts, ' class="text"')}
+
+    def row(cells: Sequence[str], tag: str) -> str:
+        marked = [f"<{tag}{classes.get(i, '')}>{cell}</{tag}>" for i, cell in enumerate(cells)]
+        return f"<tr>{''.join(marked)}</tr>"
+
+    body = "".join(row(cells, "td") for cells in rows)
+    return f'<div class="wide"><table><thead>{row(heads, "th")}</thead><tbody>{body}</tbody></table></div>'
+
+
+def _points(points: Points, x: _Axis, y: _Axis) -> str:
+    return " ".join(f"{SIZE * x.share(step):.1f},{_down(y, value)}" for step, value in points)
 
 
 def _down(y: _Axis, value: float) -> str:
@@ -154,10 +169,3 @@ def _labels(axis: _Axis, side: str, unit: str = "") -> str:
         f'<span class="{side}" style="{side}:{100 * place:.2f}%">{number(tick)}{unit}</span>'
         for place, tick in zip(places, axis.ticks, strict=True)
     )
-
-
-def _legend(names: Iterable[str]) -> str:
-    items = "".join(
-        f'<li><i class="c{i % COLORS}"></i>{escape(printable(name))}</li>' for i, name in enumerate(names)
-    )
-    return f'<ul class="legend">{items}</ul>'

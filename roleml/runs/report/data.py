@@ -3,68 +3,26 @@
 from __future__ import annotations
 
 import json
-import math
-import re
-from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+import threading
+from collections import deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from roleml.core.context import RoleInstanceID
-from roleml.library.recorder.entries import RECORD, SECONDS, STEPS, Entry, read_record
-from roleml.library.recorder.logs import LOGS, LogLine, read_logs
-from roleml.library.recorder.recording import ACTORS
-from roleml.runs.folder import CONFIG, OUTCOME
+from roleml.library.recorder.entries import RECORD, Entry, RecordReader, read_record
+from roleml.library.recorder.logs import LOGS, LogLine, LogReader
+from roleml.library.recorder.record import ACTORS, gaps_of
+from roleml.runs.folder import CONFIG, OUTCOME, RUN
+from roleml.runs.report.curves import Curve, in_order
+from roleml.runs.report.digest import Digest, Digester, Share, Span
+from roleml.runs.run import Run as Description
+from roleml.shared.usage import CommandError
 
-__all__ = ["OUTCOME", "Curve", "Link", "Run", "Share", "Span", "in_order"]
+__all__ = ["OUTCOME", "Curve", "Link", "Reader", "Run", "Share", "Span", "in_order"]
 
-
-#: Larger values of a diverged run are not drawn: a chart of them would show nothing else.
-MOST_DRAWN = 1e300
-#: A round lasts from one entry with participants to the next, and this time longer.
-LATE_S = 0.25
-
-
-class Span(NamedTuple):
-    """A piece of work that took `seconds`, and began `begin` seconds after the start of the run."""
-
-    source: RoleInstanceID
-    begin: float
-    seconds: float
-
-
-@dataclass(frozen=True)
-class Curve:
-    """The values with one name, logged by the roles with one name. Each is a pair `(step, value)`."""
-
-    role: str
-    name: str
-    series: Mapping[str, Sequence[tuple[float, float]]]
-
-    @property
-    def constant(self) -> float | None:
-        """The value, if it never changes."""
-        values = {value for points in self.series.values() for _, value in points}
-        return values.pop() if len(values) == 1 else None
-
-
-@dataclass(frozen=True)
-class Share:
-    """The work of one role instance in a run."""
-
-    source: RoleInstanceID
-    times: int
-    total_s: float
-    longest_s: float
-    #: the number of rounds for which it was selected, but logged nothing
-    missing: int
-    #: the number of rounds for which it was selected
-    asked: int
-
-    @property
-    def mean_s(self) -> float:
-        return self.total_s / self.times if self.times else 0.0
+_KEPT_LINES = 20_000
 
 
 class Link(NamedTuple):
@@ -80,6 +38,7 @@ class Run:
     """All data of a recorded run."""
 
     folder: Path
+    #: empty if a `Reader` has made the digest instead
     entries: Sequence[Entry]
     #: the last report of each actor, by name
     actors: Mapping[str, Mapping[str, Any]]
@@ -94,95 +53,44 @@ class Run:
     complete: bool = True
     #: the warnings in the result of a simulation
     warnings: Sequence[str] = ()
+    #: the parts that are missing in the record
+    gaps: Sequence[str] = ()
+    description: Description | None = None
+    digested: Digest | None = field(default=None, repr=False)
+    #: parts of the page that only depend on `actors`; a `Reader` keeps them until those change
+    drawn: dict[str, str] = field(default_factory=dict, repr=False, compare=False)
 
     @staticmethod
     def read(folder: Path) -> Run:
-        """Read a folder that a recorder has written.
-
-        Raises:
-            OSError: the folder has no record, or it cannot be read.
-            ValueError: a file in it is damaged.
-        """
-        told: dict[str, Any] = {}
-        if (folder / ACTORS).exists():
-            told = json.loads((folder / ACTORS).read_text(encoding="utf-8"))
-        logged = (folder / RECORD).exists() or not told  # a recorder creates the file with the first entry
-        entries = read_record(folder / RECORD) if logged else []
-        starts = [entry.time - entry.seconds for entry in entries]
-        began = min([told["began"], *starts]) if "began" in told else min(starts, default=0.0)
-        ended = max([told.get("ended", began), *(entry.time for entry in entries)])
-        config = folder / CONFIG
-        text = config.read_text(encoding="utf-8") if config.exists() else None
-        outcome = folder / OUTCOME
-        return Run(
-            folder,
-            entries,
-            told.get("actors", {}),
-            began,
-            ended,
-            text,
-            read_logs(folder / LOGS),
-            "ended" in told or not told,
-            json.loads(outcome.read_text(encoding="utf-8")).get("warnings", ()) if outcome.exists() else (),
-        )
+        """Read a folder with all of its entries. Raises the errors of `Reader.read`."""
+        run = Reader(folder).read()
+        return replace(run, entries=read_record(folder / RECORD) if run.digest.times else [])
 
     @property
     def seconds(self) -> float:
         return self.ended - self.began
 
+    @property
+    def state(self) -> str:
+        """One of `finished`, `not finished`, `interrupted` and `failed`."""
+        told = self.description.state if self.description else "complete" if self.complete else "running"
+        return {"complete": "finished", "running": "not finished"}.get(told, told)
+
+    @cached_property
+    def digest(self) -> Digest:
+        return self.digested or Digester().add(self.entries)
+
     def curves(self) -> list[Curve]:
         """Return a curve for each role name and each number that such roles logged more than once."""
-        found: dict[tuple[str, str], dict[str, list[tuple[float, float]]]] = {}
-        for entry in self.entries:
-            for name, value in entry.numbers():
-                if name not in (SECONDS, STEPS):
-                    key = (entry.source.instance_name, name)
-                    series = found.setdefault(key, {}).setdefault(entry.source.actor_name, [])
-                    step, drawn = entry.step_number, value if abs(value) < MOST_DRAWN else math.nan
-                    series.append((len(series) + 1 if step is None else step, drawn))
-        return [
-            Curve(role, name, {actor: sorted(series[actor]) for actor in in_order(series)})
-            for (role, name), series in sorted(found.items())
-            if any(len(points) > 1 for points in series.values())
-        ]
+        return list(self.digest.curves)
 
     def spans(self) -> list[Span]:
-        """Return the work that was logged with its duration, as `seconds`."""
-        return [
-            Span(entry.source, entry.time - entry.seconds - self.began, entry.seconds)
-            for entry in self.entries
-            if entry.seconds > 0
-        ]
+        """Return the last work that was logged with its duration. Times count from the start of the run."""
+        return [Span(source, begin - self.began, seconds) for source, begin, seconds in self.digest.spans]
 
     def shares(self) -> list[Share]:
         """Return the work of each role instance that logged a duration or was selected, the slowest first."""
-        durations: dict[RoleInstanceID, list[float]] = defaultdict(list)
-        moments: dict[RoleInstanceID, list[float]] = defaultdict(list)
-        for entry in self.entries:
-            moments[entry.source].append(entry.time)
-            if entry.seconds > 0:
-                durations[entry.source].append(entry.seconds)
-        asked: dict[RoleInstanceID, int] = defaultdict(int)
-        missing: dict[RoleInstanceID, int] = defaultdict(int)
-        before: dict[RoleInstanceID, float] = defaultdict(float)
-        for entry in self.entries:
-            begin, end = before[entry.source], entry.time + LATE_S
-            for member in entry.participants:
-                asked[member] += 1
-                missing[member] += not any(begin < moment <= end for moment in moments[member])
-            before[entry.source] = entry.time
-        shares = [
-            Share(
-                source,
-                len(durations[source]),
-                sum(durations[source]),
-                max(durations[source], default=0.0),
-                missing[source],
-                asked[source],
-            )
-            for source in {*durations, *asked}
-        ]
-        return sorted(shares, key=lambda share: (-share.mean_s, _natural(str(share.source))))
+        return list(self.digest.shares)
 
     def links(self) -> list[Link]:
         """Return the number of bytes between actors, the largest first."""
@@ -195,10 +103,77 @@ class Run:
         return sorted(links, key=lambda link: -link.nbytes)
 
 
-def in_order(names: Iterable[str]) -> list[str]:
-    """Sort names naturally, with client2 before client10."""
-    return sorted(names, key=_natural)
+class Reader:
+    """A reader of the folder of a run that may still grow. It reads each line once. Thread-safe."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._lock = threading.Lock()
+        self._begin(None)
+
+    def read(self) -> Run:
+        """Return the current data of the run.
+
+        Raises:
+            OSError: the folder has no record, or it cannot be read.
+            ValueError: a file in it is damaged.
+        """
+        with self._lock:
+            folder, record = self._folder, self._folder / RECORD
+            description = self._describe()  # first: the files of a run that has ended are complete
+            which = description and description.id
+            if (
+                which != self._which
+                or (record.stat().st_size if record.exists() else 0) < self._record.position
+            ):
+                self._begin(which)  # another run has the folder
+            told = self._read_actors()
+            logged = record.exists() or not (told or description)  # the first entry creates the file
+            digest = self._digester.add(self._record.new() if logged else ())
+            self._lines.extend(self._logs.new())
+            times = [*digest.times, *(told[key] for key in ("began", "ended") if key in told)]
+            times = times or [description.time if description else 0.0]
+            return Run(
+                folder,
+                (),
+                told.get("actors", {}),
+                min(times),
+                max(times),
+                _text(folder / CONFIG),
+                list(self._lines),
+                "ended" in told or not told,
+                json.loads(_text(folder / OUTCOME) or "{}").get("warnings", ()),
+                gaps_of(folder),
+                description,
+                digest,
+                self._drawn,
+            )
+
+    def _begin(self, which: object) -> None:
+        self._which = which
+        self._record, self._digester = RecordReader(self._folder / RECORD), Digester()
+        self._logs, self._lines = LogReader(self._folder / LOGS), deque[LogLine](maxlen=_KEPT_LINES)
+        self._told: dict[str, Any] = {}
+        self._told_stamp: object = None
+        self._drawn: dict[str, str] = {}
+
+    def _describe(self) -> Description | None:
+        """Return the description. Without these files, a running run cannot be told from a dead one."""
+        if not any((self._folder / name).exists() for name in (RUN, OUTCOME)):
+            return None
+        try:
+            return Description.read(self._folder)
+        except CommandError as error:
+            raise ValueError(str(error)) from error
+
+    def _read_actors(self) -> dict[str, Any]:
+        file = self._folder / ACTORS
+        status = file.stat() if file.exists() else None
+        stamp = status and (status.st_ino, status.st_mtime_ns, status.st_size)
+        if stamp != self._told_stamp:
+            self._told, self._told_stamp, self._drawn = json.loads(_text(file) or "{}"), stamp, {}
+        return self._told
 
 
-def _natural(name: str) -> list[tuple[int, str]]:
-    return [(int(part), "") if part.isdigit() else (-1, part) for part in re.split(r"(\d+)", name)]
+def _text(file: Path) -> str | None:
+    return file.read_text(encoding="utf-8") if file.exists() else None

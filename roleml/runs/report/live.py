@@ -14,7 +14,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from roleml.runs.report.data import Run
+from roleml.runs.report.data import Reader
 from roleml.runs.report.page import POLICY, html
 
 __all__ = ["LivePage"]
@@ -31,7 +31,7 @@ class LivePage:
     """
 
     def __init__(self, folder: Path) -> None:
-        self._folder = folder
+        self._reader = Reader(folder.absolute())
         self._secret = secrets.token_urlsafe(16)
         self._server = _Server(self)
         self._over = False
@@ -77,11 +77,11 @@ class LivePage:
     def _send_page(self, page: str, send: Callable[[int, str], object]) -> None:
         over = self._over
         try:
-            run = Run.read(self._folder)
+            run = self._reader.read()
         except (OSError, ValueError) as error:
             send(500, str(error))
             return
-        is_live = not over and not run.complete
+        is_live = not over and run.state == "not finished"
         live = (page or secrets.token_hex(4)) if is_live else None
         send(200, html(run, live=live))
         with self._changed:

@@ -4,29 +4,30 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import importlib.metadata
-import platform
+import re
 import time
-from collections.abc import Iterable, Iterator, Sequence
-from html import escape
+from collections.abc import Iterable, Iterator, Mapping
+from html import escape, unescape
 from importlib.resources import files
 from pathlib import Path
+from typing import Any
 
+from roleml.library.recorder.entries import OF_THE_WORK
 from roleml.library.recorder.logs import LOGS, LogLine
-from roleml.library.recorder.progress import MOST_METRICS, Progress, Tracker, clock
 from roleml.runs.folder import PAGE
-from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, curve, log_button, number, timeline
-from roleml.runs.report.data import Run, in_order
+from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, curve, log_button, number, table, text, timeline
+from roleml.runs.report.data import Reader, Run, in_order
+from roleml.runs.report.result import result_of
+from roleml.runs.report.summary import by_class, summary
 from roleml.runs.topology import Edge, Group, Topology
 from roleml.shared.printable import printable
 from roleml.shared.units import ago, size
 
 __all__ = ["PAGE", "POLICY", "html", "write"]
 
-MOST_CURVES, MOST_LINKS, MOST_SHARES = 12, 10, 50
+MOST_CURVES, MOST_LINKS, MOST_SHARES, MOST_ACTORS = 12, 10, 50, 200
 #: The maximum number of lines of all logs together, and of one of them.
 MOST_LINES, LONGEST_LOG = 6000, 500
-PACKAGES = ["roleml", "numpy", "scikit-learn", "torch", "pika", "msgpack"]
 
 HERE = files("roleml.runs.report")
 STYLE = HERE.joinpath("page.css").read_text(encoding="utf-8")
@@ -34,7 +35,7 @@ SCRIPT = HERE.joinpath("page.js").read_text(encoding="utf-8")
 #: The rights of this page in a browser: to run this script, and to fetch the page again. Nothing is loaded
 #: from elsewhere, whatever text an actor has logged.
 POLICY = (
-    "default-src 'none'; style-src 'unsafe-inline'; connect-src 'self'; base-uri 'none'; form-action 'none'; "
+    "default-src 'none'; style-src 'unsafe-inline'; connect-src 'self'; base-uri 'none'; form-action 'self'; "
     f"script-src 'sha256-{base64.b64encode(hashlib.sha256(SCRIPT.encode()).digest()).decode()}'"
 )
 
@@ -43,84 +44,64 @@ def write(folder: Path, file: Path | None = None) -> Path:
     """Write the page of the run in `folder`, to that folder or to `file`. Return its path.
 
     Raises:
-        OSError, ValueError: see `Run.read`.
+        OSError, ValueError: see `Reader.read`.
     """
     page = file or folder / PAGE
-    page.write_text(html(Run.read(folder)), encoding="utf-8", errors="backslashreplace")
+    page.write_text(html(Reader(folder).read()), encoding="utf-8", errors="backslashreplace")
     return page
 
 
-def html(run: Run, *, live: str | None = None) -> str:
-    """Return the page as HTML. With the name of a `live` page, it fetches the changes of the run."""
+def html(run: Run, *, live: str | None = None, top: str = "") -> str:
+    """Return the page as HTML. With the name of a `live` page, it fetches the changes of the run.
+
+    `top` is HTML for the top of the page. It is not escaped.
+    """
+    if not run.drawn:
+        run.drawn.update(
+            roles=_section("Calls and events between roles", _roles(run)),
+            traffic=_section("Traffic between actors", _links(run)),
+            actors=_section("Actors", _actors(run)),
+        )
+    result = result_of(run)
     parts = {
-        "summary": _summary(run, live=live is not None),
-        "curves": _section("Curves", _curves(run)),
+        "top": top,
+        "summary": summary(run, result, live=live is not None),
+        "curves": _section("Curves", _curves(run, result.step)),
+        "classes": _section("Classes", by_class(result)),
         "timeline": _section("Timeline", _timeline(run)),
         "participation": _section("Participation", _shares(run)),
-        "roles": _section("Calls and events between roles", _roles(run)),
-        "traffic": _section("Traffic between actors", _links(run)),
-        "actors": _section("Actors", _actors(run)),
+        **run.drawn,
         "configuration": _section("Configuration and versions", _circumstances(run)),
     }
     sections = [f'<section class="part" id="{name}">{body}</section>\n' for name, body in parts.items()]
-    title = escape(run.folder.absolute().name)
+    logs = _logs(run, map(unescape, re.findall('popovertarget="log-([^"]*)', "".join(sections))))
+    title = text(run.folder.absolute().name)
     state = "" if live is None else f' data-live="{live}"'
     return (
         f'<!doctype html>\n<html lang="en"><head><meta charset="utf-8"><title>{title}</title>'
         '<meta name="viewport" content="width=device-width">'
         f'<meta http-equiv="Content-Security-Policy" content="{POLICY}"><style>{STYLE}</style></head>\n'
-        f"<body{state}><main>\n{''.join(sections)}{''.join(_logs(run))}</main>"
+        f"<body{state}><main>\n{''.join(sections)}{''.join(logs)}</main>"
         f"<script>{SCRIPT}</script></body></html>\n"
     )
-
-
-def _summary(run: Run, *, live: bool) -> str:
-    progress = _progress(run)
-    began = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(run.began))
-    state = "running" if live else "finished" if run.complete else "not finished"
-    last = progress.steps[-1].metrics if progress.steps else {}
-    facts = [(number(last[name]), name) for name in list(last)[:MOST_METRICS]]
-    if progress.position:
-        facts.insert(0, (progress.position.partition(" ")[2], progress.unit))
-    facts.append((clock(run.seconds), "duration"))
-    if live and progress.left_s is not None:
-        facts.append((clock(progress.left_s), "left"))
-    names = run.actors or {entry.source.actor_name for entry in run.entries}
-    facts.append((str(len(names)), "actors"))
-    if run.actors:
-        facts.append((size(sum(report["sent"]["nbytes"] for report in run.actors.values())), "sent"))
-    items = "".join(f"<li><b>{escape(value)}</b>{escape(printable(what))}</li>" for value, what in facts)
-    bar = ""
-    if live and progress.total:
-        bar = f'<div class="progress"><i style="width:{100 * progress.done / progress.total:.1f}%"></i></div>'
-    name = escape(run.folder.absolute().name)
-    warnings = "".join(f'<p class="bad">{escape(printable(text))}</p>' for text in run.warnings)
-    return (
-        f'<div class="title"><h1>{name}</h1><span class="state">{state}</span></div>'
-        f'<p class="faint">began {began}</p>{bar}<ul class="facts">{items}</ul>{warnings}'
-    )
-
-
-def _progress(run: Run) -> Progress:
-    tracker = Tracker()
-    for entry in run.entries:
-        tracker.add(entry)
-    return tracker.now()
 
 
 def _section(title: str, body: str) -> str:
     return f"<h2>{escape(title)}</h2>\n{body}\n" if body else ""
 
 
-def _curves(run: Run) -> str:
+def _curves(run: Run, chosen: int | None) -> str:
     curves = run.curves()
     constant = {f"{each.role} {each.name}": each.constant for each in curves if each.constant is not None}
-    # first the curves of a single role instance, then those with many series
     ordered = sorted(
-        (each for each in curves if each.constant is None), key=lambda each: len(each.series) > 1
+        (each for each in curves if each.constant is None and each.series),
+        key=lambda each: (each.name in OF_THE_WORK, each.role != run.digest.role),
     )
-    charts = "".join(curve(each) for each in ordered[:MOST_CURVES])
-    notes = [f"{escape(printable(name))} was always {number(value)}." for name, value in constant.items()]
+    charts = "".join(
+        curve(each, chosen if each.role == run.digest.role else None) for each in ordered[:MOST_CURVES]
+    )
+    notes = [f"{text(name)} was always {number(value)}." for name, value in constant.items()]
+    notes += [text(f"{each.role} {each.name} was never finite.") for each in curves if not each.series]
     if (left := len(ordered) - MOST_CURVES) > 0:
         notes.append(f"{left} more metrics are in the record.")
     note = f'<p class="faint">{" ".join(notes[-MOST_CURVES:])}</p>' if notes else ""
@@ -132,8 +113,8 @@ def _timeline(run: Run) -> str:
     if not spans:
         return ""
     notes = []
-    if len(spans) > MOST_BARS:
-        notes.append(f"the last {MOST_BARS} of {len(spans)} pieces of work")
+    if (pieces := sum(share.times for share in run.shares())) > MOST_BARS:
+        notes.append(f"the last {MOST_BARS} of {pieces} pieces of work")
     if (rows := len({span.source for span in spans})) > MOST_ROWS:
         notes.append(f"the {MOST_ROWS} busiest of {rows} roles")
     note = f" Shown: {', '.join(notes)}." if notes else ""
@@ -162,7 +143,7 @@ def _shares(run: Run) -> str:
         '<p class="faint">The slowest roles come first. Asked: number of rounds in which the '
         "role was selected. Missing: number of these in which it logged nothing.</p>"
     )
-    return _table(heads, rows) + note if rows else ""
+    return table(heads, rows) + note if rows else ""
 
 
 def _roles(run: Run) -> str:
@@ -220,17 +201,18 @@ def _links(run: Run) -> str:
         '<p class="faint">Payloads of calls and replies, without headers and events. A payload '
         f"for several receivers counts for each of them, though it is uploaded once.{more}</p>"
     )
-    return _table(["from", "to", "bytes", ""], rows, numbers={2}) + note
+    return table(["from", "to", "bytes", ""], rows, numbers={2}) + note
 
 
 def _actors(run: Run) -> str:
     rows = []
-    for name in in_order(run.actors):
+    by_work = sorted(run.actors, key=lambda name: _importance(run.actors[name]), reverse=True)
+    for name in in_order(by_work[:MOST_ACTORS]):
         report = run.actors[name]
         roles = [role for role in report["roles"] if role != "actor"]
         failures = sum(role.get("failures", 0) for role in report["roles"].values())
         failure = report.get("last_failure")
-        text = f"{failure['where']}: {failure['type']}: {failure['text']}" if failure else ""
+        last = f"{failure['where']}: {failure['type']}: {failure['text']}" if failure else ""
         rows.append(
             [
                 log_button(name),
@@ -239,38 +221,47 @@ def _actors(run: Run) -> str:
                 ago(report["up_s"]),
                 size(report["sent"]["nbytes"]),
                 f'<span class="bad">{failures}</span>' if failures else "0",
-                escape(printable(text[:200])),
+                text(last[:200]),
             ]
         )
     heads = "actor,roles,host and process,up,sent,failures,last failure".split(",")
-    return _table(heads, rows, numbers={4, 5}, texts={6}) if rows else ""
+    note = ""
+    if len(run.actors) > MOST_ACTORS:
+        shown = f"{MOST_ACTORS} of {len(run.actors)} actors"
+        note = f'<p class="faint">Shown: {shown}, those with failures and those that sent most.</p>'
+    return table(heads, rows, numbers={4, 5}, texts={6}) + note if rows else ""
+
+
+def _importance(report: Mapping[str, Any]) -> tuple[bool, int]:
+    return bool(report.get("last_failure")), report["sent"]["nbytes"]
 
 
 def _circumstances(run: Run) -> str:
-    versions = ", ".join(f"{name} {version}" for name, version in _versions())
-    told = sorted({str(report["version"]) for report in run.actors.values()})
-    actors = f" Actors ran RoleML {', '.join(told)}." if told else ""
-    text = f"<p>Python {platform.python_version()} on {platform.platform()}: {versions}.{escape(actors)}</p>"
+    facts: dict[str, object] = {}
+    if (told := run.description) is not None:
+        commit = told.code.get("commit")
+        facts = {
+            "command": told.command,
+            "seed": told.seed,
+            "commit": f"{commit}, with changes" if told.code.get("changed") else commit,
+            "versions": ", ".join(f"{name} {version}" for name, version in told.versions.items()),
+        }
+    facts["RoleML of the actors"] = ", ".join(sorted({str(each["version"]) for each in run.actors.values()}))
+    items = [
+        f"<dt>{name}</dt><dd>{text(fact)}</dd>" for name, fact in facts.items() if fact not in (None, "")
+    ]
+    body = f"<dl>{''.join(items)}</dl>" if items else ""
     if run.configuration is not None:
-        text += f"<details><summary>config.yaml</summary><pre>{escape(run.configuration)}</pre></details>"
-    return text
+        body += f"<details><summary>config.yaml</summary><pre>{escape(run.configuration)}</pre></details>"
+    return body
 
 
-def _versions() -> Iterator[tuple[str, str]]:
-    for name in PACKAGES:
-        try:
-            yield name, importlib.metadata.version(name)
-        except importlib.metadata.PackageNotFoundError:
-            continue
-
-
-def _logs(run: Run) -> Iterator[str]:
-    """Yield a panel for each actor, with the end of its log. The actor's buttons open it."""
-    lines: dict[str, list[LogLine]] = {name: [] for name in run.actors}
-    for entry in run.entries:
-        lines.setdefault(entry.source.actor_name, [])
+def _logs(run: Run, actors: Iterable[str]) -> Iterator[str]:
+    """Yield a panel for each of these actors, with the end of its log. The actor's buttons open it."""
+    lines: dict[str, list[LogLine]] = {name: [] for name in actors}
     for line in run.logs:
-        lines.setdefault(line.actor, []).append(line)
+        if line.actor in lines:
+            lines[line.actor].append(line)
     longest = min(LONGEST_LOG, MOST_LINES // max(1, len(lines)) + 1)
     for name, log in lines.items():
         shown = "".join(map(_log_line, log[-longest:]))
@@ -286,24 +277,6 @@ def _logs(run: Run) -> Iterator[str]:
 
 def _log_line(line: LogLine) -> str:
     at = time.strftime("%H:%M:%S", time.localtime(line.time))
-    text = escape(printable(line.text, indent="    "))
+    message = escape(printable(line.text, indent="    "))
     level = f"{line.level} " if line.level != "INFO" else ""
-    return f'<li class="{escape(line.level)}"><time>{at}</time>{escape(level)}{text}</li>'
-
-
-def _table(
-    heads: Sequence[str],
-    rows: Iterable[Sequence[str]],
-    numbers: frozenset[int] | set[int] | None = None,
-    texts: frozenset[int] | set[int] = frozenset(),
-) -> str:
-    """Return a table of HTML cells. `numbers` and `texts` are the columns with numbers and long texts."""
-    right = set(range(1, len(heads))) if numbers is None else numbers
-    classes = {**dict.fromkeys(right, ' class="number"'), **dict.fromkeys(texts, ' class="text"')}
-
-    def row(cells: Sequence[str], tag: str) -> str:
-        marked = [f"<{tag}{classes.get(i, '')}>{cell}</{tag}>" for i, cell in enumerate(cells)]
-        return f"<tr>{''.join(marked)}</tr>"
-
-    body = "".join(row(cells, "td") for cells in rows)
-    return f'<div class="wide"><table><thead>{row(heads, "th")}</thead><tbody>{body}</tbody></table></div>'
+    return f'<li class="{escape(line.level)}"><time>{at}</time>{escape(level)}{message}</li>'

@@ -1,0 +1,169 @@
+"""The curves of a report. They have a limited number of points, however long a run is."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+__all__ = [
+    "MOST_POINTS",
+    "MOST_SERIES",
+    "Curve",
+    "Points",
+    "Values",
+    "in_order",
+    "is_detail",
+    "natural",
+    "with_bands",
+]
+
+#: With more actors than this, a curve is their mean, with a band.
+MOST_SERIES = 8
+#: The maximum number of points of a line. More would only make the page slow.
+MOST_POINTS = 400
+#: Larger values of a diverged run are not drawn: a chart of them would show nothing else.
+MOST_DRAWN = 1e290
+#: The ends of the names with which a coordinator describes the spread of a metric over its clients.
+_DETAILS = ("q1", "median", "q3", "worst", "best", "count")
+
+#: Pairs of step and value.
+Points = Sequence[tuple[float, float]]
+
+
+@dataclass(frozen=True)
+class Curve:
+    """The values with one name, logged by the roles with one name."""
+
+    role: str
+    name: str
+    series: Mapping[str, Points]
+    #: the value, if it never changes
+    constant: float | None = None
+    #: the last value, if there is only one actor
+    last: float | None = None
+    #: the lower and upper edge of bands, by their meaning
+    bands: Mapping[str, tuple[Points, Points]] = field(default_factory=dict)
+    #: the number of values that are not drawn, such as NaN
+    left_out: int = 0
+
+
+@dataclass(slots=True)
+class _Bin:
+    """The number of some values, the sums of their steps and of themselves, and their range."""
+
+    number: int
+    steps: float
+    total: float
+    low: float
+    high: float
+
+
+class _Line:
+    """Values by step. If there are too many steps, neighbours share a bin."""
+
+    def __init__(self) -> None:
+        self.bins: dict[float, _Bin] = {}
+        self._width = 0.0
+
+    def add(self, new: _Bin) -> None:
+        step = new.steps / new.number
+        old = self.bins.setdefault(step // self._width if self._width else step, new)
+        if old is not new:
+            old.number += new.number
+            old.steps += new.steps
+            old.total += new.total
+            old.low, old.high = min(old.low, new.low), max(old.high, new.high)
+        elif len(self.bins) > MOST_POINTS:
+            self._width = 2 * (self._width or (max(self.bins) - min(self.bins)) / MOST_POINTS or 1.0)
+            bins, self.bins = self.bins, {}
+            for each in bins.values():
+                self.add(each)
+
+    def points(self) -> tuple[Points, Points, Points]:
+        """Return the means, the lowest values and the highest ones."""
+        bins = [(each.steps / each.number, each) for _, each in sorted(self.bins.items())]
+        return (
+            [(step, each.total / each.number) for step, each in bins],
+            [(step, each.low) for step, each in bins],
+            [(step, each.high) for step, each in bins],
+        )
+
+
+class Values:
+    """A collector of the values for one curve."""
+
+    def __init__(self) -> None:
+        self._numbers: dict[str, int] = {}
+        #: by actor, or one for all under the empty name
+        self._lines: defaultdict[str, _Line] = defaultdict(_Line)
+        self._last = math.nan
+        self._left_out = 0
+        #: true if an actor has logged more than one value
+        self.repeated = False
+
+    def add(self, actor: str, step: float | None, value: float) -> None:
+        """Add a value. Without a step, the values of the actor are counted."""
+        number = self._numbers[actor] = self._numbers.get(actor, 0) + 1
+        self.repeated = self.repeated or number > 1
+        self._last = value
+        crowded = len(self._numbers) > MOST_SERIES
+        if crowded and "" not in self._lines:
+            for name in list(self._lines):
+                for each in self._lines.pop(name).bins.values():
+                    self._lines[""].add(each)
+        if abs(value) < MOST_DRAWN:
+            self._lines["" if crowded else actor].add(
+                _Bin(1, number if step is None else step, value, value, value)
+            )
+        else:
+            self._left_out += 1
+
+    def curve(self, role: str, name: str) -> Curve:
+        lines = {actor: self._lines[actor].points() for actor in in_order(self._lines)}
+        different = {value for _, low, high in lines.values() for _, value in (*low, *high)}
+        edges = [(low, high) for _, low, high in lines.values() if low != high]
+        return Curve(
+            role,
+            name,
+            {actor or f"mean of {len(self._numbers)}": means for actor, (means, _, _) in lines.items()},
+            constant=different.pop() if len(different) == 1 and not self._left_out else None,
+            last=self._last if len(self._numbers) == 1 else None,
+            bands={"lowest to highest": edges[0]} if edges and len(lines) == 1 else {},
+            left_out=self._left_out,
+        )
+
+
+def is_detail(name: str, names: Iterable[str]) -> bool:
+    """Tell whether a metric describes the spread of another one, as `clients.accuracy.q1` does."""
+    base, _, end = name.rpartition(".")
+    return end in _DETAILS and base in names and f"{base}.q1" in names
+
+
+def with_bands(curves: Mapping[str, Curve]) -> list[Curve]:
+    """Return the curves of one role, with a single one for each metric over clients."""
+    lines = {name: points for name, each in curves.items() for points in each.series.values()}
+    found = []
+    for name, curve in curves.items():
+        if is_detail(name, curves):
+            continue
+        if len(curve.series) == 1 and {f"{name}.q1", f"{name}.q3"} <= lines.keys():
+            labels = {"mean": name, "median": f"{name}.median", "worst client": f"{name}.worst"}
+            series = {label: lines[key] for label, key in labels.items() if key in lines}
+            bands = {"middle half of the clients": (lines[f"{name}.q1"], lines[f"{name}.q3"])}
+            found.append(replace(curve, series=series, bands=bands, constant=None))
+        else:
+            found.append(curve)
+    return found
+
+
+def in_order(names: Iterable[str]) -> list[str]:
+    """Sort names naturally, with client2 before client10."""
+    return sorted(names, key=natural)
+
+
+def natural(name: str) -> list[tuple[int, str]]:
+    """Return the key by which `in_order` sorts."""
+    return [(int(part), "") if part.isdecimal() else (-1, part) for part in re.split(r"(\d+)", name)]

@@ -1,0 +1,166 @@
+"""The digest of a record: all that a report shows of it. Each entry is looked at once, and is not kept."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict, deque
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from roleml.core.context import RoleInstanceID
+from roleml.library.recorder.entries import CHOSEN_STEP, SECONDS, STEPS, Entry
+from roleml.library.recorder.progress import Progress, Tracker
+from roleml.runs.report.curves import Curve, Values, natural, with_bands
+
+__all__ = ["MOST_BARS", "Digest", "Digester", "Share", "Span"]
+
+#: The maximum number of bars in a timeline.
+MOST_BARS = 3000
+#: A round lasts from one entry with participants to the next, and this time longer.
+LATE_S = 0.25
+#: The number of rounds by which the entries of a participant may be behind in the file.
+_MOST_BEHIND = 100
+
+
+class Span(NamedTuple):
+    """A piece of work that took `seconds`, and began at the time `begin`."""
+
+    source: RoleInstanceID
+    begin: float
+    seconds: float
+
+
+@dataclass(frozen=True)
+class Share:
+    """The work of one role instance in a run."""
+
+    source: RoleInstanceID
+    times: int
+    total_s: float
+    longest_s: float
+    #: the number of rounds for which it was selected, but logged nothing
+    missing: int
+    #: the number of rounds for which it was selected
+    asked: int
+
+    @property
+    def mean_s(self) -> float:
+        return self.total_s / self.times if self.times else 0.0
+
+
+@dataclass(frozen=True)
+class Digest:
+    """The digest of the entries up to one moment."""
+
+    curves: Sequence[Curve]
+    #: the last ones
+    spans: Sequence[Span]
+    #: the slowest first
+    shares: Sequence[Share]
+    actors: frozenset[str]
+    progress: Progress
+    #: the role whose steps are those of the run, and the names of the numbers that it has logged
+    role: str
+    names: frozenset[str]
+    #: the values of the chosen model's test, if that was logged
+    tested: Mapping[str, Any]
+    #: the first and the last moment of any work; empty without entries
+    times: Sequence[float]
+
+
+@dataclass
+class _Work:
+    """The counters for a `Share`."""
+
+    times: int = 0
+    total_s: float = 0.0
+    longest_s: float = 0.0
+    missing: int = 0
+    asked: int = 0
+    last_time: float = 0.0
+    last_round_time: float = 0.0
+    #: begin and end of the rounds that count as missing, but whose entries may still follow
+    awaited: list[tuple[float, float]] = field(default_factory=list)
+
+    def add(self, time: float, seconds: float) -> None:
+        self.last_time = time
+        if seconds > 0:
+            self.times += 1
+            self.total_s += seconds
+            self.longest_s = max(self.longest_s, seconds)
+        if self.awaited:
+            self.missing -= sum(begin < time <= end for begin, end in self.awaited)
+            self.awaited = [(begin, end) for begin, end in self.awaited if time <= begin]
+
+    def ask(self, begin: float, end: float) -> None:
+        self.asked += 1
+        if self.last_time <= begin:
+            self.missing += 1
+            self.awaited = [*self.awaited[-_MOST_BEHIND:], (begin, end)]
+
+
+class Digester:
+    """The maker of digests for a record that grows."""
+
+    def __init__(self) -> None:
+        self._values: defaultdict[str, defaultdict[str, Values]] = defaultdict(lambda: defaultdict(Values))
+        self._spans: deque[Span] = deque(maxlen=MOST_BARS)
+        self._work: defaultdict[RoleInstanceID, _Work] = defaultdict(_Work)
+        self._tracker = Tracker()
+        self._tested: Entry | None = None
+        self._began, self._ended = math.inf, -math.inf
+        self._digest: Digest | None = None
+
+    def add(self, entries: Iterable[Entry]) -> Digest:
+        """Add the next entries, and return the digest of all."""
+        for entry in entries:
+            self._digest = None
+            self._add(entry)
+        self._digest = self._digest or self._make()
+        return self._digest
+
+    def _add(self, entry: Entry) -> None:
+        (actor, role), step, seconds = entry.source, entry.step_number, entry.seconds
+        self._began, self._ended = min(self._began, entry.time - seconds), max(self._ended, entry.time)
+        if CHOSEN_STEP in entry.values:
+            self._tested = entry
+            return
+        if self._tested is not None and self._tested.source == entry.source:  # the run was continued
+            self._tested = None
+        self._tracker.add(entry)
+        for name, value in entry.numbers():
+            if name not in (SECONDS, STEPS):
+                self._values[role][name].add(actor, step, value)
+        if seconds > 0:
+            self._spans.append(Span(entry.source, entry.time - seconds, seconds))
+        work = self._work[entry.source]
+        work.add(entry.time, seconds)
+        if participants := entry.participants:
+            for member in participants:
+                self._work[member].ask(work.last_round_time, entry.time + LATE_S)
+            work.last_round_time = entry.time
+
+    def _make(self) -> Digest:
+        curves = []
+        for role, values in sorted(self._values.items()):
+            curves += with_bands(
+                {name: each.curve(role, name) for name, each in values.items() if each.repeated}
+            )
+        shares = [
+            Share(source, work.times, work.total_s, work.longest_s, work.missing, work.asked)
+            for source, work in self._work.items()
+            if work.times or work.asked
+        ]
+        role = self._tracker.role
+        return Digest(
+            curves,
+            list(self._spans),
+            sorted(shares, key=lambda share: (-share.mean_s, natural(str(share.source)))),
+            frozenset(actor for actor, _ in self._work),
+            self._tracker.now(),
+            role,
+            frozenset(self._values.get(role, ())),
+            self._tested.values if self._tested else {},
+            (self._began, self._ended) if self._began <= self._ended else (),
+        )

@@ -1,0 +1,97 @@
+"""The result of a run: the numbers of the chosen model, its round, and the data that they are from."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK
+from roleml.runs.report.data import Run
+
+__all__ = ["Result", "result_of"]
+
+#: The data of a coordinator's metrics by the start of their names, the most important first, and its element.
+_DATA = {
+    "test_": ("on the server's test data", "dataset"),
+    "clients.test_": ("on the clients' test data", ""),
+    "": ("on the server's test data", "dataset"),
+    "clients.": ("on the clients' test data", ""),
+    "val_": ("on the server's validation data", "dataset_validation"),
+    "clients.val_": ("on the clients' validation data", ""),
+}
+_START = re.compile(r"(clients\.)?(test_|val_)?")
+_OF_PRIVACY = ("epsilon", "clip_norm")
+#: the arguments that tell datasets apart
+_ARGUMENTS = ("source", "folder", "file", "part")
+
+
+@dataclass(frozen=True)
+class Result:
+    """The numbers with which a report begins."""
+
+    title: str
+    #: values by name, under a caption that says where they come from
+    groups: Mapping[str, Mapping[str, Any]]
+    #: the step of the chosen model, if the run has chosen one
+    step: int | None = None
+    note: str = ""
+
+
+def result_of(run: Run) -> Result:
+    """Return the numbers of the chosen model. Without such a model, return those of its last step."""
+    digest, progress = run.digest, run.digest.progress
+    returned = run.description and run.description.result
+    returned = returned if isinstance(returned, Mapping) else {}
+    # Only the library's coordinator is known to count from 0, and to test on its element `dataset`.
+    federated = progress.unit == "round" and "bytes" in digest.names
+    step = digest.tested.get(CHOSEN_STEP)
+    if step is None and federated and isinstance(returned.get("round"), int):
+        step = returned["round"] + 1
+    complete = [each for each in progress.steps if each.number <= progress.done and each.metrics]
+    last = next(iter(complete[-1:] or progress.steps[-1:]), None)
+    if isinstance(step, int):
+        values = {**(last.metrics if last and last.number == step else {}), **digest.tested}
+        values |= {name: value for name, value in returned.items() if name in digest.names}
+        title = f"The chosen model: {progress.unit} {step} of {progress.done:.0f}"
+        note = "" if digest.tested else "No separate data chose this round, so its numbers may be too good."
+        return Result(title, _by_data(run, values), step, note)
+    values = dict(last.metrics if last else {})
+    groups = _by_data(run, values) if federated else {f"logged by {digest.role}": values}
+    groups["returned by the last command"] = {
+        name: value
+        for name, value in returned.items()
+        if isinstance(value, float) and value != values.get(name)
+    }
+    if last is None:
+        return Result("Result", groups)
+    return Result(
+        f"The {'last' if run.state == 'finished' else 'latest'} {progress.unit}: {last.number:.10g}", groups
+    )
+
+
+def _by_data(run: Run, values: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
+    captions = {start: text + _dataset(run, element) for start, (text, element) in _DATA.items()}
+    groups: dict[str, dict[str, Any]] = {caption: {} for caption in (*captions.values(), "privacy")}
+    for name, value in values.items():
+        if name not in (*OF_THE_WORK, CHOSEN_STEP) and (start := _START.match(name)):
+            groups["privacy" if name in _OF_PRIVACY else captions[start[0]]][name] = value
+    return groups
+
+
+def _dataset(run: Run, element: str) -> str:
+    """Describe a dataset of the leading role by its settings, as in `: digits, part test`."""
+    for roles in _at(run.description and run.description.settings, "roles").values():
+        dataset = _at(roles, run.digest.role, "impl", element)
+        if name := dataset.get("constructor") or dataset.get("class"):
+            given = _at(dataset, "constructor_args")
+            told = [f"{key} {given[key]}" for key in _ARGUMENTS if isinstance(given.get(key), str)]
+            return ": " + ", ".join([str(name).rpartition(".")[2], *told])
+    return ""
+
+
+def _at(settings: Any, *keys: str) -> Mapping[str, Any]:
+    for key in keys:
+        settings = settings.get(key) if isinstance(settings, Mapping) else None
+    return settings if isinstance(settings, Mapping) else {}
