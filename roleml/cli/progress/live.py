@@ -10,8 +10,6 @@ from types import FrameType, TracebackType
 from rich.cells import cell_len, set_cell_size
 from rich.console import Console, Group, RenderableType
 from rich.live import Live
-from rich.progress_bar import ProgressBar
-from rich.table import Table
 from rich.text import Text
 
 from roleml.library.recorder.progress import MOST_METRICS, Progress, clock
@@ -25,6 +23,7 @@ VISIBLE_SPARKS, NARROW_SPARKS = 24, 12
 BAR_WIDTH = 30
 NARROW = 60
 """The width in columns below which there is no room for bars and seconds."""
+WIDE = 100
 SPARKS = "▁▂▃▄▅▆▇█"
 
 
@@ -65,7 +64,10 @@ class LiveDisplay:
 
 
 def picture(progress: Progress, width: int) -> RenderableType:
-    """Return the picture for a terminal with this width."""
+    """Return the picture for a terminal with this width.
+
+    It is laid out here, because the tables of rich take several times as long, at the expense of the run.
+    """
     parts = [_headline(progress, width)]
     if not progress.finished:
         parts.append(_members(progress, width))
@@ -75,25 +77,23 @@ def picture(progress: Progress, width: int) -> RenderableType:
 
 
 def _headline(progress: Progress, width: int) -> RenderableType:
-    line, wide = Table.grid(padding=(0, 2)), width >= NARROW
-    cells: list[RenderableType] = []
+    wide, cells = width >= NARROW, list[Text]()
     if progress.position:
         cells.append(Text(progress.position, style="bold"))
     if progress.total and wide:
-        cells.append(
-            ProgressBar(
-                progress.total, progress.done, BAR_WIDTH, complete_style="green", finished_style="green"
-            )
-        )
+        size = min(BAR_WIDTH, width // 6)
+        full = round(size * max(0.0, min(1.0, progress.done / progress.total)))
+        cells.append(Text.assemble(("━" * full, "green"), ("─" * (size - full), "dim")))
     for name in progress.metrics[:1]:
         values = [step.metrics[name] for step in progress.steps if name in step.metrics]
-        cells.append(Text(sparkline(values[-(VISIBLE_SPARKS if wide else NARROW_SPARKS) :]), style="green"))
+        cells.append(
+            Text(sparkline(values[-(VISIBLE_SPARKS if width >= WIDE else NARROW_SPARKS) :]), style="green")
+        )
         label = f"{printable(name)} " if wide else ""
         cells.append(Text(f"{label}{values[-1]:.4f}", style="bold green"))
     left = progress.left_s is not None and not progress.finished
     cells.append(Text(f"{clock(progress.left_s or 0)} left" if left else clock(progress.elapsed_s)))
-    line.add_row(*cells)
-    return line
+    return Text("  ").join(cells)
 
 
 def _members(progress: Progress, width: int) -> RenderableType:
@@ -101,7 +101,7 @@ def _members(progress: Progress, width: int) -> RenderableType:
     shown, text, free = progress.some_members(VISIBLE_MEMBERS), Text(no_wrap=True), width
     cells = [printable(name if metric is None else f"{name} {metric:.3f}") for name, _, metric in shown]
     widest = max(map(cell_len, cells), default=0)
-    for member, cell in zip(shown, cells, strict=True):  # rich's `Columns` takes much longer
+    for member, cell in zip(shown, cells, strict=True):
         if free < min(width, widest + 2):
             text.append("\n")
             free = width
@@ -113,27 +113,25 @@ def _members(progress: Progress, width: int) -> RenderableType:
     return text
 
 
-def _table(progress: Progress, width: int) -> Table:
+def _table(progress: Progress, width: int) -> Text:
     """Return a table with a line for each of the last steps."""
     wide = width >= NARROW
     metrics, steps = progress.metrics[:MOST_METRICS], progress.steps[-VISIBLE_STEPS:]
-    table = Table(box=None, header_style="bold", padding=(0, 2, 0, 0))
-    table.add_column(progress.unit, justify="right", no_wrap=True)
-    for i, name in enumerate(metrics):
-        table.add_column(Text(printable(name)), justify="right", style="" if i else "green", no_wrap=True)
+    columns = [[progress.unit, *(f"{step.number:.10g}" for step in steps)]]
+    for name in metrics:
+        values = [f"{step.metrics[name]:.4f}" if name in step.metrics else "" for step in steps]
+        columns.append([printable(name), *values])
     if wide:
-        table.add_column("seconds", justify="right", style="dim", no_wrap=True)
-    if any(step.participants for step in steps):
-        table.add_column("who took part", style="cyan")  # only this column may shrink; its cells never wrap
-    for step in steps:
-        cells: list[RenderableType] = [f"{step.number:g}"]
-        cells += [f"{step.metrics[name]:.4f}" if name in step.metrics else "" for name in metrics]
-        if wide:
-            cells.append(f"{step.seconds:.3f}")
-        if step.participants:
-            names = printable(" ".join(step.participants[: width // 2]))
-            cells.append(Text(names, no_wrap=True, overflow="ellipsis"))
-        table.add_row(*cells)
+        columns.append(["seconds", *(f"{step.seconds:.3f}" for step in steps)])
+    sizes = [max(map(cell_len, column)) for column in columns]
+    who = [printable(" ".join(step.participants[: width // 2])) for step in steps]
+    table = Text(no_wrap=True, overflow="ellipsis")
+    for i, (names, *row) in enumerate(
+        zip(["who took part" if any(who) else "", *who], *columns, strict=True)
+    ):
+        cells = [" " * (size - cell_len(cell)) + cell + "  " for size, cell in zip(sizes, row, strict=True)]
+        table.append("\n" * bool(i) + "".join(cells), "" if i else "bold")
+        table.append(names, "cyan" if i else "bold")
     return table
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -24,6 +24,7 @@ MOST_METRICS = 3
 #: The number of last steps to remember for each role.
 _KEPT_STEPS = 64
 _KEPT_WARNINGS = 100
+_MOST_NEW = 1000
 
 
 class Step(NamedTuple):
@@ -151,6 +152,7 @@ class Tracker:
         self._began_s = time.monotonic()
         self._arrived_s = self._began_s
         self._roles: defaultdict[str, _Logged] = defaultdict(_Logged)
+        self._new: deque[Entry] = deque()
         self._actors: set[str] = set()
         self._busy: set[str] = set()
         self._warnings: dict[str, None] = {}
@@ -171,15 +173,21 @@ class Tracker:
 
     def add(self, entry: Entry) -> None:
         """Add metrics that were logged now."""
-        if CHOSEN_STEP in entry.values:
-            return
-        with self._lock:
-            self._roles[entry.source.instance_name].add(entry)
-            actor = entry.source.actor_name
-            self._latest[actor] = entry
-            self._busy.add(actor)
-            self._changed.add(actor)
-            self._arrived_s = time.monotonic()
+        self._new.append(entry)  # many at once take much less time
+        self._arrived_s = time.monotonic()
+        if len(self._new) > _MOST_NEW:
+            with self._lock:
+                self._take_new()
+
+    def _take_new(self) -> None:
+        for _ in range(len(self._new)):
+            entry = self._new.popleft()
+            if CHOSEN_STEP not in entry.values:
+                actor, role = entry.source
+                self._roles[role].add(entry)
+                self._latest[actor] = entry
+                self._busy.add(actor)
+                self._changed.add(actor)
 
     def update(self, reports: Mapping[str, Mapping[str, Any]]) -> None:
         """Use new reports of all actors. They show who is busy."""
@@ -195,6 +203,7 @@ class Tracker:
     def set_busy(self, names: Iterable[str]) -> None:
         """Set the actors that are busy."""
         with self._lock:
+            self._take_new()
             before, self._busy = self._busy, set(names)
             self._changed |= before ^ self._busy
 
@@ -206,6 +215,7 @@ class Tracker:
     def now(self, *, finished: bool = False) -> Progress:
         """Return the current progress."""
         with self._lock:
+            self._take_new()
             elapsed_s = time.monotonic() - self._began_s
             leading = self._roles.get(self._leading())
             members, warnings = self._members(leading), tuple(self._warnings.copy())
@@ -228,6 +238,7 @@ class Tracker:
     def role(self) -> str:
         """The name of the roles whose steps are those of the run. Empty without entries."""
         with self._lock:
+            self._take_new()
             return self._leading()
 
     def _leading(self) -> str:

@@ -33,7 +33,7 @@ ACTORS = "actors.json"
 GAPS = "gaps.txt"
 NOT_WHOLE = "the record is not whole: "
 #: The shortest interval at which progress is shown, and the largest share of a processor that this may take.
-SHOW_S, SHOW_SHARE = 0.25, 0.007
+SHOW_S, SHOW_SHARE = 0.25, 0.005
 #: The interval between two surveys of all actors: the shortest one, and that for each actor.
 SURVEY_S, SURVEY_EACH_S = 1.0, 0.1
 
