@@ -1,8 +1,8 @@
 """Measure how many small wrong changes the tests notice: `make mutants ARGS="roleml/library --count 20"`.
 
-The changes are drawn at random, and made one at a time in a copy of the project. Only the tests near a module
-run: those with its name, those that import it, and the others of its folder in `tests/`. So the result is a
-lower bound. Read the changes that were not noticed: each needs a test, unless it changes no behaviour.
+The changes are drawn at random. In a copy of the project, all tests run once, to find those that reach each
+place. Then the changes are made one at a time, and only those tests run, for a limited time. So the result is
+a lower bound. Read the changes that were not noticed: each needs a test, unless it changes no behaviour.
 """
 
 from __future__ import annotations
@@ -15,14 +15,35 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 AIM = 0.9
 #: Time after which a test counts as hanging.
-TIMEOUT_S = 120
+TIMEOUT_S = 60
+
+#: A module of the copy, and a plugin of pytest. Programs that a test starts inherit the name of that test.
+PROBE = """
+import contextlib, os
+
+seen = set()
+
+def write(name, line):
+    with contextlib.suppress(OSError), open(os.path.join({folder!r}, name), "a", encoding="utf-8") as file:
+        file.write(line + "\\n")
+
+def reach(number):
+    key = number, os.environ.get("PYTEST_CURRENT_TEST", "")
+    if key not in seen:
+        seen.add(key)
+        write(f"reached-{{number}}", key[1])
+
+def pytest_runtest_logreport(report):
+    if report.when == "call" and report.passed:
+        write("passed", f"{{report.duration}} {{report.nodeid}}")
+"""
 
 SWAPS = [(ast.Lt, ast.LtE), (ast.Gt, ast.GtE), (ast.Eq, ast.NotEq), (ast.In, ast.NotIn), (ast.And, ast.Or),
          (ast.Add, ast.Sub), (ast.Mult, ast.Div)]  # fmt: skip
@@ -74,47 +95,81 @@ def mutants_of(file: Path, node: ast.AST, *, in_function: bool = False) -> Itera
         yield from mutants_of(file, child, in_function=in_function or isinstance(node, ast.FunctionDef))
 
 
-def nearby_tests(file: Path) -> list[str]:
-    """Return the test files that may notice a change of a module, the most promising ones first."""
-    folders = Path("tests", *file.parts[1:]).parents
-    folder = next(ROOT / each for each in folders if (ROOT / each).is_dir())
-    module = ".".join(file.with_suffix("").parts).removesuffix(".__init__")
+def with_probes(source: bytes, mutants: Mapping[int, Mutant]) -> bytes:
+    """Return a source that behaves as before, and reports the number of each place that it reaches."""
+    insertions = []
+    for number, mutant in mutants.items():
+        node, call = mutant.node, f"__import__('roleml._probe')._probe.reach({number})"
+        if isinstance(node, ast.stmt):
+            insertions.append((node.lineno, node.col_offset, 0, f"{call}; "))
+        else:
+            insertions.append((node.lineno, node.col_offset, 1, f"({call} or ("))
+            insertions.append((node.end_lineno, node.end_col_offset, 0, "))"))
+    lines = source.splitlines(keepends=True)
+    for line, column, _, text in sorted(insertions, reverse=True):
+        lines[line - 1] = lines[line - 1][:column] + text.encode() + lines[line - 1][column:]
+    return b"".join(lines)
 
-    def closeness(test: Path) -> int:
-        beside = test.parent == folder
-        imports = f"from {module} import" in test.read_text(encoding="utf-8")
-        named = any(name in test.stem for name in (file.stem, file.parent.name))
-        return 4 * (named and (beside or imports)) + 2 * beside + imports
 
-    found = {test: closeness(test) for test in sorted((ROOT / "tests").rglob("test_*.py"))}
-    return [str(test.relative_to(ROOT)) for test in sorted(found, key=found.get, reverse=True) if found[test]]
-
-
-def run_tests(copy: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    options = ["-xq", f"--timeout={TIMEOUT_S}", "--hypothesis-profile=quick"]
-    environment = os.environ | {"PYTHONPATH": str(copy)}
-    return subprocess.run(
-        [sys.executable, "-m", "pytest", *options, *arguments],
-        cwd=copy,
-        env=environment,
-        capture_output=True,
-        text=True,
+def survey(copy: Path, drawn: list[Mutant], tests: list[str]) -> None:
+    """Run the tests once. Write beside the copy which of them pass, and which reach each place."""
+    probe = copy / "roleml" / "_probe.py"
+    probe.write_text(PROBE.format(folder=str(copy.parent)), encoding="utf-8")
+    sources = {mutant.file: (copy / mutant.file).read_bytes() for mutant in drawn}
+    for file, source in sources.items():
+        here = {number: mutant for number, mutant in enumerate(drawn) if mutant.file == file}
+        (copy / file).write_bytes(with_probes(source, here))
+    passes(
+        copy, "-p", "roleml._probe", "-n4", "--dist=loadfile", "--no-loadscope-reorder", *tests, shown=True
     )
+    probe.unlink()
+    for file, source in sources.items():
+        (copy / file).write_bytes(source)
 
 
-def is_noticed(mutant: Mutant, copy: Path) -> bool:
+def chosen_tests(file: Path, reached: list[str], passed: Mapping[str, float], seconds: float) -> list[str]:
+    """Return tests that reach a place, for about this time. Quick ones with a similar path come first."""
+    names = {line.rpartition(" ")[0] for line in reached}
+    # the tests of a file may share a fixture, and all tests share what an import does
+    files = {line.partition("::")[0] for line in reached if line.endswith("(setup)")}
+    found = [name for name in passed if name in names or "" in names or name.partition("::")[0] in files]
+
+    def cost(name: str) -> float:
+        common = sum(part in name.partition("::")[0] for part in file.with_suffix("").parts[1:])
+        return (passed[name] + 0.1) / 10**common
+
+    chosen = []
+    for name in sorted(found, key=cost):
+        if seconds > 0:
+            chosen.append(name)
+            seconds -= passed[name] + 0.02
+    return chosen
+
+
+def passes(copy: Path, *arguments: str, shown: bool = False) -> bool:
+    command = [sys.executable, "-m", "pytest", "-q", "--hypothesis-profile=quick", *arguments]
+    environment = os.environ | {"PYTHONPATH": str(copy)}
+    return subprocess.run(command, cwd=copy, env=environment, capture_output=not shown).returncode == 0
+
+
+def is_noticed(mutant: Mutant, copy: Path, tests: list[str]) -> bool:
     """Return true if a test fails with the change, and passes without it."""
     file = copy / mutant.file
     source = file.read_bytes()
-    for tests in nearby_tests(mutant.file):
+    # Most changes are noticed by the first file, and it takes time to import the others.
+    first = [name for name in tests if name.partition("::")[0] == tests[0].partition("::")[0]]
+    for group in filter(None, (first, sorted(set(tests) - set(first)))):
         file.write_bytes(mutant.applied_to(source) + b"\n" * len(source))  # another size, so no old bytecode
-        failed = run_tests(copy, "--cache-clear", tests).returncode != 0
+        failed = not passes(copy, "-x", f"--timeout={TIMEOUT_S}", "--cache-clear", *group)
         file.write_bytes(source)
-        if failed and run_tests(copy, "--last-failed", tests).returncode == 0:
-            return True
         if failed:
-            print(f"{tests} fails without the change too", file=sys.stderr)
+            files = {name.partition("::")[0] for name in group}
+            return passes(copy, "--last-failed", *files)
     return False
+
+
+def lines_of(file: Path) -> list[str]:
+    return file.read_text(encoding="utf-8").splitlines() if file.exists() else []
 
 
 def main() -> int:
@@ -124,6 +179,10 @@ def main() -> int:
     )
     parser.add_argument("--count", type=int, default=50, help="number of changes (default: %(default)s)")
     parser.add_argument("--seed", type=int, default=0, help="another seed draws other changes")
+    parser.add_argument("--tests", nargs="+", default=[], help="files or folders of tests (default: all)")
+    parser.add_argument(
+        "--seconds", type=float, default=60, help="time for the tests of a change (default: %(default)s)"
+    )
     options = parser.parse_args()
     possible = [
         mutant
@@ -138,10 +197,14 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="roleml-mutants-") as folder:
         copy = Path(folder, "project")
         shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns(".venv*", ".*_cache", "__pycache__"))
-        for mutant in drawn:
-            found = is_noticed(mutant, copy)
+        survey(copy, drawn, options.tests)
+        rows = (line.split(" ", 1) for line in lines_of(Path(folder, "passed")))
+        passed = {name: float(seconds) for seconds, name in rows}
+        for number, mutant in enumerate(drawn):
+            reached = lines_of(Path(folder, f"reached-{number}"))
+            found = is_noticed(mutant, copy, chosen_tests(mutant.file, reached, passed, options.seconds))
             noticed += found
-            print("noticed    " if found else "NOT NOTICED", mutant, flush=True)
+            print("noticed    " if found else "NOT NOTICED" if reached else "NOT REACHED", mutant, flush=True)
     print(f"{noticed} of {len(drawn)} changes were noticed; {len(possible)} are possible")
     return int(noticed < AIM * len(drawn))
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import ast
 from pathlib import Path
+from unittest.mock import Mock
 
-from tests.mutants import mutants_of, nearby_tests
+from tests.mutants import chosen_tests, mutants_of, with_probes
 
 
 def test_each_mutant_changes_one_place_of_a_function() -> None:
@@ -18,7 +19,19 @@ def test_each_mutant_changes_one_place_of_a_function() -> None:
     ]
 
 
-def test_the_tests_with_the_name_of_a_module_run_first() -> None:
-    first, *others = nearby_tests(Path("roleml/shared/deadline.py"))
-    assert first == "tests/shared/test_deadline.py"
-    assert "tests/shared/test_waiting.py" in others
+def test_probes_report_the_places_that_are_reached_and_change_no_result() -> None:
+    source = b"def f(x):\n    if x + 1 < 3:\n        x += 10\n    return x\n"
+    mutants = dict(enumerate(mutants_of(Path("f.py"), ast.parse(source))))
+    for value, result, places in ((1, 11, {0, 1, 2, 3}), (5, 5, {0, 1, 2})):
+        reached: set[int] = set()
+        names = {"__import__": Mock(return_value=Mock(_probe=Mock(reach=reached.add)))}
+        exec(with_probes(source, mutants), names)
+        assert (names["f"](value), reached) == (result, places)
+
+
+def test_only_passing_tests_that_reach_a_place_run_and_those_of_its_module_first() -> None:
+    passed = {"a.py::one": 1.0, "a.py::two": 2.0, "b.py::other": 0.1, "test_deadline.py::own": 3.0}
+    reached = ["a.py::one (setup)", "test_deadline.py::own (call)", "b.py::failing (call)"]
+    file = Path("roleml/shared/deadline.py")
+    assert chosen_tests(file, reached, passed, 60) == ["test_deadline.py::own", "a.py::one", "a.py::two"]
+    assert chosen_tests(file, reached, passed, 1) == ["test_deadline.py::own"]
