@@ -26,6 +26,7 @@ from roleml.core.builders.keys import (
 )
 from roleml.core.builders.value_types import Record
 from roleml.core.role.elements import Element, ElementImplementation
+from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.types import COUNTED_PROFILE, TEMPLATE
 from roleml.names import SHORT_NAMES
 from roleml.simulation.devices import DEVICE
@@ -53,6 +54,7 @@ SECTIONS = [
     ("A run", "The document that the [Conductor](conductor.md) deploys.", TEMPLATE),
     ("An experiment", "The section `experiment` of a run, for [simulations](simulation.md).", SECTION),
     ("A device", "An entry of an experiment's `devices`.", DEVICE),
+    ("A fleet", "The section `fleet` of a run, for `roleml submit`.", FLEET),
 ]
 
 CODES_HEAD = """\
@@ -191,7 +193,7 @@ def run_schema() -> dict[str, Any]:
         "title": "RoleML run configuration",
         **replace(TEMPLATE, fields={**TEMPLATE.fields, "experiment": experiment}).definition(),
         "$defs": actor["$defs"]
-        | {each.name: each.definition() for each in (COUNTED_PROFILE, SECTION, DEVICE)},
+        | {each.name: each.definition() for each in (COUNTED_PROFILE, SECTION, DEVICE, FLEET)},
     }
 
 

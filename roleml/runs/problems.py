@@ -16,6 +16,7 @@ from roleml.shared.units import counted
 __all__ = [
     "Running",
     "certificates",
+    "handlers_in",
     "problems",
     "running_handlers",
     "tasks_without_role",
@@ -115,7 +116,12 @@ def tasks_without_role(survey: Survey) -> dict[tuple[str, str], int | None]:
 
 def running_handlers(survey: Survey) -> Iterator[Running]:
     """Yield the oldest running handler of each channel. Actors of earlier versions do not report them."""
-    for actor, report in survey.reports.items():
+    return handlers_in(survey.reports)
+
+
+def handlers_in(reports: Mapping[str, Mapping[str, Any]]) -> Iterator[Running]:
+    """Yield the oldest running handler of each channel, from the reports of actors by name."""
+    for actor, report in reports.items():
         for name, role in report["roles"].items():
             for channel, for_s in report.get("running", {}).get(name, {}).items():
                 done = role["durations"].get(channel, {"number": 0})

@@ -13,7 +13,22 @@ from roleml.shared.applications import hidden_file, importing_from, warn_if_hidi
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.types import is_instance, is_subclass, is_type, type_name
 
-__all__ = ["as_class", "as_definition", "as_function", "importing_from", "load", "load_definition"]
+__all__ = [
+    "as_class",
+    "as_definition",
+    "as_function",
+    "guard_names",
+    "importing_from",
+    "load",
+    "load_definition",
+]
+
+_guards: list[Callable[[str], object]] = []
+
+
+def guard_names(guard: Callable[[str], object]) -> None:
+    """For the rest of this process, call `guard` with each name to import. It may raise ValueError."""
+    _guards.append(guard)
 
 
 def load_definition(name: str) -> Any:
@@ -31,6 +46,8 @@ def load_definition(name: str) -> Any:
             f"cannot import {name!r}: expected a dotted name such as 'package.module.{attribute or 'Name'}'"
             f"{did_you_mean(name, SHORT_NAMES, list_all_up_to=0)}"
         )
+    for guard in _guards:
+        guard(f"{module_name}.{attribute}")
     module = _import_module(module_name, wanted=name)
     try:
         found = getattr(module, attribute)
@@ -43,6 +60,8 @@ def load_definition(name: str) -> Any:
             name=attribute,
             obj=module,
         ) from None
+    for guard in _guards if hasattr(found, "__qualname__") else ():  # the module may only have imported it
+        guard(f"{getattr(found, '__module__', '')}.{found.__qualname__}")
     warn_if_hiding(module_name, name)
     return found
 

@@ -7,7 +7,6 @@ editors.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated, Any, TypedDict
 
@@ -27,6 +26,7 @@ from roleml.core.builders.value_types import (
     Text,
 )
 from roleml.core.context import check_name
+from roleml.library.conductor.fleet import FLEET, PATTERN
 from roleml.library.conductor.helpers import detect_templates, repeated
 from roleml.shared.suggestions import did_you_mean
 
@@ -68,13 +68,6 @@ def _check_templates(item: Any, path: KeyPath, problems: Problems) -> None:
             problems.add(path, str(e), at_value=True)
 
 
-def _check_pattern(text: str) -> None:
-    try:
-        re.compile(text)
-    except re.error as e:
-        raise ValueError(f"{text!r} is not a valid regular expression: {e}") from e
-
-
 def _check_rule(text: str) -> None:
     parts = text.split(" ")
     if len(parts) != 2:
@@ -82,11 +75,11 @@ def _check_rule(text: str) -> None:
             f"expected two patterns separated by a space, such as 'client.* server', not {text!r}"
         )
     for part in parts:
-        _check_pattern(part)
+        PATTERN.verify(part)
 
 
 def _check_member_rule(text: str) -> None:
-    _check_pattern(text.rpartition("/")[0] or text)
+    PATTERN.verify(text.rpartition("/")[0] or text)
 
 
 def _check_instance(text: str) -> None:
@@ -102,7 +95,6 @@ def _check_instance(text: str) -> None:
 
 _ACTOR = ACTOR.fields["name"].kind
 _ROLE_NAME = Name("a role name", lambda name: check_name("role", name))
-_PATTERN = Name("a pattern of actor names", _check_pattern)
 _ROLE = Either((ROLE, DottedName("a class")))
 _INSTANCES = ListOf(
     Name("the name of a role instance, such as 'actor/role'", _check_instance),
@@ -158,6 +150,7 @@ _Relationships = Annotated[
         "named like the relationship",
     ),
 ]
+_Fleet = Annotated[Mapping[str, Any], Field(FLEET, "the standing devices that `roleml submit` asks for")]
 _Fixed = Annotated[bool, Field(Flag(), "use this configuration without expanding patterns", default=False)]
 
 
@@ -186,6 +179,7 @@ class RunSpec(TypedDict, total=False):
     ]
     fixed: _Fixed
     experiment: Annotated[Mapping[str, Any], EXPERIMENT]
+    fleet: _Fleet
 
 
 RUN = Record.of(RunSpec, "run", "a run configuration")
@@ -208,7 +202,7 @@ class RunSpecTemplate(TypedDict, total=False):
     roles: Annotated[
         Mapping[str, Mapping[str, RoleDescriptor]],
         Field(
-            MappingOf(_PATTERN, _Roles(_ROLE_NAME, _ROLE, "role names to roles"), "patterns to roles"),
+            MappingOf(PATTERN, _Roles(_ROLE_NAME, _ROLE, "role names to roles"), "patterns to roles"),
             "the roles of all actors whose name matches; a later pattern overrides roles of the same name",
         ),
     ]
@@ -226,7 +220,7 @@ class RunSpecTemplate(TypedDict, total=False):
         Mapping[str, Mapping[str, str | Sequence[str]]],
         Field(
             MappingOf(
-                _PATTERN,
+                PATTERN,
                 MappingOf(
                     Text("a relationship name"),
                     ListOf(Name("a rule", _check_member_rule), "rules", or_single=True),
@@ -241,15 +235,16 @@ class RunSpecTemplate(TypedDict, total=False):
     relationship_links: Annotated[
         Mapping[str, Mapping[str, str]],
         Field(
-            MappingOf(_PATTERN, _LINKS, "patterns to links"),
+            MappingOf(PATTERN, _LINKS, "patterns to links"),
             "aliases of relationships, on all actors whose name matches",
         ),
     ]
     deployment_order: Annotated[
-        Sequence[str], Field(ListOf(_PATTERN, "patterns"), "the actors to deploy first, one after the other")
+        Sequence[str], Field(ListOf(PATTERN, "patterns"), "the actors to deploy first, one after the other")
     ]
     fixed: _Fixed
     experiment: Annotated[Mapping[str, Any], EXPERIMENT]
+    fleet: _Fleet
 
 
 TEMPLATE = Record.of(RunSpecTemplate, "runTemplate", "a run configuration")

@@ -197,7 +197,9 @@ def presence_key(actor: str, state: str) -> str:
 
 def is_task_key(key: str) -> bool:
     """Return true for the keys of tasks, and of their chunks."""
-    return key.split(".", 4)[3:4] == [Kind.TASK.value]
+    words = key.split(".", 5)
+    position = 4 if len(words) > 4 and words[2].startswith("@") else 3  # the name of a session has a dot
+    return words[position : position + 1] == [Kind.TASK.value]
 
 
 # bindings of the process's queue

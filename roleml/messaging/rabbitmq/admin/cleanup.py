@@ -24,18 +24,20 @@ from roleml.messaging.rabbitmq.url import BrokerURL
 
 __all__ = [
     "Leftovers",
+    "Session",
     "connected_actors",
     "connected_layouts",
     "connected_processes",
     "count_messages",
     "count_tasks",
+    "delete_actors",
     "give_up_tasks",
     "leftovers",
 ]
 
 _OWNED = re.compile(r"[qx]\.(?P<actor>[A-Za-z0-9_-]+)\..+")
-#: queues whose messages must not be deleted by accident: tasks, and dead-lettered tasks
-_KEPT = re.compile(r"q\.[^.]+\.([^.]+\.tasks|@dead)")
+#: queues whose messages must not be deleted by accident: tasks, dead-lettered tasks, and stored values
+_KEPT = re.compile(r"q\.[^.]+\.(.+\.tasks|@dead|@shelf\..+)")
 #: RabbitMQ's message about a missing object
 _MISSING = re.compile("no (queue|exchange) ")
 #: the routing key that is bound while an actor is connected
@@ -132,7 +134,7 @@ def count_messages(url: BrokerURL, queues: Iterable[str]) -> dict[str, int]:
     Raises:
         MsgConnectionError: a number is unknown, because the broker cannot be reached, or refuses.
     """
-    with _Session(url) as session:
+    with Session(url) as session:
         return {queue: number for queue in queues if (number := session.messages_in(queue))}
 
 
@@ -143,7 +145,7 @@ def count_tasks(url: BrokerURL, roles: Roles) -> Counter[str]:
         MsgConnectionError: the broker cannot be reached, or refuses.
     """
     counted: Counter[str] = Counter()
-    with _Session(url) as session:
+    with Session(url) as session:
         for actor, its_roles in roles.items():
             session.is_gone(actor)  # only then are the messages of a killed actor in their queues again
             for role in its_roles:
@@ -161,7 +163,7 @@ def give_up_tasks(url: BrokerURL, roles: Roles, reason: str) -> Counter[str]:
         MsgConnectionError: the broker cannot be reached, or refuses.
     """
     given_up: Counter[str] = Counter()
-    with _Session(url) as session:
+    with Session(url) as session:
         for actor, its_roles in roles.items():
             if not session.is_gone(actor):
                 continue
@@ -173,7 +175,24 @@ def give_up_tasks(url: BrokerURL, roles: Roles, reason: str) -> Counter[str]:
     return +given_up
 
 
-class _Session:
+def delete_actors(url: BrokerURL, roles: Roles, events: Iterable[tuple[Address, str]]) -> None:
+    """Delete the queues and event exchanges of actors that will not return, without the management API.
+
+    Raises:
+        MsgConnectionError: the broker cannot be reached, or refuses.
+    """
+    with Session(url) as session:
+        for actor, its_roles in roles.items():
+            kinds = (Kind.SERVICE, Kind.TASK)
+            requests = [topology.request_queue(actor, role, kind) for role in its_roles for kind in kinds]
+            for queue in {topology.inbox_queue(actor), topology.dead_queue(actor), *requests}:
+                session.channel.queue_delete(queue)
+        for source, channel in events:
+            session.channel.exchange_delete(topology.filter_exchange(source, channel))
+            session.channel.exchange_delete(topology.event_exchange(source, channel))
+
+
+class Session:
     """A short connection. It raises ``MsgConnectionError`` if the broker refuses an operation."""
 
     def __init__(self, url: BrokerURL) -> None:
@@ -181,7 +200,7 @@ class _Session:
         self._connection: SyncConnection
         self.channel: SyncChannel
 
-    def __enter__(self) -> _Session:
+    def __enter__(self) -> Session:
         self._connection = connect(self._url, "tasks")
         self.channel = self._connection.channel()
         return self

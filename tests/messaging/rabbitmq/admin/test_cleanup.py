@@ -71,7 +71,7 @@ def test_a_replicated_queue_that_is_slow_to_count_its_tasks_is_not_empty(
     url, queue = BrokerURL.parse(double_url), topology.request_queue("A", "worker", Kind.TASK)
     wait_until(lambda: count_messages(url, [queue, "q.A.never-there.tasks"]) == {queue: 1})
     with monkeypatch.context() as slow:
-        slow.setattr(cleanup._Session, "_declared", lambda *_: SimpleNamespace(message_count=0))
+        slow.setattr(cleanup.Session, "_declared", lambda *_: SimpleNamespace(message_count=0))
         assert count_messages(url, [queue]) == {queue: 1}
     assert give_up_tasks(url, ROLES, "it is over") == {"A/worker": 1}
     with pytest.raises(HandlerError):

@@ -1,0 +1,41 @@
+"""The section `fleet` of a run configuration: the standing devices that a submitted run asks for."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Annotated
+
+from roleml.core.builders.value_types import Field, Integer, Name, Number, Record
+from roleml.library.conductor.helpers import match_actors
+
+__all__ = ["FLEET", "PATTERN", "FleetOptions"]
+
+PATTERN = Name("a pattern of actor names", lambda text: match_actors((), text))
+_SECONDS = Number("a number of seconds", 0, above=True)
+
+
+@dataclass(frozen=True)
+class FleetOptions:
+    """The wishes of a run for `roleml submit`. Simulations ignore them."""
+
+    devices: Annotated[str, Field(PATTERN, "a pattern for the names of the devices")] = ".*"
+    labels: Annotated[list[str], "labels that each device must have"] = field(default_factory=list)
+    at_least: Annotated[
+        int | None,
+        Field(Integer(1), "the least number of devices; by default one for each actor, or 1 for 'federated'"),
+    ] = None
+    actors: Annotated[
+        str, Field(PATTERN, "a pattern for the actors that run on devices; the others run at the hub")
+    ] = r".*\d"
+    data: Annotated[str | None, "the path in this file that each device replaces by its own data"] = None
+    share: Annotated[bool, "share devices with other runs that allow it too"] = False
+    wait_s: Annotated[
+        float, Field(_SECONDS, "go on without a device that is away for this long, if 'at_least' allows it")
+    ] = 300
+    max_seconds: Annotated[float | None, Field(_SECONDS, "stop the run this long after its start")] = None
+    unattended_s: Annotated[
+        float | None, Field(_SECONDS, "stop the run if its owner has not looked at it for this long")
+    ] = None
+
+
+FLEET = Record.of(FleetOptions, "fleet", "the section 'fleet'")
