@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import signal
 import sys
 from collections.abc import Sequence
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from multiprocessing.context import BaseContext
 from pathlib import Path
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import positive
 from roleml.cli.launch import Launch, add_arguments, read_launches, refuse_containers, with_arguments
-from roleml.cli.watching import add_recording, record_folder, watching, write_report
+from roleml.cli.watching import add_recording, announce, record_folder, watching, write_report
 from roleml.hosting.console import Console
 from roleml.hosting.foreground import require_viztracer
 from roleml.hosting.processes import (
@@ -26,7 +27,9 @@ from roleml.hosting.processes import (
 )
 from roleml.hosting.restarts import RestartPolicy
 from roleml.runs.backlog import RunTasks
+from roleml.runs.run import Run
 from roleml.shared.interruptions import Interruption, StopSignals
+from roleml.shared.system_errors import require_writable
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
@@ -101,7 +104,8 @@ def run(arguments: argparse.Namespace) -> int:
     """Run the actors and return the exit code."""
     refuse_containers(arguments)
     launches, folder = launches_of(arguments), record_folder(arguments)
-    with watching(arguments, folder) as on_progress:
+    own = None if folder is None else begin(launches, folder)
+    with own or nullcontext(), watching(arguments, folder) as on_progress:
         code = run_launches(
             launches,
             exit_when_done=arguments.exit_when_done,
@@ -111,8 +115,23 @@ def run(arguments: argparse.Namespace) -> int:
             record=folder,
             on_progress=on_progress,
         )
+        if own is not None and code:
+            stopped = code - 128 in (signal.SIGINT, signal.SIGTERM)
+            own.end("interrupted" if stopped else "failed", f"exit code {code}")
     write_report(folder)
     return code
+
+
+def begin(launches: Sequence[Launch], folder: Path) -> Run:
+    """Begin a run of these actors. If they resume with the same settings, continue the run in the folder."""
+    check_forms(launches)
+    require_writable(folder)
+    configs: list[dict[str, Any]] = [dict(launch.config) for launch in launches]
+    resumes = [config.pop("resume", False) for config in configs]
+    keep = [Path(config["checkpoint"]) for config in configs if config.get("checkpoint")]
+    own = Run.begin_or_resume(folder, "batch", {"profiles": configs}, resume=any(resumes), keep=keep)
+    announce(own)
+    return own
 
 
 def launches_of(arguments: argparse.Namespace) -> list[Launch]:

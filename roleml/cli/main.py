@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import NoReturn
 
 import roleml
-from roleml.cli import batch, completion, run, simulate
+from roleml.cli import batch, completion, run, runs, simulate
 from roleml.cli.broker import command as broker
 from roleml.cli.check import command as check
 from roleml.cli.command import INTERRUPTED, notes
@@ -38,6 +38,7 @@ COMMANDS = [
     batch,
     simulate,
     sweep,
+    runs,
     compare,
     check,
     graph,

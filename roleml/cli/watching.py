@@ -9,15 +9,18 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from roleml.runs.folder import RUNS, new_run_folder
+from roleml.runs.folder import RUNS, TRACKERS, new_run_folder
 
 if TYPE_CHECKING:
     from roleml.library.recorder.progress import OnProgress
+    from roleml.runs.run import Run
 
 __all__ = [
     "RUNS",
     "add_recording",
+    "add_tracking",
     "add_watching",
+    "announce",
     "new_run_folder",
     "record_folder",
     "watching",
@@ -32,7 +35,7 @@ def add_recording(parser: argparse.ArgumentParser) -> None:
         "--output",
         metavar="FOLDER",
         type=Path,
-        help="folder for the metrics and logs of the actors, and a report of them (report.html)",
+        help="folder for the run: settings, metrics, logs and report; an earlier run is moved beside it",
     )
     add_watching(parser)
 
@@ -45,6 +48,30 @@ def add_watching(parser: argparse.ArgumentParser) -> None:
         help="open the report in the browser, where it grows during the run",
     )
     parser.add_argument("-q", "--quiet", action="store_true", help="do not show the progress")
+
+
+def add_tracking(parser: argparse.ArgumentParser) -> None:
+    """Add the option `--track`."""
+    parser.add_argument(
+        "--track",
+        choices=TRACKERS,
+        action="append",
+        help="tracker that gets the settings, metrics, model and state of each run; may be repeated",
+    )
+
+
+def announce(run: Run) -> Path:
+    """Say where an earlier run was moved, and whether this one continues. Return the folder to show."""
+    from roleml.runs.finding import shown_path
+
+    folder = shown_path(run.folder)
+    if run.earlier is not None:
+        print(f"the earlier run of {folder} is now in {shown_path(run.earlier)}", file=sys.stderr)
+    if run.resumed:
+        print(f"continuing run {run.id} in {folder}", file=sys.stderr)
+    elif "starts_from" in run.details:
+        print(f"the new run {run.id} starts from the saved state", file=sys.stderr)
+    return folder
 
 
 def record_folder(arguments: argparse.Namespace) -> Path | None:

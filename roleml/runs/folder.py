@@ -43,7 +43,7 @@ TRACKERS = ("mlflow", "tensorboard", "wandb")
 
 #: A folder with one of these files has a run, perhaps of an earlier version.
 _SIGNS = (RUN, "record.jsonl", "actors.json", OUTCOME)
-_OWN = (*_SIGNS, CODE, CONFIG, PAGE, LOG, "record.csv", "logs.jsonl", "tensorboard")
+_OWN = (*_SIGNS, CODE, CONFIG, PAGE, LOG, "record.csv", "logs.jsonl", "gaps.txt", "tensorboard")
 _LONGEST_NAME_BYTES = 120
 
 

@@ -9,7 +9,6 @@ import subprocess
 import sys
 import zipfile
 from collections.abc import Iterable, Mapping, Sequence
-from importlib import metadata
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +16,7 @@ import roleml
 from roleml.shared.build import build_id
 from roleml.shared.printable import without_passwords
 
-__all__ = ["command_line", "describe_code", "own_modules", "save_code", "versions"]
+__all__ = ["changed_modules", "command_line", "describe_code", "own_modules", "save_code", "versions"]
 
 _PACKAGES = ("numpy", "scikit-learn", "torch", "torchvision", "transformers", "peft", "xgboost")
 _GIT_TIMEOUT_S = 10.0
@@ -33,6 +32,8 @@ def command_line() -> str:
 
 def versions() -> dict[str, str]:
     """Return the versions of RoleML, Python, and the installed packages that compute."""
+    from importlib import metadata  # not needed by `roleml --help`
+
     found = {"roleml": roleml.__version__, "build": build_id(), "python": platform.python_version()}
     return found | {name: each.version for name in _PACKAGES for each in metadata.distributions(name=name)}
 
@@ -71,6 +72,18 @@ def save_code(file: Path, modules: Mapping[str, bytes], digest: str) -> None:
         for path, content in modules.items():
             if f"{digest}/{path}" not in archive.namelist():
                 archive.writestr(f"{digest}/{path}", content)
+
+
+def changed_modules(file: Path, sources: Sequence[str]) -> list[str]:
+    """Return the modules in an archive of `save_code` that have another content in these folders."""
+    if not zipfile.is_zipfile(file):
+        return []
+    with zipfile.ZipFile(file) as archive:
+        saved = {name.partition("/")[2]: archive.read(name) for name in archive.namelist()}
+    found = ((name, Path(folder, name)) for name in saved for folder in sources)
+    return sorted(
+        saved.keys() - {name for name, path in found if path.is_file() and path.read_bytes() == saved[name]}
+    )
 
 
 def _git(folder: str, *arguments: str) -> str | None:

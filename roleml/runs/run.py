@@ -27,6 +27,7 @@ from roleml.runs.folder import (
 )
 from roleml.runs.lock import is_abandoned, locked
 from roleml.runs.values import plain
+from roleml.shared.tracebacks import with_frames
 from roleml.shared.usage import CommandError, reading
 
 __all__ = ["Run", "State", "set_aside"]
@@ -34,6 +35,7 @@ __all__ = ["Run", "State", "set_aside"]
 State = Literal["running", "complete", "interrupted", "failed"]
 
 FORMAT = 1
+_LONGEST_RESULT = 20_000
 #: The clock for the times of files is coarser than the one for the time of day.
 _FILE_CLOCK_S = 0.02
 _NOT_SAVED = ("folder", "earlier", "_held")
@@ -118,6 +120,17 @@ class Run:
         return run
 
     @staticmethod
+    def begin_or_resume(
+        folder: Path, name: str, settings: Any = None, *, resume: bool = True, keep: Collection[Path] = ()
+    ) -> Run:
+        """Continue the run in a folder if it has this name and these settings, or else begin one."""
+        if resume and holds_run(folder):
+            run = Run.read(folder)
+            if (run.name, run.settings) in ((name, plain(settings)), ("", None)):  # or an earlier version's
+                return Run.resume(folder)
+        return Run.begin(folder, name=name, settings=settings, keep=keep)
+
+    @staticmethod
     def read(folder: Path) -> Run:
         """Read the run in a folder of any version. Raises CommandError if there is none, or it is damaged."""
         if not holds_run(folder):
@@ -143,12 +156,24 @@ class Run:
 
     def to_json(self) -> dict[str, Any]:
         """Return the content of `run.json`."""
-        return {"format": FORMAT, **{name: plain(getattr(self, name)) for name in _saved_names()}}
+        content = {"format": FORMAT, **{name: plain(getattr(self, name)) for name in _saved_names()}}
+        if len(str(content["result"])) > _LONGEST_RESULT:  # such as a model; outcome.json has all of it
+            entries = content["result"].items() if isinstance(self.result, Mapping) else ()
+            content["result"] = {
+                name: each for name, each in entries if isinstance(each, int | float)
+            } or None
+        return content
 
     @property
     def time(self) -> float:
         """The time of the last start or continuation, in seconds since 1970."""
         return _seconds(self.resumed[-1]["began"] if self.resumed else self.began)
+
+    @property
+    def code_hash(self) -> str | None:
+        """The hash of the application's modules. Several are joined by `+` if it resumed with other code."""
+        hashes = [code.get("hash") for code in (self.code, *(each["code"] for each in self.resumed))]
+        return "+".join(dict.fromkeys(filter(None, hashes))) or None
 
     def save(self) -> None:
         """Write `run.json`."""
@@ -171,9 +196,7 @@ class Run:
         elif isinstance(error, KeyboardInterrupt):
             self.end("interrupted")
         else:
-            self.end(
-                "failed", "\n".join([f"{type(error).__name__}: {error}", *getattr(error, "__notes__", ())])
-            )
+            self.end("failed", with_frames(f"{type(error).__name__}: {error}", error))
 
     def _record_origin(self, sources: Sequence[str]) -> dict[str, Any]:
         modules = origin.own_modules(sources)

@@ -19,7 +19,7 @@ from roleml.shared.types import is_type
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath, Marks
 
-__all__ = ["Setting", "SettingError", "settings", "with_settings"]
+__all__ = ["Setting", "SettingError", "replaced", "settings", "with_settings"]
 
 #: The sections with a mapping or list of actors. A role's settings are the same for all of its actors.
 _OF_ACTORS = ("roles", "profiles")
@@ -100,7 +100,7 @@ def with_settings(experiment: _Configured, values: Mapping[str, Any]) -> dict[st
     with importing_from(experiment.sources):
         for name, value in values.items():
             for setting in _find(name, config, experiment.marks):
-                config = _replaced(config, setting.path, value)
+                config = replaced(config, setting.path, value)
     return config
 
 
@@ -190,17 +190,17 @@ def _is_role(path: KeyPath) -> bool:
     return (len(path) == 3 and path[0] == "roles") or (len(path) == 4 and path[2] == "roles")
 
 
-def _replaced(container: Any, path: KeyPath, value: Any) -> Any:
+def replaced(container: Any, path: KeyPath, value: Any) -> Any:
     """Return a copy of a configuration with another value at this path."""
     if not path:
         return value
     key, rest = path[0], path[1:]
     if isinstance(container, list):
-        return [_replaced(each, rest, value) if i == key else each for i, each in enumerate(container)]
+        return [replaced(each, rest, value) if i == key else each for i, each in enumerate(container)]
     if isinstance(container, str):  # only a class or function was given, and now it gets arguments
         made_by = "class" if is_type(load_definition(container)) else "constructor"
         container = {made_by: container}
-    return {**(container or {}), key: _replaced((container or {}).get(key), rest, value)}
+    return {**(container or {}), key: replaced((container or {}).get(key), rest, value)}
 
 
 def _shortest(place: Sequence[Setting], known: Sequence[Setting], marks: Marks | None) -> str:

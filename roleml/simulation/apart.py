@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import cast
@@ -16,17 +20,22 @@ from roleml.core.role.types import ErrorHandlingStrategy
 from roleml.hosting.session import running_apart
 from roleml.library.recorder.progress import OnProgress
 from roleml.messaging.stats import Sent
+from roleml.runs.run import Run
 from roleml.shared.importing import importing_from
 from roleml.shared.usage import CommandError
 from roleml.simulation.experiment import CONDUCTOR, Experiment
 from roleml.simulation.host import total
+from roleml.simulation.recorded_runs import as_run
 from roleml.simulation.session import Outcome, conduct, conductor_of, recorded
 
-__all__ = ["run_apart"]
+__all__ = ["require_separable", "run_apart"]
 
 
 def run_apart(
-    experiment: Experiment, broker: str, record: Path | None = None, on_progress: OnProgress | None = None
+    experiment: Experiment,
+    broker: str,
+    record: Path | Run | None = None,
+    on_progress: OnProgress | None = None,
 ) -> Outcome:
     """Run an experiment over a broker that connects processes, and stop all processes at the end.
 
@@ -37,6 +46,12 @@ def run_apart(
         AbsentError, DeploymentError: see `Conductor.configure`.
         Exception: the errors of `roleml.simulation.session.run`.
     """
+    require_separable(experiment)
+    return as_run(experiment, record, partial(_execute, broker=broker, on_progress=on_progress))
+
+
+def require_separable(experiment: Experiment) -> None:
+    """Raise CommandError if the actors of an experiment cannot have their own processes."""
     if not experiment.conducted:
         raise CommandError(
             "--processes needs a run configuration, and this is a list of actors; run it with "
@@ -52,6 +67,23 @@ def run_apart(
         )
     if experiment.devices:
         raise CommandError("device profiles work only within one process; remove --processes")
+
+
+@contextmanager
+def _one_thread() -> Iterator[None]:
+    """Let new processes compute in one thread, as other simulations do. The last bits depend on it."""
+    names = [] if "OMP_NUM_THREADS" in os.environ else ["OMP_NUM_THREADS"]
+    os.environ.update(dict.fromkeys(names, "1"))
+    try:
+        yield
+    finally:
+        for name in names:
+            del os.environ[name]
+
+
+def _execute(
+    experiment: Experiment, record: Path | None, *, broker: str, on_progress: OnProgress | None
+) -> Outcome:
     names = [*experiment.actor_names, CONDUCTOR]
     configs = [cast(ActorBootstrapSpec, experiment.actor_config(name)) for name in names]
 
@@ -65,6 +97,7 @@ def run_apart(
         configs, CONDUCTOR, broker, report, before_start=lambda actors: conductor_of(actors[CONDUCTOR])
     )
     with (
+        _one_thread(),
         importing_from(experiment.sources),
         recorded(broker, record, on_progress) as recording,
         session as actors,

@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from roleml.core.actor import rng_state
 from roleml.core.actor.native import NativeRole
 from roleml.core.actor.reports import Report
 from roleml.core.builders.actor import ActorBuilder
@@ -21,6 +22,7 @@ from roleml.core.logs import logged_warnings
 from roleml.core.role.metrics import METRICS
 from roleml.library.recorder.entries import Entry
 from roleml.messaging.stats import Sent
+from roleml.runs.defaults import with_defaults
 from roleml.shared.executors import shared_pool
 from roleml.shared.interfaces import Runnable
 from roleml.simulation.availability import ALWAYS
@@ -87,8 +89,12 @@ class Host:
         """
         gc.disable()
         experiment = self._experiment
+        for config in {tuple(each.get("roles") or ()): each for each in self._configs}.values():
+            with_defaults({"profiles": [config]})  # imports NumPy and torch if they are used, to seed them
         for config in self._configs:
             name = config["name"]
+            if config.get("seed", -1) != -1:
+                rng_state.seed(f"{config['seed']}/{name}")
             device = device_of(name, experiment.devices, experiment.seed)
             if name == CONDUCTOR and experiment.conducted:  # after its crash, the run would never end
                 device = replace(device, running=ALWAYS)

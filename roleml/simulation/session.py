@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import os
-import random
 import sys
 import threading
 import time
 import uuid
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+from roleml.core.actor import rng_state
 from roleml.core.actor.actor import BaseActor
 from roleml.core.builders.errors import ConfigError, Problem, WrongTypeError
 from roleml.core.builders.role import RoleBuilder
@@ -27,6 +27,7 @@ from roleml.library.recorder.record import Record
 from roleml.library.recorder.recording import Recording
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.stats import Sent
+from roleml.runs.run import Run
 from roleml.shared.errors import RoleMLError
 from roleml.shared.executors import shared_pool
 from roleml.shared.importing import importing_from
@@ -36,44 +37,19 @@ from roleml.simulation.experiment import CONDUCTOR, Experiment
 from roleml.simulation.host import total
 from roleml.simulation.hosts import Hosts
 from roleml.simulation.notebook import in_notebook, progress_in_notebook
+from roleml.simulation.outcome import Outcome
+from roleml.simulation.recorded_runs import as_run
 
 __all__ = ["Outcome", "RunEndedError", "Unrecorded", "conduct", "conductor_of", "recorded", "run", "total"]
 
 logger = logging.getLogger("roleml.simulation")
 
 
-@dataclass(frozen=True)
-class Outcome:
-    """The result of an experiment, with statistics."""
-
-    #: the last value other than None that a command returned
-    result: Any
-    #: the duration from the start of the first command to the end of the last one
-    seconds: float
-    #: the number of actors, including the Conductor's
-    actors: int
-    #: the number of deployed roles
-    roles: int
-    #: sent through the broker by all actors
-    bytes_sent: int
-    messages_sent: int
-    #: The metrics that the roles have logged, in the order of time. Each row has `time`, `actor`, `role`,
-    #: `step`, and the values by name, so `pandas.DataFrame(outcome.metrics)` is a table. Empty if actors had
-    #: own processes.
-    metrics: Sequence[Mapping[str, Any]] = field(default=(), repr=False)
-    #: the different warnings in the logs of all actors
-    warnings: Sequence[str] = ()
-
-    def to_json(self) -> str:
-        """Return everything except the metrics, as one line of JSON."""
-        return json.dumps({**vars(self), "metrics": None}, default=str)
-
-
 def run(
     experiment: Experiment,
     *,
     broker: str | None = None,
-    record: Path | None = None,
+    record: Path | Run | None = None,
     on_progress: OnProgress | None = None,
     workers: int | None = None,
     keep_metrics: bool = True,
@@ -85,7 +61,7 @@ def run(
     the last command. If the experiment has no commands, the Conductor reads them from the standard input.
     Without a Conductor, the run ends when ``run()`` of all ``Runnable`` roles has returned.
 
-    With ``record``, the metrics and logs of all actors are written to that folder. Without ``keep_metrics``,
+    With ``record``, the run is written to that folder, as described by `begin_run`. Without ``keep_metrics``,
     the outcome has no metrics, and they need no memory. ``on_progress`` is called with the `Progress`: see
     `Record`. A notebook shows the progress and the warnings, and the log only with ``verbose``.
 
@@ -94,6 +70,7 @@ def run(
 
     Raises:
         ConfigError: there are errors in the configuration, or in a file or class that it names.
+        CommandError, CheckpointError: see `begin_run`.
         RunEndedError: ``run()`` of a role raised an error, in an experiment without a Conductor.
         WorkerEndedError: a worker process ended too early.
         OSError: a worker process cannot be created, or the record cannot be written.
@@ -101,6 +78,21 @@ def run(
     """
     if workers is not None:
         experiment = experiment.changed(workers=workers)
+    execute = partial(
+        _execute, broker=broker, on_progress=on_progress, keep_metrics=keep_metrics, verbose=verbose
+    )
+    return as_run(experiment, record, execute)
+
+
+def _execute(
+    experiment: Experiment,
+    record: Path | None,
+    *,
+    broker: str | None,
+    on_progress: OnProgress | None,
+    keep_metrics: bool,
+    verbose: bool,
+) -> Outcome:
     if broker is None and record is None:
         experiment = experiment.with_defaults(log_remote=False)  # nobody can ask for the logs
     logged_warnings.clear()
@@ -145,7 +137,7 @@ class _Restored(AbstractContextManager[None]):
             _Restored._runs += 1
             if _Restored._runs == 1:
                 _Restored._before.callback(os.chdir, os.getcwd())
-                _Restored._before.callback(random.setstate, random.getstate())
+                _Restored._before.callback(rng_state.restore, rng_state.capture())
                 _Restored._before.callback(setattr, shared_pool(), "limit", shared_pool().limit)
                 _Restored._before.enter_context(RoleBuilder.restoring_presets())
 

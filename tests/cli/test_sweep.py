@@ -165,12 +165,13 @@ def quick_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[PlannedR
     return [PlannedRun(tmp_path / name, {"experiment": {"workers": 3}}) for name in "abcd"]
 
 
-def test_the_remains_of_an_incomplete_run_are_deleted(quick_runs: list[PlannedRun]) -> None:
+def test_the_remains_of_an_incomplete_run_are_moved_away(quick_runs: list[PlannedRun]) -> None:
     run = quick_runs[0]
     run.prepare()
     (run.folder / "record.jsonl").write_text("{}")
     assert carry_out([run], None, StopSignals()) == 0
     assert sorted(file.name for file in run.folder.iterdir()) == ["config.yaml", "run.log"]
+    assert [file.read_text() for file in run.folder.parent.glob("a.*/record.jsonl")] == ["{}"]
 
 
 def test_runs_use_one_thread_unless_the_user_chooses(

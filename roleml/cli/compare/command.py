@@ -5,11 +5,12 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, require_plots
+from roleml.runs.folder import RUNS
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
 
@@ -21,7 +22,8 @@ __all__ = ["add_output", "register", "run", "show"]
 DESCRIPTION = """\
 Compare recorded runs: the settings in which they differ, and the final and the best value of each metric.
 Runs that differ only in their seeds are one row, with the mean and the standard deviation. The curves are
-drawn in one plot. With a folder of runs, such as that of 'roleml sweep', all of its runs are compared."""
+drawn in one plot. With a folder of runs, such as that of 'roleml sweep', all of its runs are compared.
+Runs that are not complete are named and left out."""
 
 PLOT = "comparison.png"
 
@@ -35,7 +37,12 @@ def register(commands: Any) -> None:
         epilog="exit codes: 0 success; 2 there are no runs to compare",
     )
     parser.add_argument(
-        "folders", metavar="FOLDER", type=Path, nargs="+", help="folders of runs, as in runs/*"
+        "folders",
+        metavar="RUN",
+        type=Path,
+        nargs="*",
+        default=[RUNS],
+        help="folder with runs, id of a run, or 'last' (default: runs)",
     )
     add_output(parser)
     parser.set_defaults(run=run)
@@ -80,24 +87,30 @@ def run(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def show(folders: Sequence[Path], arguments: argparse.Namespace) -> None:
+def show(
+    folders: Sequence[Path],
+    arguments: argparse.Namespace,
+    labels: Mapping[Path, Mapping[str, str]] | None = None,
+) -> Comparison:
     """Print the table of these runs, and write the plot and the other files."""
     from roleml.runs.compare.comparison import compare
     from roleml.runs.compare.plot import plot
     from roleml.runs.compare.runs import read_run
-    from roleml.runs.compare.table import to_csv, to_latex, to_text
+    from roleml.runs.compare.table import Table, to_csv, to_latex
+    from roleml.runs.finding import shown_path
 
-    comparison = compare([read_run(folder) for folder in folders], arguments.metrics)
+    comparison = compare([read_run(folder) for folder in folders], arguments.metrics, labels)
     if not comparison.metrics:
         raise CommandError("these runs have no metrics: no role has logged numbers")
-    print(to_text(comparison, arguments.last))
+    print(Table(comparison, arguments.last))
     if comparison.others:
         names = ", ".join(comparison.others[:10]) + (", ..." if len(comparison.others) > 10 else "")
         print(
             f"the configurations differ in {counted(len(comparison.others), 'setting')}: {names}",
             file=sys.stderr,
         )
-    picture = arguments.plot or Path(os.path.commonpath([folder.parent for folder in folders])) / PLOT
+    parents = [folder.parent.absolute() for folder in folders]
+    picture = arguments.plot or shown_path(Path(os.path.commonpath(parents))) / PLOT
     files: list[tuple[Path | None, Callable[[Comparison, Path], object]]] = [
         (picture, plot),
         (arguments.csv, lambda found, file: file.write_text(to_csv(found, arguments.last), encoding="utf-8")),
@@ -115,3 +128,4 @@ def show(folders: Sequence[Path], arguments: argparse.Namespace) -> None:
             except ValueError as error:  # of matplotlib, for an unknown format
                 raise CommandError(f"{file} cannot be written: {error}") from error
             print(file, file=sys.stderr)
+    return comparison

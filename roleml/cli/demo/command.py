@@ -59,6 +59,8 @@ def run(arguments: argparse.Namespace) -> int:
     from roleml.hosting.session import running, running_apart
     from roleml.library.recorder.recording import Recording
     from roleml.messaging.exceptions import MsgConnectionError
+    from roleml.runs.defaults import with_defaults
+    from roleml.runs.run import Run
 
     try:
         folder = new_run_folder(options.output)
@@ -73,7 +75,8 @@ def run(arguments: argparse.Namespace) -> int:
         broker = chosen_broker(options.broker)
         tasks = RunTasks([(config, broker) for config in configs], say)
         print(f"{counted(options.clients, 'client')}, {counted(options.rounds, 'round')}", flush=True)
-        with StopSignals(), tasks, watching(arguments, folder) as on_progress, ExitStack() as stack:
+        own = Run.begin(folder, name="demo", settings=with_defaults({"profiles": configs}), seed=options.seed)
+        with StopSignals(), own, tasks, watching(arguments, folder) as on_progress, ExitStack() as stack:
             recordings = []
 
             def record(_: Mapping[str, Actor]) -> None:
@@ -88,6 +91,7 @@ def run(arguments: argparse.Namespace) -> int:
                 conductor = cast(Conductor, actors["conductor"].roles["conductor"])
                 records = first_result(conductor.outcome)
                 recordings[0].finish()
+                own.result = {"accuracy": records[-1].accuracy, "loss": records[-1].loss}
     except Interruption as interruption:
         print(f"\ninterrupted; the results so far are in {folder}{os.sep}", flush=True)
         return interruption.exit_code
@@ -121,7 +125,7 @@ def report(options: DemoOptions, folder: Path, records: Sequence[RoundRecord]) -
         f"test accuracy {records[-1].accuracy:.4f} after {counted(len(records), 'round')} in {seconds:.1f} s"
     )
     shown = (PAGE, "metrics.png")
-    others = sorted(path.name for path in folder.iterdir() if path.name not in shown)
+    others = sorted(path.name for path in folder.glob("[!.]*") if path.name not in shown)
     print(f"plot: {folder / 'metrics.png'}\nreport: {folder / PAGE}\nother files: {', '.join(others)}")
 
 

@@ -7,11 +7,12 @@ import logging
 import queue
 import sys
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, positive
-from roleml.cli.launch import add_expected, add_management, add_observing
+from roleml.cli.launch import add_management, add_observing
 from roleml.cli.surveying import expected_actors, surveyor_of
 from roleml.hosting.foreground import telling
 from roleml.shared.interruptions import Interruption
@@ -19,8 +20,9 @@ from roleml.shared.printable import printable
 from roleml.shared.units import counted
 
 if TYPE_CHECKING:
-    from roleml.cli.remote.listeners import Lines, LogListener
+    from roleml.cli.remote.listeners import LogListener
     from roleml.core.actor.actor import BaseActor
+    from roleml.library.recorder.logs import LogLine
     from roleml.runs.survey import Surveyor
 
 __all__ = ["register", "run"]
@@ -28,7 +30,8 @@ __all__ = ["register", "run"]
 DESCRIPTION = """\
 Show the logs of running actors until Ctrl-C. The logs come through the broker, so this works without access
 to the actors' machines. Each actor sends at most 50 lines per second, and reports how many it left out. The
-actors are found through the broker's management plugin, or a configuration."""
+actors are found through the broker's management plugin, or a configuration. With a recorded run, show its
+saved log instead."""
 
 EXIT_CODES = """\
 exit codes: 0 --count or --for was reached; 2 usage error; 3 the broker cannot be reached, or the actors are
@@ -43,10 +46,18 @@ ANSWER_S = 1.0
 def register(commands: Any) -> None:
     """Add `logs` to the command line."""
     parser = commands.add_parser(
-        "logs", help="show the logs of running actors", description=DESCRIPTION, epilog=EXIT_CODES
+        "logs",
+        help="show the logs of running actors, or of a run",
+        description=DESCRIPTION,
+        epilog=EXIT_CODES,
     )
     add = parser.add_argument
-    add_expected(parser)
+    add(
+        "config",
+        metavar="RUN|CONFIG",
+        nargs="?",
+        help="recorded run (its folder, its id, or 'last'); or a configuration with the actors to expect",
+    )
     add("--actor", metavar="NAME", action="append", help="show only this actor; may be repeated")
     add(
         "--level",
@@ -68,6 +79,10 @@ def run(arguments: argparse.Namespace) -> int:
     from roleml.cli.observer import observing
     from roleml.cli.remote.listeners import LogListener
 
+    named = Path(arguments.config or "")
+    if arguments.config and (named.is_dir() or not (named.exists() or named.suffix in (".yaml", ".yml"))):
+        _show_saved(arguments)
+        return 0
     listener, expected = LogListener(), expected_actors(arguments)
     try:
         with observing(arguments.broker, listener, name=arguments.name) as actor:
@@ -78,6 +93,22 @@ def run(arguments: argparse.Namespace) -> int:
     except Interruption as interruption:
         return interruption.exit_code
     return 0
+
+
+def _show_saved(arguments: argparse.Namespace) -> None:
+    from roleml.library.recorder.logs import LOGS, read_logs
+    from roleml.runs.finding import find_folder
+    from roleml.runs.run import Run
+
+    saved = Run.read(find_folder(arguments.config))
+    lines = read_logs(saved.folder / LOGS, sys.maxsize)
+    _show(
+        [each for each in lines if not arguments.actor or each.actor in arguments.actor],
+        arguments,
+        arguments.number,
+    )
+    state = f"{saved.state}: {saved.reason}" if saved.reason else saved.state
+    print(printable(f"run {saved.id} in {saved.folder}: {state}", indent=""), file=sys.stderr)
 
 
 def _follow(
@@ -102,7 +133,9 @@ def _follow(
         except queue.Empty:
             pass
         else:
-            shown = _show(lines, arguments, left)
+            shown = _show(lines.records, arguments, left)
+            if lines.dropped:
+                print(f"{lines.actor} left out {lines.dropped} lines", file=sys.stderr, flush=True)
             left = None if left is None else left - shown
         now = time.monotonic()
 
@@ -115,9 +148,9 @@ def _tell_who(actor: BaseActor, new: Collection[str], number: int) -> None:
             print(text, file=sys.stderr, flush=True)
 
 
-def _show(lines: Lines, arguments: argparse.Namespace, most: int | None) -> int:
+def _show(lines: Iterable[LogLine], arguments: argparse.Namespace, most: int | None) -> int:
     lowest = logging.getLevelName(arguments.level)
-    records = [each for each in lines.records if _importance(each.level) >= lowest][:most]
+    records = [each for each in lines if _importance(each.level) >= lowest][:most]
     for record in records:
         if arguments.json:
             print(record.to_json(), flush=True)
@@ -125,8 +158,6 @@ def _show(lines: Lines, arguments: argparse.Namespace, most: int | None) -> int:
             at = time.strftime("%H:%M:%S", time.localtime(record.time))
             text = f"{at} {record.actor} {record.level} [{record.logger}] {record.text}"
             print(printable(text, indent="    "), flush=True)
-    if lines.dropped:
-        print(f"{lines.actor} left out {lines.dropped} lines", file=sys.stderr, flush=True)
     return len(records)
 
 

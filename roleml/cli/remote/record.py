@@ -12,9 +12,12 @@ from typing import TYPE_CHECKING, Any
 from roleml.cli.command import positive
 from roleml.cli.launch import add_expected, add_management, add_observing
 from roleml.cli.surveying import expected_actors, surveyor_of
-from roleml.cli.watching import write_report
+from roleml.cli.watching import announce, write_report
 from roleml.hosting.foreground import telling
+from roleml.runs.folder import RUNS, new_run_folder
+from roleml.runs.run import Run
 from roleml.shared.interruptions import Interruption
+from roleml.shared.system_errors import require_writable
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
@@ -48,8 +51,7 @@ def register(commands: Any) -> None:
         "--output",
         metavar="FOLDER",
         type=Path,
-        required=True,
-        help="output folder; created if it does not exist",
+        help="folder for the run; an earlier recording there is continued (default: a new folder in runs/)",
     )
     add(
         "-f",
@@ -85,10 +87,13 @@ def run(arguments: argparse.Namespace) -> int:
             raise CommandError(f"unknown format {name!r}{did_you_mean(name, FORMATS)}")
     expected, broker = expected_actors(arguments), reachable_broker(arguments.broker)
     name = arguments.name or observer_name()
-    with stop_signals() as signals, ExitStack() as stack:
+    folder = arguments.output or new_run_folder(RUNS, "record")
+    require_writable(folder)
+    with stop_signals() as signals, Run.begin_or_resume(folder, "record") as own, ExitStack() as stack:
+        announce(own)
         with signals.postponed():
             recording = stack.enter_context(
-                under_name(name, lambda free: Recording(broker, arguments.output, formats, name=free))
+                under_name(name, lambda free: Recording(broker, folder, formats, name=free))
             )
         try:
             actor = recording.actor
@@ -98,9 +103,9 @@ def run(arguments: argparse.Namespace) -> int:
         except Interruption:
             signals.hold()
         recording.finish()
-    print(f"{recording.entries} entries of {len(recording.sources)} roles: {arguments.output}")
+    print(f"{recording.entries} entries of {len(recording.sources)} roles: {folder}")
     if "jsonl" in formats:
-        write_report(arguments.output)
+        write_report(folder)
     return 0
 
 

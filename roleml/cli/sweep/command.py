@@ -11,13 +11,17 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, require_plots, setting
 from roleml.cli.compare.command import add_output, show
-from roleml.runs.folder import LOG, RUNS
+from roleml.cli.watching import add_tracking
+from roleml.runs.folder import CODE, LOG, RUNS
+from roleml.runs.origin import changed_modules
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.units import counted
-from roleml.shared.usage import CommandError, reading
+from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
+    from roleml.simulation.sweep.options import SweepOptions
     from roleml.simulation.sweep.plan import PlannedRun
+    from roleml.simulation.sweep.ranking import EarlyEnd
 
 __all__ = ["register", "run"]
 
@@ -30,6 +34,14 @@ EPILOG = """\
 examples:
   roleml sweep config.yaml --set trainer.lr=0.02,0.05,0.1 --seeds 3
   roleml sweep config.yaml --set lr=0.1,0.2 --set 'algorithm=fedavg,{type: fedprox, options: {mu: 0.1}}'
+  roleml sweep search.yaml
+
+search.yaml is a random search that ends bad runs early:
+  sweep:
+    config: config.yaml
+    settings: {trainer.lr: {low: 0.01, high: 1, log: true}, algorithm: [fedavg, scaffold]}
+    trials: 20
+    end_bad_after: 5
 
 A setting is an option, an argument of an element, or any other key. Write as many keys on the way to it as
 are needed to find it: lr, trainer.lr, or trainer.model.lr.
@@ -48,7 +60,7 @@ def register(commands: Any) -> None:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("config", metavar="CONFIG", help="YAML file with a run configuration, or a list of actors")
+    add("config", metavar="CONFIG", help="YAML file with a run configuration, a list of actors, or a sweep")
     add(
         "--set",
         dest="settings",
@@ -61,9 +73,8 @@ def register(commands: Any) -> None:
     add(
         "--seeds",
         type=at_least(1),
-        default=1,
         metavar="N",
-        help="number of runs with each combination; each run raises all seeds by 1 (default: %(default)s)",
+        help="number of runs with each combination; each run raises all seeds by 1 (default: 1)",
     )
     add(
         "-c",
@@ -88,6 +99,7 @@ def register(commands: Any) -> None:
         help="folder for the runs (default: runs/sweep-NAME, with the name of CONFIG or of its folder)",
     )
     add("--again", action="store_true", help="repeat complete runs, too")
+    add_tracking(parser)
     add_output(parser)
     parser.set_defaults(run=run)
 
@@ -95,48 +107,69 @@ def register(commands: Any) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Carry out the runs that are not complete, compare all, and return the exit code."""
     require_plots()
-    runs = plan(arguments)
-    open_runs = [each for each in runs if arguments.again or not each.done]
+    from roleml.simulation.sweep.options import read_sweep
+    from roleml.simulation.sweep.plan import columns_of
+    from roleml.simulation.sweep.ranking import EarlyEnd, best_of, refuse_test_metric
+
+    options = read_sweep(Path(arguments.config))
+    refuse_test_metric(options.metric)
+    runs = plan(arguments, options)
+    early = None if options.end_bad_after is None else EarlyEnd(runs, options.end_bad_after, options.metric)
+    open_runs = []
+    for each in runs:
+        if arguments.again or not (each.done or (early and (each.ended_early or early.skips(each)))):
+            open_runs.append(each)
+        elif early and each.done:
+            early.add_complete(each)
     if len(open_runs) < len(runs):
         say(f"{len(runs) - len(open_runs)} of {len(runs)} runs are complete already; --again repeats them")
     failed = 0
     with StopSignals() as signals:
         try:
-            failed = carry_out(open_runs, arguments.jobs, signals)
+            failed = carry_out(open_runs, arguments.jobs, signals, early)
         except Interruption as interruption:
             say("interrupted; the same command continues")
             return interruption.exit_code
     if any(each.done for each in runs):
-        show([each.folder for each in runs if each.done], arguments)
+        folders = [each.folder for each in runs if each.done or each.ended_early]
+        if best := best_of(show(folders, arguments, columns_of(runs)), options.metric):
+            say(best)
     return 1 if failed else 0
 
 
-def plan(arguments: argparse.Namespace) -> list[PlannedRun]:
+def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRun]:
     """Return all runs of the sweep. Raises CommandError if one is not possible."""
-    from roleml.simulation import Experiment
+    from roleml.runs.tracking import prepare_trackers
+    from roleml.simulation.launching import read_experiment
     from roleml.simulation.sweep.plan import planned
 
-    path = Path(arguments.config)
-    try:
-        with reading(path):
-            experiment = Experiment.load(path).changed(commands=arguments.instructions)
-        if experiment.conducted and experiment.commands is None:
-            raise CommandError(f"{path} has no commands, and nobody can type them; add one, as in -c 'start'")
-        name = experiment.path.parent.name if path.stem == "config" else path.stem
-        runs = planned(
-            experiment,
-            dict(arguments.settings),
-            arguments.seeds,
-            arguments.output or RUNS / f"sweep-{name}",
+    experiment = read_experiment(options.config, commands=arguments.instructions, track=arguments.track)
+    if experiment.conducted and experiment.commands is None:
+        raise CommandError(
+            f"{options.config} has no commands, and nobody can type them; add one, as in -c 'start'"
         )
+    name = experiment.name if Path(options.config) == Path(arguments.config) else Path(arguments.config).stem
+    given: dict[str, list[Any]] = {}
+    for key, values in arguments.settings:
+        given.setdefault(key, []).extend(values)
+    folder, seeds = arguments.output or RUNS / f"sweep-{name}", arguments.seeds or options.seeds
+    try:
+        runs = planned(experiment, {**options.settings, **given}, seeds, folder, options.trials)
     except (ValueError, TypeError) as error:
         raise CommandError(str(error), of=error) from error
+    changed: set[str] = set()
     for each in () if arguments.again else runs:
         each.refuse_other_results()
+        changed.update(changed_modules(each.folder / CODE, experiment.sources) if each.done else ())
+    if changed:
+        say(f"warning: complete runs used an earlier {', '.join(sorted(changed))}; --again repeats them")
+    prepare_trackers(experiment.track)
     return runs
 
 
-def carry_out(runs: list[PlannedRun], jobs: int | None, signals: StopSignals) -> int:
+def carry_out(
+    runs: list[PlannedRun], jobs: int | None, signals: StopSignals, early: EarlyEnd | None = None
+) -> int:
     """Carry out the runs, print a line for each one that has ended, and return the number of failures."""
     from roleml.simulation.sweep.pool import carried_out, jobs_for, reason
 
@@ -144,12 +177,13 @@ def carry_out(runs: list[PlannedRun], jobs: int | None, signals: StopSignals) ->
     if runs:
         say(f"{counted(len(runs), 'run')}, {jobs} at a time")
     began_s, failed = time.monotonic(), 0
-    with closing(carried_out(runs, jobs, signals)) as ended:
+    with closing(carried_out(runs, jobs, signals, early)) as ended:
         for number, (each, code) in enumerate(ended, 1):
             left_s = (time.monotonic() - began_s) / number * (len(runs) - number)
             left = f"; about {_minutes(left_s)} left" if number < len(runs) else ""
             if code == 0:
-                say(f"{number}/{len(runs)} {each.folder.name}{left}")
+                state = " ended early" if each.ended_early else " skipped" if early and not each.done else ""
+                say(f"{number}/{len(runs)} {each.folder.name}{state}{left}")
                 continue
             failed += 1
             log = each.folder / LOG

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 from roleml.library.recorder.entries import Entry
 
@@ -22,6 +24,13 @@ class TensorBoardWriter:
         self._folder = folder
         self._make = SummaryWriter
         self._runs: dict[str, SummaryWriter] = {}
+        self._settings: Mapping[str, Any] = {}
+        self._last: dict[str, float] = {}
+        self.id = folder.name
+
+    def describe(self, settings: Mapping[str, Any]) -> None:
+        """Keep the settings, which :meth:`finish` writes."""
+        self._settings = settings
 
     def write(self, entry: Entry) -> None:
         name = f"{entry.source.actor_name}-{entry.source.instance_name}"
@@ -31,7 +40,16 @@ class TensorBoardWriter:
         step = None if entry.step_number is None else round(entry.step_number)
         for value_name, value in entry.numbers():
             run.add_scalar(value_name, value, step, walltime=entry.time)
+            self._last[f"last/{entry.source.instance_name}/{value_name}"] = value
 
     def close(self) -> None:
         for run in self._runs.values():
             run.close()
+
+    def finish(self, state: str, reason: str | None, files: Sequence[Path]) -> None:
+        """Write the settings with the state and the last metrics. Of files, write the paths."""
+        with self._make(str(self._folder)) as writer:
+            writer.add_hparams({**self._settings, "state": state}, self._last, name="settings")
+            writer.add_text("state", f"{state}: {reason}" if reason else state)
+            writer.add_text("files", "\n\n".join(map(str, files)))
+        self.close()

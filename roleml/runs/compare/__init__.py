@@ -1,1 +1,43 @@
 """The comparison of recorded runs, as a table and a plot."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from roleml.runs.compare.table import Table
+
+__all__ = ["compare"]
+
+
+def compare(*runs: Any, metrics: Sequence[str] | None = None, last: int = 1) -> Table:
+    """Return the table of `roleml compare`. Raises CommandError if there is nothing to compare.
+
+    Args:
+        runs: folders, ids, results of `federated.train` or `simulation.run`, or lists of them. By default,
+            all runs in `runs/`.
+        metrics: their names; by default, those of the server.
+        last: the number of steps whose mean is the final value.
+    """
+    # `roleml --help` imports this package, and must not load the library
+    from roleml.runs.compare.comparison import compare as grouped
+    from roleml.runs.compare.runs import find_runs, read_run
+    from roleml.runs.compare.table import Table
+
+    folders = find_runs(_paths(runs or "runs"))
+    names = [metrics] if isinstance(metrics, str) else metrics
+    return Table(grouped([read_run(folder) for folder in folders], names), last)
+
+
+def _paths(run: Any) -> list[Path]:
+    if isinstance(run, str | os.PathLike):
+        return [Path(run)]
+    if run is None:
+        raise ValueError("a run was not recorded, so it cannot be compared; run it with record=FOLDER")
+    for name in ("folder", "run"):
+        if hasattr(run, name):
+            return _paths(getattr(run, name))
+    return [path for each in run for path in _paths(each)]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import math
 import statistics
 from collections.abc import Mapping, Sequence
@@ -12,15 +11,17 @@ from typing import Any, NamedTuple
 
 from roleml.library.federated.evaluation import MODES, Mode, mode_of
 from roleml.library.federated.evaluation import lower_is_better as is_lower_better
-from roleml.runs.compare.differences import differences, without_seeds
-from roleml.runs.compare.runs import RecordedRun
+from roleml.runs.compare.differences import differences, identity, relevant, without_seeds
+from roleml.runs.compare.runs import RecordedRun, is_test
+from roleml.runs.folder import CONFIG, RUN
 from roleml.shared.suggestions import did_you_mean
-from roleml.shared.usage import CommandError
+from roleml.shared.usage import CommandError, reading
+from roleml.shared.yaml_files import load_yaml
 
-__all__ = ["Comparison", "Group", "Value", "compare", "is_lower_better"]
+__all__ = ["Comparison", "Group", "Value", "compare", "is_lower_better", "with_mode"]
 
 #: With more different settings, runs are called by their folders.
-MOST_SETTINGS = 4
+MOST_SETTINGS = 8
 MOST_METRICS = 4
 
 
@@ -76,6 +77,10 @@ class Group:
         ]
         return Value.of(found) if found else None
 
+    def count(self, metric: str) -> int:
+        """Return the number of runs that have a metric."""
+        return len(self._curves(metric))
+
     def _curves(self, metric: str) -> list[Mapping[float, float]]:
         return [run.curves[metric] for run in self.runs if run.curves.get(metric)]
 
@@ -92,35 +97,46 @@ class Comparison:
     others: Sequence[str] = ()
     #: whether low or high values are better, for those metrics for which it is known
     modes: Mapping[str, Mode] = field(default_factory=dict)
+    #: a line for each run that is in no group
+    left_out: Sequence[str] = ()
 
 
-def compare(runs: Sequence[RecordedRun], metrics: Sequence[str] | None = None) -> Comparison:
-    """Group runs whose configurations differ only in their seeds.
+def compare(
+    runs: Sequence[RecordedRun],
+    metrics: Sequence[str] | None = None,
+    labels: Mapping[Path, Mapping[str, str]] | None = None,
+) -> Comparison:
+    """Group the complete runs that differ only in their seeds, and have the same code.
 
     By default, the metrics are those of the role that the fewest actors have, such as a server. The name of a
-    metric may end with `:min` or `:max`, which defines whether low or high values are better.
+    metric may end with `:min` or `:max`, which defines whether low or high values are better. `labels` has
+    the columns of each run by its folder, instead of the settings that differ.
 
     Raises:
-        CommandError: no run has one of the `metrics`.
+        CommandError: no run is complete, or none has one of the `metrics`.
     """
-    groups: dict[str, list[RecordedRun]] = {}
-    configs: dict[str, Any] = {}
+    runs, left_out = _counting(runs, labels or {})
+    if not runs and left_out:
+        raise CommandError("\n  ".join(["none of these runs is complete:", *left_out]))
+    configs = _configs(runs) if labels is None else {run.folder: labels[run.folder] for run in runs}
+    groups: dict[tuple[str, str | None], list[RecordedRun]] = {}
     for run in runs:
-        config = None if run.config is None else without_seeds(run.config, run.folder)
-        key = str(run.folder) if config is None else json.dumps(config, sort_keys=True, default=str)
-        groups.setdefault(key, []).append(run)
-        configs[key] = config
-    complete = None not in configs.values()
-    found = differences(list(configs.values())) if complete and len(groups) > 1 else {}
+        key = str(run.folder) if configs[run.folder] is None else identity(configs[run.folder])
+        groups.setdefault((key, _code(run)), []).append(run)
+    firsts = [configs[each[0].folder] for each in groups.values()]
+    found = {} if None in firsts else differences(firsts)
+    if len({code for _, code in groups} - {None}) > 1 or len({key for key, _ in groups}) < len(groups):
+        found["code"] = [code or "unknown" for _, code in groups]
     columns = found
-    if len(groups) > 1 and not 0 < len(found) <= MOST_SETTINGS:
+    distinct = len(set(zip(*found.values(), strict=True))) == len(groups)
+    if len(groups) > 1 and labels is None and (len(found) > MOST_SETTINGS or not distinct):
         columns = {"run": _names([each[0].folder for each in groups.values()])}
     compared = [
         Group({name: values[i] for name, values in columns.items()}, members)
         for i, members in enumerate(groups.values())
     ]
     others = list(found) if columns is not found else []
-    given = dict(map(_with_mode, metrics or ()))
+    given = dict(map(with_mode, metrics or ()))
     names = _metrics(runs, list(given))
     modes = {
         name: mode
@@ -128,10 +144,47 @@ def compare(runs: Sequence[RecordedRun], metrics: Sequence[str] | None = None) -
         for mode in (*(run.mode_of(name) for run in runs), given.get(name))  # the last one counts
         if mode is not None
     }
-    return Comparison(_sorted(compared), list(columns), names, others, modes)
+    if any("chosen_step" in run.curves for run in runs):  # only the chosen model was tested
+        modes = {name: mode for name, mode in modes.items() if not is_test(name)}
+    return Comparison(_sorted(compared), list(columns), names, others, modes, left_out)
 
 
-def _with_mode(metric: str) -> tuple[str, Mode | None]:
+def _counting(runs: Sequence[RecordedRun], labels: Mapping[Path, Any]) -> tuple[list[RecordedRun], list[str]]:
+    """Return the runs that count, and a line about each other one. An exact repetition adds no evidence."""
+    counting: dict[str, RecordedRun] = {}
+    left_out = []
+    for run in runs:
+        key = str(run.folder)
+        if run.run is not None and run.run.seed is not None:
+            curves = [run.curves[name] for name in run.main]
+            key = identity([relevant(run.config), labels.get(run.folder), _code(run), run.run.seed, curves])
+        if run.fault is not None:
+            left_out.append(f"{run.folder} ({run.fault})")
+        elif counting.setdefault(key, run) is not run:
+            left_out.append(f"{run.folder} (the same settings, seed and numbers as {counting[key].folder})")
+    return list(counting.values()), left_out
+
+
+def _configs(runs: Sequence[RecordedRun]) -> dict[Path, Any]:
+    """Return the settings to group by. Earlier versions saved no defaults, and then none count."""
+    as_written = any(not (run.folder / RUN).exists() for run in runs)
+    configs = {}
+    for run in runs:
+        config = run.config
+        if as_written and (run.folder / CONFIG).exists():
+            with reading(run.folder / CONFIG):
+                config = load_yaml(run.folder / CONFIG)
+        if isinstance(config, Mapping) and run.run is not None:
+            config = {**config, "starts_from": "a saved model" if "starts_from" in run.run.details else None}
+        configs[run.folder] = without_seeds(relevant(config), run.folder)
+    return configs
+
+
+def _code(run: RecordedRun) -> str | None:
+    return None if run.run is None else run.run.code_hash
+
+
+def with_mode(metric: str) -> tuple[str, Mode | None]:
     """Split `perplexity:min` into the name of the metric and its direction."""
     for mode in MODES:
         if metric.endswith(f":{mode}"):

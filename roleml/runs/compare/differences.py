@@ -1,30 +1,57 @@
-"""The settings in which configurations differ, with short names."""
+"""The settings in which configurations differ, with short names and complete values."""
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from roleml.runs.settings import Setting
+from roleml.runs.values import plain
 
-__all__ = ["differences", "without_seeds"]
+__all__ = ["MISSING", "differences", "differing", "identity", "labels", "relevant", "shown", "without_seeds"]
 
-_MISSING: Any = object()
-_LONGEST_VALUE = 40
+#: The value of a setting that a configuration does not have.
+MISSING: Any = object()
+
+#: Keys that do not change a result: those of an experiment, of an actor, and of any object.
+_OF_EXPERIMENT = ("workers", "batch", "idle_models_mb", "track")
+_OF_ACTOR = "broker src checkpoint resume debug tracing address contacts allow_pickle pickle_key_file".split()
+_OF_ANY = ("device", "num_threads", "serializer_destination")
+
+
+def relevant(config: Any, path: tuple[Any, ...] = ()) -> Any:
+    """Return the settings that can change a result. Left out is where a run computes, and what it writes."""
+    if isinstance(config, list):
+        return [relevant(each, (*path, position)) for position, each in enumerate(config)]
+    if not isinstance(config, Mapping):
+        return config
+    left_out = {*_OF_ANY, *(_OF_EXPERIMENT if path == ("experiment",) else ())}
+    if path == ("experiment", "actor") or (len(path) == 2 and path[0] == "profiles"):
+        left_out |= {*_OF_ACTOR, *(key for key in config if key.startswith("log_"))}
+    return {key: relevant(each, (*path, key)) for key, each in config.items() if key not in left_out}
 
 
 def without_seeds(config: Any, folder: Path) -> Any:
     """Return a configuration without what differs between repetitions: seeds, and the folder of the run."""
     if isinstance(config, Mapping):
-        left_out = ("seed", "src")
-        return {key: without_seeds(each, folder) for key, each in config.items() if key not in left_out}
+        return {key: without_seeds(each, folder) for key, each in config.items() if key != "seed"}
     if isinstance(config, list):
         return [without_seeds(each, folder) for each in config]
-    if isinstance(config, str) and folder.name in config.split("/"):
-        return config.replace(folder.name, "RUN")
+    if (
+        isinstance(config, str)
+        and "/" in config
+        and Path(config).absolute().is_relative_to(folder.absolute())
+    ):
+        return f"$run/{Path(config).absolute().relative_to(folder.absolute())}"
     return config
+
+
+def identity(value: Any) -> str:
+    """Return a text that only equal values have. 1 and 1.0 differ, as a number of clients and a share do."""
+    return "default" if value is MISSING else json.dumps(plain(value), sort_keys=True)
 
 
 def differences(configs: Sequence[Any]) -> dict[str, list[str]]:
@@ -32,57 +59,74 @@ def differences(configs: Sequence[Any]) -> dict[str, list[str]]:
 
     Settings that change together are one, such as the learning rate of a model that several roles have.
     """
-    found: dict[tuple[str, ...], list[Setting]] = {}
-    for names, values in _differing(list(configs), ()):
-        found.setdefault(tuple(map(shown, values)), []).append(Setting(names, (), None))
-    last = Counter(name for places in found.values() for name in {place.names[-1] for place in places})
+    found: dict[tuple[str, ...], Setting] = {}
+    for names, values in differing(configs):
+        found.setdefault((names[-1], *labels(values)), Setting(names, (), None))
+    last = Counter(key[0] for key in found)
     columns: dict[str, list[str]] = {}
-    for texts, places in found.items():
-        plain = places[0].plain
-        candidates = [plain[-1:], (*plain[:1], *plain[-1:]), plain, places[0].names]
-        short = map(".".join, candidates[1:] if last[plain[-1]] > 1 else candidates)
-        columns[next(name for name in short if name not in columns)] = list(texts)
+    for (name, *texts), place in found.items():
+        names = place.plain
+        candidates = [names[-1:], (*names[:1], *names[1:][-1:]), names, place.names]
+        if name in ("class", "constructor") or name.isdigit():
+            candidates[:2] = [names[-2:]] * 2
+        short = map(".".join, candidates[1:] if last[name] > 1 else candidates)
+        columns[next((each for each in short if each not in columns), str(place.names))] = texts
     return columns
 
 
-def _differing(values: list[Any], names: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], list[Any]]]:
-    if all(value == values[0] for value in values):
+def differing(
+    values: Sequence[Any], names: tuple[str, ...] = ()
+) -> Iterator[tuple[tuple[str, ...], Sequence[Any]]]:
+    """Yield the keys of each setting that differs, with its values."""
+    if _same(values):
         return
-    given = [value for value in values if value is not _MISSING]
-    if all(isinstance(value, Mapping) for value in given):
-        values = [{} if value is _MISSING else value for value in values]
-        for key in dict.fromkeys(key for value in values for key in value):
-            yield from _differing([value.get(key, _MISSING) for value in values], (*names, str(key)))
-    elif len(given) == len(values) and all(
-        isinstance(value, list)
-        and len(value) == len(values[0])
-        and any(isinstance(e, Mapping) for e in value)
-        for value in values
+    given = [value for value in values if value is not MISSING]
+    if all(isinstance(value, Mapping) for value in given) and _same([each.get("type") for each in given]):
+        mappings = [{} if value is MISSING else value for value in values]
+        one_class = _same([[each.get("class"), each.get("constructor")] for each in given])
+        for key in dict.fromkeys(key for each in mappings for key in each):
+            for place, found in differing([each.get(key, MISSING) for each in mappings], (*names, str(key))):
+                # that another class has other arguments says nothing new
+                is_argument = key in ("options", "constructor_args")
+                if one_class or not is_argument or not _same([each for each in found if each is not MISSING]):
+                    yield place, found
+    elif names[-1:] == ("profiles",) and all(
+        isinstance(each, list) and len(each) == len(given[0]) for each in values
     ):
-        for position, items in enumerate(zip(*values, strict=True)):
-            name = items[0].get("name") if isinstance(items[0], Mapping) else None
-            yield from _differing(list(items), (*names, str(name or position)))
+        for items in zip(*values, strict=True):
+            yield from differing(items, (*names, str(items[0].get("name"))))
     else:
-        yield names, values
+        yield names or ("configuration",), values
+
+
+def labels(values: Sequence[Any]) -> list[str]:
+    """Return a text for each value. Different values have different texts."""
+    texts, exact = list(map(shown, values)), list(map(identity, values))
+    first = dict(zip(exact, texts, strict=True))
+    return [first[each] for each in exact] if len(set(first.values())) == len(first) else exact
 
 
 def shown(value: Any) -> str:
-    """Return a value of a configuration in a few characters: `fedprox(mu=0.1)` for a name with options."""
-    if value is _MISSING:
+    """Return a whole value of a configuration as text: `fedprox(mu=0.1)` for a name with options."""
+    if value is MISSING:
         return "default"
     if value is None or value == []:
         return "none"
-    if isinstance(value, float):
-        return f"{value:g}"
     if isinstance(value, str):
-        is_name = "." in value and all(part.isidentifier() for part in value.split("."))
-        return value.rpartition(".")[2] if is_name else value
-    if isinstance(value, Mapping) and "type" in value and value.keys() <= {"type", "options"}:
-        options = (f"{key}={shown(each)}" for key, each in (value.get("options") or {}).items())
-        return f"{shown(value['type'])}({', '.join(options)})"
-    if isinstance(value, Mapping) and len(value) == 1 and isinstance(next(iter(value.values())), Mapping):
-        ((name, options),) = value.items()
-        return shown({"type": name, "options": options})
-    if isinstance(value, list) and len(text := ", ".join(map(shown, value))) <= _LONGEST_VALUE:
+        return value if value and value.isprintable() and value == value.strip() else identity(value)
+    if isinstance(value, Mapping):
+        name, options = next(iter(value.items())) if len(value) == 1 else (None, None)
+        if "type" in value and value.keys() <= {"type", "options"}:
+            name, options = value["type"], value.get("options") or {}
+        if not isinstance(options, Mapping):
+            return "{" + ", ".join(f"{shown(key)}: {shown(each)}" for key, each in value.items()) + "}"
+        arguments = ", ".join(f"{shown(key)}={shown(each)}" for key, each in options.items())
+        return f"{shown(name)}({arguments})" if arguments else shown(name)
+    if isinstance(value, list):
+        text = ", ".join(map(shown, value))
         return text if all(isinstance(each, str | Mapping) for each in value) else f"[{text}]"
-    return str(value) if len(str(value)) <= _LONGEST_VALUE else f"({len(value)} entries)"
+    return str(value)
+
+
+def _same(values: Sequence[Any]) -> bool:
+    return len(set(map(identity, values))) <= 1

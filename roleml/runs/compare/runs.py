@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -16,14 +15,18 @@ from roleml.library.recorder.entries import (
     PARTICIPANTS,
     RECORD,
     Entry,
+    RecordReader,
     leading_role,
-    read_record,
 )
+from roleml.library.recorder.record import gaps_of
+from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, OUTCOME
 from roleml.runs.report.data import in_order
-from roleml.shared.usage import CommandError, reading
+from roleml.runs.run import Run
+from roleml.runs.settings import settings
+from roleml.shared.usage import CommandError
 
-__all__ = ["CONFIG", "OUTCOME", "RecordedRun", "find_runs", "read_run"]
+__all__ = ["CONFIG", "OUTCOME", "Curves", "RecordedRun", "find_runs", "is_test", "is_validation", "read_run"]
 
 
 #: The values of a metric by step. A step without a finite value has NaN.
@@ -41,74 +44,124 @@ class RecordedRun:
     curves: Mapping[str, Curve]
     #: the metrics of the run as a whole: those of the role that the fewest actors have
     main: Sequence[str]
+    run: Run | None = None
+    #: the parts that are missing in the record
+    gaps: Sequence[str] = ()
+
+    @property
+    def fault(self) -> str | None:
+        """The reason why the run's numbers are not a result, or None."""
+        if self.run is not None and self.run.state != "complete":
+            return ": ".join([self.run.state, *(self.run.reason or "").splitlines()[:1]])
+        return f"its record has gaps: {self.gaps[0]}" if self.gaps else None
+
+    def ranking_metric(self, wanted: str | None = None) -> str | None:
+        """Return the metric to rank runs by, measured on validation data if possible.
+
+        It is the `wanted` one, or that of the coordinator, or the first whose direction is known.
+        """
+        chosen = [each.value for each in settings(self.config) if each.path[-1] == "metric"]
+        usual = [name for name in self.main if self.mode_of(name) and not is_test(name)]
+        for name in [wanted] if wanted else [*map(str, chosen), *filter(is_validation, usual), *usual]:
+            for each in (f"val_{name}", name.replace(".", ".val_", 1), name):
+                if each in self.curves and (wanted or self.mode_of(each)):
+                    return each
+        return None
+
+    def result(self, metric: str) -> float:
+        """Return a metric of the model that the run has chosen, or else its last value, or NaN."""
+        result = None if self.run is None else self.run.result
+        if isinstance(result, Mapping) and isinstance(result.get(metric), int | float):
+            return float(result[metric])
+        return [math.nan, *self.curves.get(metric, {}).values()][-1]
 
     def mode_of(self, metric: str) -> Mode | None:
         """Return the direction of a metric, by the option `mode` of the run or by its name."""
         return next(filter(None, (goal.mode_of(metric) for goal in _goals(self.config))), mode_of(metric))
 
 
+def is_validation(metric: str) -> bool:
+    """Tell by its name whether a metric was measured on validation data."""
+    return ".val_" in f".{metric}"
+
+
+def is_test(metric: str) -> bool:
+    """Tell by its name whether a metric was measured on test data."""
+    return ".test_" in f".{metric}"
+
+
 def find_runs(paths: Iterable[Path]) -> list[Path]:
-    """Return the folders with a record among these folders, and directly within them. Files are ignored.
+    """Return the folders of the runs in and below these folders, or with these ids. Files are ignored.
 
     Raises:
-        CommandError: a folder does not exist, or there is no record at all.
+        CommandError: a folder does not exist, or there is no run at all.
     """
-    found: dict[Path, None] = {}
-    for path in paths:
-        if not path.exists():
-            raise CommandError(f"there is no folder {path}")
-        if path.is_dir():
-            inside = (path / name for name in in_order(each.name for each in path.iterdir()))
-            found |= dict.fromkeys(each for each in (path, *inside) if (each / RECORD).is_file())
+    found: dict[Path, Path] = {}
+    for path in map(find_folder, paths):
+        for name in in_order(str(run.folder) for run in runs_in(path)) if path.is_dir() else ():
+            found.setdefault(Path(name).resolve(), Path(name))
     if not found:
-        raise CommandError(f"no run has a {RECORD} there; record runs with 'roleml simulate -o FOLDER'")
-    return list(found)
+        raise CommandError(f"no run has a {RECORD} there; 'roleml simulate' records runs")
+    return list(found.values())
 
 
 def read_run(folder: Path) -> RecordedRun:
-    """Read the record and the configuration of a run. Raises CommandError if a file is damaged."""
-    from roleml.shared.yaml_files import load_yaml
-
-    config = None
-    if (folder / CONFIG).exists():
-        with reading(folder / CONFIG):
-            config = load_yaml(folder / CONFIG)
+    """Read the description and the record of a run. Raises CommandError if a file is damaged."""
+    run, sums = Run.read(folder), Curves()
     try:
-        entries = read_record(folder / RECORD)
-        outcome = json.loads((folder / OUTCOME).read_text()) if (folder / OUTCOME).exists() else {}
+        for entry in RecordReader(folder / RECORD).new() if (folder / RECORD).exists() else ():
+            sums.add(entry)
     except (OSError, ValueError) as error:
         raise CommandError(str(error), of=error) from error
-    curves, main = _curves(entries)
-    result = outcome.get("result")
-    for name, value in result.items() if isinstance(result, Mapping) else ():
-        if name not in curves and isinstance(value, float):  # a role returned it, and logged nothing
-            curves[name] = {0: _mean([value])}
+    curves, main = sums.means()
+    for name, value in run.result.items() if isinstance(run.result, Mapping) else ():
+        # a role returned it, and logged nothing
+        if name not in curves and (isinstance(value, float) or value in ("nan", "inf", "-inf")):
+            curves[name] = {0: _mean([float(value)])}
             main.append(name)
-    return RecordedRun(folder, config, curves, main)
+    return RecordedRun(folder, run.settings, curves, main, run, gaps_of(folder))
 
 
-def _curves(entries: Iterable[Entry]) -> tuple[dict[str, Curve], list[str]]:
-    """Return the mean over the actors for each metric and step, and the names of the main metrics."""
-    values: dict[tuple[str, str], dict[float, list[float]]] = {}
-    actors: dict[str, dict[str, int]] = {}
-    in_rounds: set[str] = set()
-    for entry in entries:
+class Curves:
+    """The values of each role, metric and step, over all actors."""
+
+    def __init__(self) -> None:
+        self._values: dict[tuple[str, str], dict[float, list[float]]] = {}
+        self._actors: dict[str, dict[str, int]] = {}
+        self._in_rounds: set[str] = set()
+
+    def add(self, entry: Entry) -> None:
+        """Add the numbers of an entry. Entries without a step are counted for each actor."""
         actor, role = entry.source
-        logged = actors.setdefault(role, {})
+        logged = self._actors.setdefault(role, {})
         logged[actor] = logged.get(actor, 0) + 1
         if PARTICIPANTS in entry.values:
-            in_rounds.add(role)
+            self._in_rounds.add(role)
         step = float(logged[actor]) if entry.step_number is None else entry.step_number
         for name, value in entry.numbers():
-            values.setdefault((role, name), {}).setdefault(step, []).append(value)
-    curves: dict[str, Curve] = {
-        f"{role}.{name}": {step: _mean(steps[step]) for step in sorted(steps)}
-        for (role, name), steps in values.items()
-    }
-    leading = leading_role(actors, in_rounds)
-    main = [name for role, name in values if role == leading]
-    curves |= {name: curves[f"{leading}.{name}"] for name in main}
-    return curves, [name for name in main if name not in OF_THE_WORK and not _is_detail(name, main)]
+            self._values.setdefault((role, name), {}).setdefault(step, []).append(value)
+
+    def steps(self) -> Iterator[tuple[str, float, dict[str, float]]]:
+        """Yield each role and step, with the means of its metrics."""
+        rows: dict[tuple[str, float], dict[str, float]] = {}
+        for (role, name), steps in self._values.items():
+            for step, values in steps.items():
+                rows.setdefault((role, step), {})[name] = _mean(values)
+        return ((role, step, rows[role, step]) for role, step in sorted(rows))
+
+    def means(self) -> tuple[dict[str, Curve], list[str]]:
+        """Return the curve of each metric, and the names of the main metrics, those of the test first."""
+        curves: dict[str, Curve] = {
+            f"{role}.{name}": {step: _mean(steps[step]) for step in sorted(steps)}
+            for (role, name), steps in self._values.items()
+        }
+        leading = leading_role(self._actors, self._in_rounds)
+        main = [name for role, name in self._values if role == leading]
+        curves |= {name: curves[f"{leading}.{name}"] for name in main}
+        shown = [
+            name for name in main if name not in (*OF_THE_WORK, "chosen_step") and not _is_detail(name, main)
+        ]
+        return curves, sorted(shown, key=lambda name: not name.startswith("test_"))
 
 
 def _mean(values: Iterable[float]) -> float:

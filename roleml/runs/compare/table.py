@@ -5,15 +5,18 @@ from __future__ import annotations
 import csv
 import io
 import math
+import re
 from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple
+from dataclasses import dataclass
+from typing import Any, NamedTuple
 
-from roleml.runs.compare.comparison import Comparison, Value
-from roleml.shared.printable import printable
+from roleml.runs.compare.comparison import Comparison, Group, Value
+from roleml.shared.printable import as_cell, printable
 
-__all__ = ["to_csv", "to_latex", "to_text"]
+__all__ = ["Table", "aligned", "to_csv", "to_latex", "to_text"]
 
 _MOST_DECIMALS = 6
+_NEGATIVE = re.compile(r"-[\d.]+(e[-+]\d+)?")
 _ESCAPES = str.maketrans(
     {
         "\\": r"\textbackslash{}",
@@ -27,11 +30,38 @@ _ESCAPES = str.maketrans(
 )
 
 
+@dataclass(frozen=True, repr=False)
+class Table:
+    """A comparison that is shown as a table."""
+
+    comparison: Comparison
+    last: int = 1
+
+    def rows(self) -> list[dict[str, Any]]:
+        """Return the rows of :meth:`to_csv`, for `pandas.DataFrame`."""
+        header, *rows = _exact_rows(self.comparison, self.last)
+        return [dict(zip(header, row, strict=True)) for row in rows]
+
+    def to_csv(self) -> str:
+        """Return the table as CSV, with unrounded numbers."""
+        return to_csv(self.comparison, self.last)
+
+    def to_latex(self) -> str:
+        """Return the table for LaTeX."""
+        return to_latex(self.comparison, self.last)
+
+    def __repr__(self) -> str:
+        left_out = (printable(f"left out: {each}") for each in self.comparison.left_out)
+        return "\n".join([to_text(self.comparison, self.last), *left_out])
+
+
 class _Column(NamedTuple):
     """The values of a metric, one for each group."""
 
     name: str
     values: Sequence[Value | None]
+    #: the number of runs in each mean, if only some runs of the group have the metric
+    fewer: Sequence[int | None]
 
     @property
     def decimals(self) -> int:
@@ -48,13 +78,18 @@ class _Column(NamedTuple):
             if value is None
             else f"{value.mean:.{self.decimals}f}"
             + ("" if value.deviation is None else f"{plus_minus}{value.deviation:.{self.decimals}f}")
-            for value in self.values
+            + ("" if count is None else f" (n={count})")
+            for value, count in zip(self.values, self.fewer, strict=True)
         ]
 
 
 def to_text(comparison: Comparison, last: int = 1) -> str:
     """Return the table with aligned columns."""
-    rows = _rows(comparison, last, " ± ", printable)
+    return aligned(_rows(comparison, last, " ± ", printable))
+
+
+def aligned(rows: Sequence[Sequence[str]]) -> str:
+    """Return rows of cells as lines with aligned columns."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return "\n".join(
         "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows
@@ -74,27 +109,44 @@ def to_latex(comparison: Comparison, last: int = 1) -> str:
             r"  \toprule",
             f"  {' & '.join(header)} \\\\",
             r"  \midrule",
-            *(f"  {' & '.join(line)} \\\\" for line in lines),
+            *(f"  {'{}' * line[0].startswith(('[', '*'))}{' & '.join(line)} \\\\" for line in lines),
             r"  \bottomrule",
             r"\end{tabular}",
+            *(f"% runs of row {i}: {_ids(group)}" for i, group in enumerate(comparison.groups, 1)),
             "",
         ]
     )
 
 
 def to_csv(comparison: Comparison, last: int = 1) -> str:
-    """Return a row for each group, with unrounded means and standard deviations."""
+    """Return a row for each group, with unrounded means and standard deviations, and the ids of its runs."""
     text = io.StringIO()
-    writer = csv.writer(text, lineterminator="\n")
-    columns = _columns(comparison, last)
-    names = [name for column in columns for name in (column.name, f"{column.name} deviation")]
-    writer.writerow([*comparison.settings, "runs", *names])
-    for i, group in enumerate(comparison.groups):
-        values = [column.values[i] or ("", "") for column in columns]
-        writer.writerow(
-            [*group.settings.values(), len(group.runs), *(cell for each in values for cell in each)]
-        )
+    for row in _exact_rows(comparison, last):
+        csv.writer(text, lineterminator="\n").writerow(map(_cell, row))
     return text.getvalue()
+
+
+def _cell(value: Any) -> Any:
+    return as_cell(value) if isinstance(value, str) and not _NEGATIVE.fullmatch(value) else value
+
+
+def _exact_rows(comparison: Comparison, last: int) -> list[list[Any]]:
+    groups = comparison.groups
+    columns: list[list[Any]] = [
+        [name, *(each.settings[name] for each in groups)] for name in comparison.settings
+    ]
+    columns.append(["runs", *(len(each.runs) for each in groups)])
+    for name, values, fewer in _columns(comparison, last):
+        columns.append([name, *(each and each.mean for each in values)])
+        columns.append([f"{name} deviation", *(each and each.deviation for each in values)])
+        if any(fewer):
+            counts = (len(each.runs) if n is None else n for each, n in zip(groups, fewer, strict=True))
+            columns.append([f"{name} runs", *counts])
+    return [list(row) for row in zip(*columns, ["ids", *map(_ids, groups)], strict=True)]
+
+
+def _ids(group: Group) -> str:
+    return " ".join(each.run.id for each in group.runs if each.run is not None)
 
 
 def escaped(text: str) -> str:
@@ -121,7 +173,12 @@ def _columns(comparison: Comparison, last: int) -> list[_Column]:
     """Return the final values of each metric, and the best ones if the direction of the metric is known."""
     columns = []
     for name in comparison.metrics:
-        columns.append(_Column(name, [group.final(name, last) for group in comparison.groups]))
+        fewer = [
+            each.count(name) if each.count(name) < len(each.runs) else None for each in comparison.groups
+        ]
+        columns.append(_Column(name, [group.final(name, last) for group in comparison.groups], fewer))
         if mode := comparison.modes.get(name):
-            columns.append(_Column(f"best {name}", [group.best(name, mode) for group in comparison.groups]))
+            columns.append(
+                _Column(f"best {name}", [group.best(name, mode) for group in comparison.groups], fewer)
+            )
     return columns

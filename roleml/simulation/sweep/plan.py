@@ -2,23 +2,27 @@
 
 from __future__ import annotations
 
+import hashlib
 import itertools
 import re
-import shutil
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from roleml.runs.compare.differences import differences, shown
-from roleml.runs.folder import CONFIG, OUTCOME
+from roleml.runs.compare.differences import differences, identity, labels, relevant, shown
+from roleml.runs.folder import CONFIG, OUTCOME, file_name, holds_run
+from roleml.runs.lock import locked
+from roleml.runs.run import Run, set_aside
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml, save_yaml
 from roleml.simulation import Experiment
+from roleml.simulation.sweep.search import random_combinations
 
-__all__ = ["PlannedRun", "planned"]
+__all__ = ["PlannedRun", "columns_of", "planned"]
 
-_LONGEST_NAME = 120
+#: A string that no other value is shown as, and that is unique in file systems that ignore case.
+_WORD = re.compile(r"(?!(true|false|none|inf|nan)$)[a-z][a-z0-9_.-]*")
 #: The keys of files that actors write. Each run gets its own, in its folder.
 _WRITTEN = ("serializer_destination", "log_file_path", "checkpoint")
 
@@ -30,10 +34,27 @@ class PlannedRun:
     folder: Path
     #: with the folder of its classes, so that it can be run from anywhere
     config: Mapping[str, Any]
+    #: the values of the sweep's settings
+    settings: Mapping[str, Any] = field(default_factory=dict)
+
+    @property
+    def label(self) -> str:
+        """A text that the runs of one combination have in common."""
+        return identity(self.settings)
+
+    @property
+    def ended_early(self) -> bool:
+        return holds_run(self.folder) and "ended_early" in Run.read(self.folder).details
+
+    def mark_ended_early(self, reason: str) -> None:
+        """Save why the sweep has stopped the run. Its process must have ended."""
+        run = Run.read(self.folder)
+        run.details["ended_early"] = True
+        run.end("interrupted", reason)
 
     @property
     def done(self) -> bool:
-        return (self.folder / OUTCOME).exists()
+        return (self.folder / OUTCOME).exists() and Run.read(self.folder).state == "complete"
 
     @property
     def workers(self) -> int:
@@ -42,55 +63,80 @@ class PlannedRun:
 
     def refuse_other_results(self) -> None:
         """Raise CommandError if the folder has the results of another configuration."""
-        if not self.done:
+        if not (self.done or self.ended_early):
             return
         with reading(self.folder / CONFIG):
             before = load_yaml(self.folder / CONFIG)
-        if before != self.config:
-            changed = [f"{name} was {old}" for name, (old, _) in differences([before, self.config]).items()]
+        found = differences([relevant(before), relevant(self.config)])
+        drawn = any(name.endswith("seed") and new == "-1" for name, (_, new) in found.items())
+        changed = [
+            f"{name} was {old}" for name, (old, _) in found.items() if not (drawn and name.endswith("seed"))
+        ]
+        if changed:
             raise CommandError(
                 f"{self.folder} has results of another configuration ({', '.join(changed[:5])}); "
                 "add --again to repeat the runs, or -o with another folder"
             )
 
     def prepare(self) -> None:
-        """Make the folder with the configuration. The remains of an incomplete run are deleted."""
-        if (self.folder / CONFIG).exists():
-            shutil.rmtree(self.folder)
-        self.folder.mkdir(parents=True, exist_ok=True)
+        """Make the folder with the configuration. An earlier run is moved beside it."""
+        with locked(self.folder):
+            set_aside(self.folder)
         save_yaml(self.folder / CONFIG, self.config)
 
 
 def planned(
-    experiment: Experiment, values: Mapping[str, Sequence[Any]], seeds: int, folder: Path
+    experiment: Experiment, values: Mapping[str, Any], seeds: int, folder: Path, trials: int | None = None
 ) -> list[PlannedRun]:
     """Return all runs, with those of one seed together, so that early results cover all values.
+
+    With `trials`, this many combinations are drawn at random, and values may be ranges.
 
     Raises:
         ConfigError, SettingError: a value is not possible, or the name of a setting fits none.
     """
+    if trials is None:
+        combinations = [dict(zip(values, each, strict=True)) for each in itertools.product(*values.values())]
+    else:
+        combinations = random_combinations(values, trials, experiment.seed)
+    different = {identity(each): each for each in combinations}.values()
+    experiments = [(each, experiment.changed(settings=each)) for each in different]
     runs = []
     for number in range(seeds):
-        for chosen in itertools.product(*values.values()):
-            settings = dict(zip(values, chosen, strict=True))
-            changed = experiment.changed(settings=settings).reseeded(number).portable()
-            names = [*(f"{name}={shown(value)}" for name, value in settings.items()), f"seed={changed.seed}"]
-            own = folder / _file_name(",".join(names))
-            runs.append(PlannedRun(own, _written_to(own, changed.config)))
+        for settings, first in experiments:
+            changed = first.reseeded(number).portable()
+            own = folder / _folder_name(
+                settings, f"random{number + 1}" if changed.seed == -1 else changed.seed
+            )
+            runs.append(PlannedRun(own, _written_to(own, changed.config), settings))
     return runs
+
+
+def columns_of(runs: Sequence[PlannedRun]) -> dict[Path, dict[str, str]]:
+    """Return the settings of each run as texts, by its folder. Seeds are left out: they only repeat."""
+    names = [name for name in runs[0].settings if name.split(".")[-1] != "seed"]
+    texts = {name: labels([run.settings[name] for run in runs]) for name in names}
+    return {run.folder: {name: texts[name][i] for name in names} for i, run in enumerate(runs)}
 
 
 def _written_to(folder: Path, config: Any) -> Any:
     """Return a configuration whose actors write their files to this folder."""
     if isinstance(config, Mapping):
         return {
-            key: str(folder / value)
-            if key in _WRITTEN and value and isinstance(value, str)
+            key: str(folder / (Path(value).name if Path(value).is_absolute() else value))
+            if key in _WRITTEN and value and isinstance(value, str) and not value.startswith("$run/")
             else _written_to(folder, value)
             for key, value in config.items()
         }
     return [_written_to(folder, each) for each in config] if isinstance(config, list) else config
 
 
-def _file_name(text: str) -> str:
-    return re.sub(r"[^\w.,=()+-]+", "_", text)[-_LONGEST_NAME:]
+def _folder_name(settings: Mapping[str, Any], seed: int | str) -> str:
+    """Return a readable name. It ends with a hash if other settings could have the same text."""
+    text = ",".join([*(f"{name}={shown(value)}" for name, value in settings.items()), f"seed={seed}"])
+    if file_name(text) == text and all(
+        isinstance(each, int | float) or (isinstance(each, str) and _WORD.fullmatch(each))
+        for each in settings.values()
+    ):
+        return text
+    return f"{file_name(text).lstrip('.')},{hashlib.sha256(identity(settings).encode()).hexdigest()[:10]}"

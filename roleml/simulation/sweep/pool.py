@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import os
-import queue
+import signal
 import sys
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Generator, Sequence
 from pathlib import Path
 
 from roleml.runs.folder import CONFIG, LOG
-from roleml.shared.children import Children
+from roleml.shared.children import Child, Children
 from roleml.shared.interruptions import StopSignals
-from roleml.shared.waiting import take
 from roleml.simulation.sweep.plan import PlannedRun
+from roleml.simulation.sweep.ranking import EarlyEnd
 
 __all__ = ["LOG", "carried_out", "cores", "jobs_for", "reason"]
 
@@ -20,6 +20,8 @@ __all__ = ["LOG", "carried_out", "cores", "jobs_for", "reason"]
 STOP_TIMEOUT_S = 10.0
 #: The number of lines of a log that are shown for a run that failed.
 LAST_LINES = 3
+#: The interval at which runs are judged for an early end.
+JUDGE_S = 0.25
 
 
 def cores() -> int:
@@ -34,22 +36,38 @@ def jobs_for(runs: Sequence[PlannedRun], jobs: int | None) -> int:
 
 
 def carried_out(
-    runs: Sequence[PlannedRun], jobs: int, signals: StopSignals
+    runs: Sequence[PlannedRun], jobs: int, signals: StopSignals, early: EarlyEnd | None = None
 ) -> Generator[tuple[PlannedRun, int]]:
     """Carry out runs, `jobs` at a time, and yield each one when it has ended, with its exit code.
 
-    When the iterator is closed, the other runs are stopped.
+    When the iterator is closed, the other runs are stopped. Runs that `early` ends or skips have the code 0.
     """
-    waiting, running, children = list(reversed(runs)), 0, Children()
-    ended: queue.SimpleQueue[tuple[PlannedRun, int]] = queue.SimpleQueue()
+    waiting, children = list(runs), Children()
+    running: dict[Child, PlannedRun] = {}
+    verdicts: dict[Child, str] = {}
     try:
         while waiting or running:
-            while waiting and running < jobs:
-                with signals.postponed():
-                    _start(children, waiting.pop(), ended.put)
-                running += 1
-            yield take(ended)
-            running -= 1
+            ready = (each for each in waiting if not (early and early.waits(each, [*running.values()])))
+            if len(running) < jobs and (run := next(ready, None)):
+                waiting.remove(run)
+                if early and early.skips(run):
+                    yield run, 0
+                else:
+                    with signals.postponed():
+                        running[_start(children, run)] = run
+                continue
+            children.wait_for(lambda: any(each.exit_code is not None for each in running), JUDGE_S)
+            for child, run in list(running.items()):
+                if child.exit_code is not None:
+                    del running[child]
+                    if early and run.done:
+                        early.add_complete(run)
+                    elif child in verdicts:
+                        run.mark_ended_early(verdicts[child])
+                    yield run, 0 if child in verdicts else child.exit_code
+                elif early and child not in verdicts and (verdict := early.verdict(run)):
+                    verdicts[child] = verdict
+                    child.send_signal(signal.SIGTERM)
     finally:
         children.stop(STOP_TIMEOUT_S)
 
@@ -63,13 +81,12 @@ def reason(log: Path) -> list[str]:
     return lines[begin:][:LAST_LINES]
 
 
-def _start(children: Children, run: PlannedRun, ended: Callable[[tuple[PlannedRun, int]], object]) -> None:
+def _start(children: Children, run: PlannedRun) -> Child:
     run.prepare()
-    children.run(
+    return children.run(
         run.folder.name,
         [sys.executable, "-m", "roleml", "simulate", str(run.folder / CONFIG), "-o", str(run.folder)],
         output=run.folder / LOG,
         # as in any simulation; and otherwise, the runs would slow each other down
         environment={"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1", **os.environ},
-        on_end=lambda code: ended((run, code)),
     )

@@ -1,0 +1,24 @@
+"""The file of a model for trackers, if its configuration does not say how to save it."""
+
+from __future__ import annotations
+
+import logging
+from typing import IO, Any
+
+import numpy as np
+
+from roleml.library.models.arrays import as_array, is_numeric, named
+
+__all__ = ["write_npz"]
+
+logger = logging.getLogger("roleml.recorder")
+
+
+def write_npz(model: Any, file: IO[bytes]) -> None:
+    """Write the arrays and tensors of `get_params` for `numpy.load`. A warning says if the model has more."""
+    params = model.get_params() if hasattr(model, "get_params") else None
+    entries = named(params) or {"params": params}
+    arrays: dict[str, Any] = {name: as_array(value) for name, value in entries.items() if is_numeric(value)}
+    if missing := sorted(entries.keys() - arrays.keys()):
+        logger.warning("the file of the model lacks %s; give the element a 'serializer'", ", ".join(missing))
+    np.savez(file, **arrays)

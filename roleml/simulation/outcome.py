@@ -1,0 +1,70 @@
+"""The outcome of an experiment."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from roleml.runs.run import Run
+from roleml.runs.values import plain
+from roleml.shared.printable import printable
+
+__all__ = ["Outcome"]
+
+#: The number of warnings that a summary repeats.
+MOST_WARNINGS = 5
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """The result of an experiment, with statistics."""
+
+    #: the last value other than None that a command returned
+    result: Any
+    #: the duration from the start of the first command to the end of the last one
+    seconds: float
+    #: the number of actors, including the Conductor's
+    actors: int
+    #: the number of deployed roles
+    roles: int
+    #: sent through the broker by all actors
+    bytes_sent: int
+    messages_sent: int
+    #: The metrics that the roles have logged, in the order of time. Each row has `time`, `actor`, `role`,
+    #: `step`, and the values by name, so `pandas.DataFrame(outcome.metrics)` is a table. Empty if actors had
+    #: own processes.
+    metrics: Sequence[Mapping[str, Any]] = field(default=(), repr=False)
+    #: the different warnings in the logs of all actors
+    warnings: Sequence[str] = ()
+    #: the run, if it was recorded
+    run: Run | None = field(default=None, repr=False, compare=False)
+
+    def to_json(self) -> str:
+        """Return everything except the metrics, as one line of JSON. Of the run, it has the id."""
+        content = {**vars(self), "metrics": None, "run": None if self.run is None else self.run.id}
+        try:
+            return json.dumps(content, default=str)
+        except TypeError:  # the result has keys that JSON does not allow
+            return json.dumps(plain(content))
+
+    def summary(self) -> str:
+        """Return lines with the statistics, the result, and the first warnings."""
+        lines = [
+            f"{self.roles} roles on {self.actors} actors, {self.seconds:.1f} s, "
+            f"{self.bytes_sent / 1e6:.1f} MB in {self.messages_sent} messages through the broker"
+        ]
+        if isinstance(self.result, Mapping):
+            shown = {key: each for key, each in self.result.items() if not isinstance(each, Mapping | list)}
+            lines.append(printable(", ".join(f"{key} {_shown(value)}" for key, value in shown.items())))
+        elif self.result is not None:
+            lines.append(printable(str(self.result), indent=""))
+        lines += [f"warning: {printable(text)}" for text in self.warnings[:MOST_WARNINGS]]
+        if (left := len(self.warnings) - MOST_WARNINGS) > 0:
+            lines.append(f"and {left} more warnings in the log")
+        return "\n  ".join(lines)
+
+
+def _shown(value: Any) -> str:
+    return f"{value:.4f}" if isinstance(value, float) else str(value)

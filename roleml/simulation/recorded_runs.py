@@ -1,0 +1,233 @@
+"""The `Run` of an experiment: its seed and settings, its folder, its checkpoints and its trackers."""
+
+from __future__ import annotations
+
+import logging
+import os
+import secrets
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from roleml.core.actor import rng_state
+from roleml.core.actor.checkpoints import SUFFIX, CheckpointError
+from roleml.core.builders.value_types import without_empty
+from roleml.runs.defaults import with_defaults, with_run_seed
+from roleml.runs.folder import CONFIG, OUTCOME, RUN, holds_run, replace_text
+from roleml.runs.lock import LOCK, locked
+from roleml.runs.resuming import Saved, commands_of
+from roleml.runs.run import Run, set_aside
+from roleml.runs.settings import replaced, settings
+from roleml.runs.tracking import require_trackers, tracked
+from roleml.runs.values import plain
+from roleml.shared.importing import importing_from
+from roleml.shared.yaml_files import YAMLError, save_yaml
+from roleml.simulation.experiment import Experiment
+from roleml.simulation.keys import ExperimentOptions
+from roleml.simulation.outcome import Outcome
+
+__all__ = ["as_run", "begin_run"]
+
+logger = logging.getLogger("roleml.simulation")
+
+#: A path in a configuration that begins with this is in the folder of the run.
+IN_RUN = "$run/"
+_WRITE_MODEL = "roleml.library.recorder.model_file.write_npz"
+
+#: Runs the actors of an experiment, and records them in a folder, if there is one.
+Execute = Callable[[Experiment, Path | None], Outcome]
+
+
+def begin_run(experiment: Experiment, folder: Path | None = None) -> Run:
+    """Begin the run of an experiment in `folder` or in `runs/`, or continue the run of its checkpoints.
+
+    Raises:
+        CommandError: the checkpoints have other settings, the folder is in use, or a tracker is missing.
+        CheckpointError: there are checkpoints, and the experiment does not resume.
+        OSError: the folder cannot be written.
+    """
+    require_trackers(experiment.track)
+    with importing_from(experiment.sources), ExitStack() as on_error:
+        start = _Start(experiment)
+        now, sources = start.describe(), experiment.sources
+        keep = [] if start.folder is None else [start.folder]
+        if experiment.portable().config != experiment.config:  # the user's own file, not that of a run
+            keep.append(experiment.path)
+        own, earlier = start.own_folder(now, folder), None
+        if own is not None and folder is not None and own.resolve() != folder.resolve():
+            own, earlier = folder, _move_back(own, folder, keep)
+        if own is None:
+            run = Run.begin(
+                folder, name=experiment.name, settings=now.settings, seed=now.seed, sources=sources, keep=keep
+            )
+        else:
+            run = Run.resume(own, settings=now.settings, sources=sources)
+            run.earlier = earlier
+        on_error.push(run)
+        if start.folder is not None:
+            run.details["checkpoint"] = os.path.relpath(start.folder, run.folder.parent)
+        if start.resumes and own is None:
+            run.details["starts_from"] = (start.saved and start.saved.run) or "a checkpoint"
+        run.save()
+        if (run.folder / CONFIG).resolve() not in [path.resolve() for path in keep]:
+            _save_config(start.experiment, run.folder / CONFIG)
+        on_error.pop_all()
+    return run
+
+
+def as_run(experiment: Experiment, record: Path | Run | None, execute: Execute) -> Outcome:
+    """Execute an experiment with its seeds, and end its run. Raises the errors of `begin_run` and `execute`.
+
+    Without `record`, there is a run only if the experiment needs a folder.
+    """
+    if isinstance(record, Run):
+        run = record
+    elif record is not None or experiment.track or _paths_in_run(experiment.config):
+        run = begin_run(experiment, record and Path(record))
+    else:
+        return execute(_prepared(experiment, None), None)
+    with run, ExitStack() as stack:
+        experiment = _prepared(experiment, run)
+        if experiment.track:
+            shared = _shared_roles(experiment)
+            experiment, models = _saving_models(experiment, run, shared)
+            stack.enter_context(tracked(run, experiment.track, shared, models))
+        outcome = replace(execute(experiment, run.folder), run=run)
+        run.result = outcome.result
+        replace_text(run.folder / OUTCOME, outcome.to_json() + "\n")
+        return outcome
+
+
+class _Start:
+    """An experiment with a definite seed, and the checkpoints from which it starts."""
+
+    def __init__(self, experiment: Experiment, seed: int | None = None) -> None:
+        profiles = [{}] if experiment.conducted else experiment.config["profiles"]
+        actors = [{**experiment.actor, **each} for each in profiles]
+        actor = next((each for each in actors if each.get("checkpoint") is not None), None)
+        #: the folder of the checkpoints, and its note if the experiment resumes
+        self.folder: Path | None = None
+        self.saved: Saved | None = None
+        self.resumes = False
+        if actor is not None:
+            self.folder = Path(os.path.abspath(Path(actor.get("workdir") or "", actor["checkpoint"])))
+            self.resumes = any(
+                os.path.exists(self.folder / f"{name}{SUFFIX}") for name in experiment.actor_names
+            )
+            if self.resumes and not actor.get("resume"):
+                raise CheckpointError(
+                    f"there is a checkpoint in {self.folder}: continue from it with --resume or "
+                    "'resume: true', or delete it to start again"
+                )
+            self.saved = Saved.read(self.folder) if self.resumes else None
+        if -1 in (experiment.seed, experiment.actor.get("seed")):
+            if seed is None:
+                seed = secrets.randbits(31) if self.saved is None else self.saved.seed
+            section = {key: value for key, value in experiment.actor.items() if (key, value) != ("seed", -1)}
+            config = replaced(experiment.config, ("experiment", "actor"), section)
+            experiment = replace(experiment, config=replaced(config, ("experiment", "seed"), seed))
+        self.experiment = experiment
+        self._seeds_objects = not self.resumes if self.saved is None else self.saved.seeds_objects
+        #: the configuration in which objects have the seed of the run
+        self.config = experiment.config
+        if experiment.seed and self._seeds_objects:
+            self.config = with_run_seed(experiment.config, experiment.seed)
+
+    def describe(self) -> Saved:
+        """Return the note for the checkpoints. Raises CommandError if they have other settings."""
+        section = vars(ExperimentOptions(**without_empty(self.config.get("experiment") or {})))
+        complete = with_defaults({**self.config, "experiment": section})
+        now = Saved(plain(self.experiment.config), plain(complete), self.experiment.seed, self._seeds_objects)
+        if self.saved is not None and self.folder is not None:
+            self.saved.require_same(now, self.folder)
+        return now
+
+    def own_folder(self, now: Saved, wanted: Path | None) -> Path | None:
+        """Return the folder of the run to continue, unless the command or the `wanted` folder is new."""
+        run = None
+        if self.saved is not None and self.folder is not None:
+            run = self.saved.find_run(self.folder)
+        elif self.resumes and wanted is not None and holds_run(wanted) and not (wanted / RUN).exists():
+            run = Run.read(wanted)  # both are of an earlier version
+        if run is None or commands_of(run.settings) != commands_of(now.settings):
+            return None
+        own = run.folder.resolve()
+        return run.folder if wanted is None or wanted.resolve() in (own, own.with_suffix("")) else None
+
+
+def _prepared(experiment: Experiment, run: Run | None) -> Experiment:
+    """Return the experiment that the actors get, and leave the note for its checkpoints."""
+    with importing_from(experiment.sources):
+        start = _Start(experiment, None if run is None else run.seed)
+        if start.folder is not None:
+            now = start.describe()
+            if run is not None:
+                now = replace(now, run=run.id, parent=os.path.relpath(run.folder.parent, start.folder))
+            now.write(start.folder)
+    config = start.config
+    if run is not None:
+        for path, name in _paths_in_run(config).items():
+            config = replaced(config, path, str(run.folder / name))
+    return start.experiment if config is start.experiment.config else replace(start.experiment, config=config)
+
+
+def _paths_in_run(config: Any) -> dict[Any, str]:
+    texts = (each for each in settings(config) if isinstance(each.value, str))
+    return {each.path: each.value.removeprefix(IN_RUN) for each in texts if each.value.startswith(IN_RUN)}
+
+
+def _shared_roles(experiment: Experiment) -> set[str]:
+    """Return the names of the roles that several actors have."""
+    with rng_state.seeded(""):  # restores the generator that the expansion uses
+        actors = experiment.complete_configs().values()
+    roles = Counter(role for actor in actors for role in actor.get("roles") or ())
+    return {role for role, number in roles.items() if number > 1}
+
+
+def _saving_models(
+    experiment: Experiment, run: Run, shared: Collection[str]
+) -> tuple[Experiment, list[Path]]:
+    """Return the files that elements are saved to. Without any, let the model of the server be saved."""
+    known, workdir = list(settings(experiment.config)), experiment.actor.get("workdir") or ""
+    files = [each.value for each in known if each.path[-1] == "serializer_destination" and each.value]
+    models = [each for each in known if each.path[-2:] == ("impl", "model") and each.path[-3] not in shared]
+    if not files and models and isinstance(models[0].value, str | Mapping):
+        files = [str(run.folder / "model.npz")]
+        keys = {"serializer": _WRITE_MODEL, "serializer_mode": "binary", "serializer_destination": files[0]}
+        if isinstance(models[0].value, Mapping) and "serializer" in models[0].value:
+            files = [str(run.folder / "model.saved")]
+            keys = {"serializer_destination": files[0]}
+        with importing_from(experiment.sources):
+            config = experiment.config
+            for key, value in keys.items():
+                config = replaced(config, (*models[0].path, key), value)
+        experiment = replace(experiment, config=config)
+    return experiment, [Path(workdir, file).absolute() for file in files]
+
+
+def _move_back(own: Path, folder: Path, keep: Collection[Path]) -> Path | None:
+    """Move a run back to the folder that a later run has taken. Return the new place of that run."""
+    with locked(folder):
+        earlier = set_aside(folder, keep)
+        (own / LOCK).unlink(missing_ok=True)
+        for entry in list(own.iterdir()):
+            entry.replace(folder / entry.name)
+        own.rmdir()
+    return earlier
+
+
+def _save_config(experiment: Experiment, file: Path) -> None:
+    """Save a configuration that repeats the run from its beginning, without the run's checkpoints."""
+    config = experiment.portable().config
+    for each in settings(config):
+        is_actor = each.path == ("experiment", "actor") or each.path[:-1] == ("profiles",)
+        if is_actor and each.value.keys() & {"checkpoint", "resume"}:
+            keys = {key: value for key, value in each.value.items() if key != "resume"}
+            config = replaced(config, each.path, {**keys, "checkpoint": f"{IN_RUN}checkpoints"})
+    try:
+        save_yaml(file, config)
+    except YAMLError:
+        logger.info("%s is not written, because the configuration has Python objects", file)

@@ -1,0 +1,98 @@
+"""The ranking of a sweep's runs: those that end early, and the best combination."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from pathlib import Path
+
+from roleml.library.federated.evaluation import Mode
+from roleml.library.recorder.entries import RECORD, RecordReader
+from roleml.runs.compare.comparison import Comparison, Value, with_mode
+from roleml.runs.compare.runs import Curves, RecordedRun, is_test, is_validation, read_run
+from roleml.shared.suggestions import did_you_mean
+from roleml.shared.usage import CommandError
+from roleml.simulation.sweep.plan import PlannedRun
+from roleml.simulation.sweep.search import MedianRule, require_optuna
+
+__all__ = ["EarlyEnd", "best_of", "refuse_test_metric"]
+
+
+def refuse_test_metric(metric: str | None) -> None:
+    """Raise CommandError if settings would be chosen on the test data."""
+    if metric is not None and is_test(metric):
+        better = metric.replace("test_", "val_", 1)
+        raise CommandError(f"settings that are chosen by {metric} look better than they are; write {better}")
+
+
+def best_of(comparison: Comparison, wanted: str | None) -> str | None:
+    """Return a line about the best of several combinations. Raises CommandError for a wrong metric."""
+    first = comparison.groups[0].runs[0]
+    if len(comparison.groups) < 2 or (wanted or first.ranking_metric()) is None:
+        return None
+    metric, mode = _goal(first, wanted)
+    means = [(Value.of([run.result(metric) for run in each.runs]).mean, each) for each in comparison.groups]
+    ranked = [each for each in means if math.isfinite(each[0])]
+    if not ranked:
+        return None
+    mean, group = (min if mode == "min" else max)(ranked, key=lambda each: each[0])
+    line = f"best by {metric} ({mean:.4g}): " + " ".join(
+        f"{name}={value}" for name, value in group.settings.items()
+    )
+    return line if is_validation(metric) else f"{line}; without validation data, this value is optimistic"
+
+
+class EarlyEnd:
+    """The judge of the first run of each combination.
+
+    Runs with further seeds are skipped if that run has ended early. They never end early themselves, since a
+    mean of the lucky seeds would mislead.
+    """
+
+    def __init__(self, runs: Sequence[PlannedRun], after: int, metric: str | None) -> None:
+        require_optuna()
+        self._first = {each.label: each for each in reversed(runs)}
+        self._after = after
+        self._metric = metric
+        self._rule: MedianRule | None = None
+        self._records: dict[Path, tuple[RecordReader, Curves]] = {}
+
+    def skips(self, run: PlannedRun) -> bool:
+        """Tell whether the first run of this combination has ended early."""
+        return self._first[run.label] is not run and self._first[run.label].ended_early
+
+    def waits(self, run: PlannedRun, running: Sequence[PlannedRun]) -> bool:
+        """Tell whether the first run of this combination is still being judged."""
+        return self._first[run.label] in running
+
+    def add_complete(self, run: PlannedRun) -> None:
+        """Compare later runs with this one. Raises CommandError if it does not have the metric."""
+        if self._first[run.label] is run:
+            recorded = read_run(run.folder)
+            if self._rule is None:
+                self._metric, mode = _goal(recorded, self._metric)
+                self._rule = MedianRule(self._after, mode)
+            self._rule.add_complete(run.folder, recorded.curves.get(self._metric or "", {}))
+
+    def verdict(self, run: PlannedRun) -> str | None:
+        """Return why a run should end now, or None."""
+        if self._rule is None or self._first[run.label] is not run or not (run.folder / RECORD).exists():
+            return None
+        reader, curves = self._records.setdefault(run.folder, (RecordReader(run.folder / RECORD), Curves()))
+        for entry in reader.new():
+            curves.add(entry)
+        curve = curves.means()[0].get(self._metric or "")
+        if not curve or not self._rule.is_bad(run.folder, curve):
+            return None
+        return f"ended early: {self._metric} was worse than the median in round {max(curve):.0f}"
+
+
+def _goal(run: RecordedRun, wanted: str | None) -> tuple[str, Mode]:
+    name, mode = with_mode(wanted) if wanted else (None, None)
+    metric = run.ranking_metric(name)
+    if metric is None:
+        hint = did_you_mean(name or "", run.curves, list_all_up_to=20)
+        raise CommandError(f"the sweep needs a 'metric' that its runs have, to rank them{hint}")
+    if (mode := mode or run.mode_of(metric)) is None:
+        raise CommandError(f"it is not known whether a low {metric} is good; write {name}:min or {name}:max")
+    return metric, mode
