@@ -72,7 +72,8 @@ TIME_OF_DAY = {
     "roleml/core/actor/subscriptions.py",
     "roleml/core/context.py",
     "roleml/core/role/metrics.py",
-    "roleml/library/recorder/recording.py",
+    "roleml/library/recorder/logs.py",
+    "roleml/library/recorder/record.py",
     "roleml/messaging/signing.py",
     "roleml/scripts/runner/recipes/measurement/base.py",
 }

@@ -78,4 +78,7 @@ def test_an_error_shows_its_file_and_line(
     Path("config.yaml").write_text((CONDUCTED if role == "InTask" else LIST).replace("CLASS", role))
     assert main(["simulate", "config.yaml", "-o", "run", "-w", str(workers)]) != 0
     assert capsys.readouterr().err.count(f'  {PLACE}\n    return {{}}["missing"]\n') == 1
+    failure = Path("run/report.html").read_text().partition("The run failed")[2].partition("</div>")[0]
+    assert "KeyError" in failure
+    assert failure.count(PLACE) == 1
     assert any(re.search(r"mine.py\D+4,? in mistake", line.text) for line in read_logs(Path("run", LOGS)))

@@ -83,9 +83,7 @@ def _warnings(run: Run) -> str:
     logged = list(dict.fromkeys(line.text for line in run.logs if line.is_warning))[:MOST_WARNINGS]
     others = [each for each in run.warnings if not any(line.startswith(each) for line in logged)]
     shown = [
-        f'<pre class="warning">{lines(each)}</pre>'
-        for each in (*others, *logged)
-        if not each.startswith(NOT_WHOLE)
+        f'<p class="bad">{lines(each)}</p>' for each in (*others, *logged) if not each.startswith(NOT_WHOLE)
     ]
     visible = 0 if run.state == "failed" else OPEN_WARNINGS  # they would repeat the failure
     if rest := shown[visible:]:
