@@ -15,6 +15,8 @@ __all__ = ["apply_templates", "detect_templates", "match_actors", "one_by_one", 
 Producer = Callable[[], Any]
 
 _TEMPLATE = re.compile(r"\$([race])\[(.*)]|([$@~^])\[(.*)]", re.DOTALL)
+#: a template for one number within a longer string, such as a path
+_INSIDE = re.compile(r"\$[ce]\[\d[\d, -]*]")
 #: alternative prefixes: ``$[..]`` for ``$c[..]`` and so on
 _ALIASES = {"$": "c", "@": "a", "~": "e", "^": "r"}
 _RANGE = re.compile(r"(\d+)(?:-(\d+))?")
@@ -77,6 +79,8 @@ def detect_templates(
     elif isinstance(item, Sequence) and not isinstance(item, str | bytes):
         for position, value in enumerate(item):
             detect_templates(value, found, (*path, position))
+    elif isinstance(item, str) and _INSIDE.search(item) and not _INSIDE.fullmatch(item):
+        found[path] = _string_producer(item)
     elif _is_template(item):
         found[path] = _build_template_value_producer(item)
     return found
@@ -94,6 +98,12 @@ def apply_templates(item: Any, producers: Mapping[tuple[Any, ...], Producer]) ->
             place = place[part]
         place[path[-1]] = produce()
     return result
+
+
+def _string_producer(text: str) -> Producer:
+    """Return a function that produces ``sites/1``, ``sites/2`` and so on for ``sites/$c[1-2]``."""
+    numbers = {match.start(): _build_template_value_producer(match[0]) for match in _INSIDE.finditer(text)}
+    return lambda: _INSIDE.sub(lambda match: str(numbers[match.start()]()), text)
 
 
 def _is_template(value: Any) -> bool:

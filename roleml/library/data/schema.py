@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
+from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -59,6 +61,14 @@ class Schema:
     def outputs(self) -> int:
         """The number of outputs that a model needs."""
         return len(self.classes) or len(self.target_mean)
+
+    @cached_property
+    def digest(self) -> str:
+        """A short string that is equal for clients whose numbers mean the same."""
+        names = [(key_of(each.name), each.categories) for each in self.inputs]
+        scales = [*self.mean, *self.std, *(value for each in self.inputs for value in (each.mean, each.std))]
+        text = repr((self.classes, names, [f"{round(value, 9) + 0:.4g}" for value in scales]))
+        return hashlib.sha256(text.encode()).hexdigest()[:8]
 
     def to_dict(self) -> dict[str, Any]:
         """Return the value for the option `schema`, in JSON types."""

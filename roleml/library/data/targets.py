@@ -115,7 +115,7 @@ class Targets:
         codes = np.searchsorted(values, labels)
         if labels.dtype.kind == "f" and (values % 1).any() and len(values) > 20:
             raise ValueError(
-                f"{self._where} has {len(values):,} different numbers, such as {values[values % 1 > 0][0]:g}, "
+                f"{self._where} has {len(values):,} numbers, such as {values[values % 1 > 0][0]:g}, "
                 "which are too many classes; write 'task: regression'"
             )
         names = list(map(name_of, values))

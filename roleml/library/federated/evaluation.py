@@ -13,6 +13,7 @@ __all__ = [
     "CLIENTS",
     "DETAILS",
     "MODES",
+    "PREFIXES",
     "USUAL",
     "Mode",
     "as_number",
@@ -20,6 +21,9 @@ __all__ = [
     "failed_loss",
     "lower_is_better",
     "mode_of",
+    "of_part",
+    "part_of",
+    "plain_name",
     "sample_count",
     "summary",
 ]
@@ -31,7 +35,9 @@ MODES: tuple[Mode, ...] = ("min", "max")
 #: the prefix of the names of metrics that the clients measured
 CLIENTS = "clients."
 #: the suffixes of names for the distribution over the clients
-DETAILS = (".q1", ".median", ".q3", ".worst")
+DETAILS = (".q1", ".median", ".q3", ".worst", ".best")
+#: the prefixes of the names of metrics, if the data have a part for validation
+PREFIXES = {"validation": "val_", "test": "test_"}
 
 _LOW = """
     loss logloss error err mse mae rmse mape msle rmsle nll cross_entropy crossentropy perplexity ppl
@@ -48,7 +54,7 @@ USUAL: Mapping[str, Mode] = {**dict.fromkeys(_LOW.split(), "min"), **dict.fromke
 _ADDITIONS = frozenset(
     """
     rate score share mean avg average macro micro weighted total top top1 top3 top5 top10 at k q1 median
-    q3 worst train training val valid validation eval test
+    q3 worst best train training val valid validation eval test
     """.split()
 )
 #: words that reverse the direction, as in `neg_mean_squared_error`
@@ -63,6 +69,32 @@ def mode_of(metric: str) -> Mode | None:
     if not _REVERSED.isdisjoint(words):
         return None
     return USUAL.get("_".join(words[-2:])) or USUAL.get("_".join(words[-1:]))
+
+
+def part_of(metric: str) -> str | None:
+    """Return the part on which a metric was measured, `validation` or `test`, if its name tells."""
+    name = metric.removeprefix(CLIENTS)
+    return next((part for part, prefix in PREFIXES.items() if name.startswith(prefix)), None)
+
+
+def of_part(part: str | None, metrics: Mapping[str, Any]) -> dict[str, Any]:
+    """Return metrics with names that tell their part, such as `val_loss` and `clients.test_loss`."""
+    if part is None:
+        return dict(metrics)
+    return {
+        CLIENTS * name.startswith(CLIENTS) + PREFIXES[part] + _without_part(name): value
+        for name, value in metrics.items()
+    }
+
+
+def plain_name(metric: str) -> str:
+    """Return the name of a metric as a model reports it: `loss` for `clients.val_loss.worst`."""
+    name = _without_part(metric)
+    return name.rpartition(".")[0] if name.endswith(DETAILS) else name
+
+
+def _without_part(metric: str) -> str:
+    return metric.removeprefix(CLIENTS).removeprefix(PREFIXES.get(part_of(metric) or "", ""))
 
 
 def lower_is_better(metric: str) -> bool:
@@ -125,7 +157,7 @@ def summary(
 
     The names are `clients.accuracy`, `clients.accuracy.q1`, `.median`, `.q3`, `.worst`, and `.count` for the
     number of clients. A client without a metric, or with NaN, is left out of that metric. If the direction of
-    a metric is unknown, there is no worst value.
+    a metric is unknown, there is no worst value. Metrics of the test part also have `.best`.
     """
     found: dict[str, float] = {}
     for name in sorted({name for _, metrics in tests for name in metrics}):
@@ -144,6 +176,8 @@ def summary(
         found |= {f"{prefix}.q3": float(q3), f"{prefix}.count": len(values)}
         if mode is not None:
             found[f"{prefix}.worst"] = max(values) if mode == "min" else min(values)
+            if part_of(name) == "test":
+                found[f"{prefix}.best"] = min(values) if mode == "min" else max(values)
     return found
 
 

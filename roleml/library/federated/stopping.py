@@ -9,7 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from roleml.library.federated.evaluation import CLIENTS, DETAILS, MODES, USUAL, Mode, as_number, mode_of
+from roleml.library.federated.evaluation import CLIENTS, MODES, USUAL, Mode, as_number, mode_of, of_part, plain_name
+from roleml.library.federated.scores import SCORES
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["Best", "Goal", "Progress"]
@@ -41,6 +42,8 @@ class Progress:
     first_test: int | None = None
     #: the last one
     last_test: int | None = None
+    #: True if clients have measured the model on a part for validation
+    clients_validate: bool = False
 
     def add(self, seconds: float, nbytes: int, result: dict[str, Any] | None) -> None:
         """Count a completed round."""
@@ -64,7 +67,8 @@ class Progress:
 class Goal:
     """The metric that defines the best round, and conditions that end a run early. All are optional.
 
-    `mode` tells whether low or high values of the metric are better. It may be omitted for usual metrics.
+    `mode` tells whether low or high values of the metric are better. It may be omitted for usual metrics. If
+    the data have a part for validation, `accuracy` means `val_accuracy`.
 
     Raises:
         ValueError: an option needs a metric, or the direction of the metric is unknown.
@@ -86,12 +90,12 @@ class Goal:
         if self.metric is not None and self.mode_of(self.metric) is None:
             raise ValueError(
                 f"'metric' is {self.metric}, and RoleML does not know whether low or high values are better; "
-                f"add 'mode: min' or 'mode: max'{did_you_mean(_base(self.metric), USUAL)}"
+                f"add 'mode: min' or 'mode: max'{did_you_mean(plain_name(self.metric), USUAL)}"
             )
 
     def mode_of(self, metric: str) -> Mode | None:
         """Return the direction of a metric, of the server or of a client. None if it is unknown."""
-        if self.mode is not None and _base(metric) == _base(self.metric or ""):
+        if self.mode is not None and plain_name(metric) == plain_name(self.metric or ""):
             return self.mode
         return mode_of(metric)
 
@@ -105,7 +109,8 @@ class Goal:
         """
         if self.metric is None:
             return
-        value, number = as_number(measured.get(self.metric)), progress.rounds_done - 1
+        (validated,) = of_part("validation", {self.metric: None})
+        value, number = as_number(measured.get(validated, measured.get(self.metric))), progress.rounds_done - 1
         if not self.metric.startswith(CLIENTS) or any(name.startswith(CLIENTS) for name in measured):
             progress.last_test = number  # clients do not test in every round
         if not isinstance(value, int | float):
@@ -114,6 +119,8 @@ class Goal:
             if self.metric.startswith(CLIENTS) and not any(name.startswith(CLIENTS) for name in measured):
                 return  # the clients do not test in every round
             hint = did_you_mean(self.metric, measured)
+            if (name := plain_name(self.metric)) in SCORES:
+                hint += f"; to measure it, add 'scores: [{name}]'"
             raise ValueError(f"no role reports the metric {self.metric!r} of the coordinator's options{hint}")
         if progress.first_test is None:
             progress.first_test = number
@@ -143,9 +150,3 @@ class Goal:
         if math.isnan(than):
             return True
         return value < than if self.mode_of(self.metric or "") == "min" else value > than
-
-
-def _base(metric: str) -> str:
-    """Return the name of a metric without what the summary of the clients' tests adds to it."""
-    name = metric.removeprefix(CLIENTS)
-    return name.rpartition(".")[0] if name.endswith(DETAILS) else name

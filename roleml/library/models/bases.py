@@ -26,6 +26,7 @@ __all__ = [
     "ParametersWriteable",
     "PartsWriteable",
     "Predictable",
+    "Scoring",
     "Testable",
     "TestableModel",
     "Trainable",
@@ -105,6 +106,13 @@ class Testable(Protocol):
 @runtime_checkable
 class Predictable(Protocol):
     def predict(self, x: Any, /) -> Any: ...
+
+
+@runtime_checkable
+class Scoring(Protocol):
+    def scores(self, x: Any, /) -> Any:
+        """Return the probability of each class or label for a batch, or the numbers of a regression."""
+        ...
 
 
 @runtime_checkable

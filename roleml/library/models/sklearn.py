@@ -13,6 +13,7 @@ from sklearn.metrics import log_loss
 from sklearn.neural_network import MLPClassifier
 
 from roleml.core.role.helpers import check_cancelled
+from roleml.library.models.mistakes import wrong_label, wrong_width
 
 __all__ = ["MLPClassifierModel"]
 
@@ -121,10 +122,10 @@ class MLPClassifierModel:
             check_cancelled()
             if not len(y):
                 continue
-            x = self._flat(x)
+            x, y = self._checked(x, y, data)
             # by default, scikit-learn would split a batch larger than 200, and take several steps
             self._estimator.batch_size = len(x)
-            self._estimator.partial_fit(x, _as_labels(y))
+            self._estimator.partial_fit(x, y)
             loss += float(self._estimator.loss_) * len(y)
             total += len(y)
             # scikit-learn appends a number per call forever, but only uses the last one
@@ -138,9 +139,8 @@ class MLPClassifierModel:
             check_cancelled()
             if not len(y):
                 continue
-            y = _as_labels(y)
-            probabilities = self._estimator.predict_proba(self._flat(x)).astype(np.float64)
-            probabilities /= probabilities.sum(axis=1, keepdims=True)  # float32 rows add up to 1 only roughly
+            x, y = self._checked(x, y, data)
+            probabilities = self.scores(x)
             correct += int((probabilities.argmax(axis=1) == y).sum())
             loss += float(log_loss(y, probabilities, normalize=False, labels=np.arange(self.n_classes)))
             total += len(y)
@@ -149,6 +149,20 @@ class MLPClassifierModel:
     def predict(self, x: Array) -> npt.NDArray[np.int64]:
         """Return the labels, of shape `(b,)`."""
         return np.asarray(self._estimator.predict(self._flat(x)), dtype=np.int64)
+
+    def scores(self, x: Array) -> Array:
+        """Return the probabilities of the classes, of shape `(b, n_classes)`."""
+        probabilities: Array = self._estimator.predict_proba(self._flat(x)).astype(np.float64)
+        probabilities /= probabilities.sum(axis=1, keepdims=True)  # float32 rows add up to 1 only roughly
+        return probabilities
+
+    def _checked(self, x: Array, y: Array, data: Any) -> tuple[Array, Array]:
+        x, y = self._flat(x), _as_labels(y)
+        if x.shape[1] != self.n_features:
+            raise ValueError(wrong_width(x.shape[1], self.n_features, data, "'n_features'"))
+        if len(unknown := y[(y < 0) | (y >= self.n_classes)]):
+            raise ValueError(wrong_label(int(unknown.max()), data, "'n_classes'"))
+        return x, y
 
     def _parameters(self) -> dict[str, Array]:
         weights = {f"weight_{i}": array for i, array in enumerate(self._estimator.coefs_)}

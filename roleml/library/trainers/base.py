@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import cached_property
 from typing import Any
@@ -18,6 +18,7 @@ from roleml.core.role.types import Stateful
 from roleml.library.data.bases import IterableDataset
 from roleml.library.data.counting import Passes, count_samples
 from roleml.library.data.views import DatasetViewFactory
+from roleml.library.federated.scores import Tally
 from roleml.library.models.bases import Kind, PartsWriteable, Testable, TrainableModel
 from roleml.library.models.entries import Entries
 
@@ -41,6 +42,9 @@ class BaseModelMaintainer(Role):
 
     model: Element[Any] = Element(TrainableModel)
     dataset_test: Element[Any] = Element(
+        IterableDataset, default_constructor=DatasetViewFactory, optional=True
+    )
+    dataset_validation: Element[Any] = Element(
         IterableDataset, default_constructor=DatasetViewFactory, optional=True
     )
 
@@ -108,40 +112,49 @@ class BaseModelMaintainer(Role):
         """
         self.require_public()
         with self.lock:
-            metrics = self._test()[0]
+            metrics = self._test(self.dataset_test)[0]
         self.test_completed.emit(args=metrics)
         return metrics
 
     @Task(expand=True)
-    def evaluate(self, _: RoleInstanceID, update: Any = None) -> dict[str, Any]:
+    def evaluate(self, _: RoleInstanceID, update: Any = None, part: str | None = None, scores: Sequence[str] = ()) -> dict[str, Any]:
         """Test a model, and return `{"data_size": 120, "metrics": {...}}`.
 
         If the algorithm gives this role its own model, that model is tested. Otherwise, it is the model with
         the parameters in `update`. For names missing in `update`, the current values of this role's model are
         used. This role's model is not changed.
+
+        If there is a `dataset_validation`, it is used unless `part` is `test`, and the answer names the
+        `part`. With `scores`, the answer has the counts of a `Tally` as `tally`.
         """
         self.require_public()
+        self.require(part in (None, "test"), f"'part' is {part!r}; write test, or leave it out")
+        validates = part is None and self.dataset_validation.implemented
+        data = self.dataset_validation if validates else self.dataset_test
+        answer: dict[str, Any] = {"part": part or "validation"} if part or validates else {}
         with self.lock, self._tested(update):
-            if self.dataset_test.implemented and count_samples(self.dataset_test()) == 0:
-                return {"data_size": 0, "metrics": {}}
-            metrics, size = self._test()
+            if count_samples(data()) == 0 if data.implemented else self.dataset_validation.implemented:
+                return {"data_size": 0, "metrics": {}, **answer}
+            metrics, size = self._test(data)
+            if scores:
+                answer["tally"] = Tally(scores).count(self.model(), data()).to_message()
         self.test_completed.emit(args=metrics)
-        return {"data_size": size, "metrics": metrics if size else {}}
+        return {"data_size": size, "metrics": metrics if size else {}, **answer}
 
     @cached_property
     def _tests(self) -> Passes:
         return Passes()
 
-    def _test(self) -> tuple[dict[str, Any], int]:
+    def _test(self, data: Element[Any]) -> tuple[dict[str, Any], int]:
         """Return the metrics of the model, and the number of samples."""
-        if not self.dataset_test.implemented:
+        if not data.implemented:
             raise TypeError(f"role {self.name!r} cannot test: its element 'dataset-test' is not implemented")
         model = self.model()
         if not isinstance(model, Testable):
             raise TypeError(
                 f"role {self.name!r} cannot test: {type(model).__qualname__} has no method 'test'"
             )
-        with self._tests.over(self.dataset_test()) as dataset:
+        with self._tests.over(data()) as dataset:
             metrics = model.test(dataset)
         return metrics, 1 if self._tests.samples is None else self._tests.samples
 

@@ -15,7 +15,7 @@ from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.compute_gradients import (
     default_xy_compute_gradients,
 )
-from roleml.library.models.torch.test import default_xy_test
+from roleml.library.models.torch.test import default_xy_scores, default_xy_test
 from roleml.library.models.torch.train import default_xy_train
 
 __all__ = [
@@ -36,6 +36,10 @@ class SimpleTorchXYTestableModel(SimpleTorchModel):
 
     def test(self, data: Iterable[Batch]) -> dict[str, float]:
         return default_xy_test(self.module, self.criterion, data, self.device)
+
+    def scores(self, x: Any) -> torch.Tensor:
+        """Return probabilities or predicted numbers for a batch: see `default_xy_scores`."""
+        return default_xy_scores(self.module, self.criterion, x, self.device)
 
 
 class SimpleTorchXYTrainableModel(SimpleTorchModel):

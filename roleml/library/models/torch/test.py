@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any
 
 import torch
 from torch import nn
 
 from roleml.core.role.helpers import check_cancelled
+from roleml.library.models.mistakes import explaining
 from roleml.library.models.torch.batches import (
+    OF_NUMBERS,
     MeanLoss,
     as_batch,
     count_correct,
     fitted,
 )
 
-__all__ = ["default_xy_test"]
+__all__ = ["default_xy_scores", "default_xy_test"]
 
 
 def default_xy_test(
@@ -30,7 +33,7 @@ def default_xy_test(
     """
     module.eval()
     mean, correct, classified = MeanLoss(criterion), 0, 0
-    with torch.no_grad():
+    with torch.no_grad(), explaining(data):
         for x, y in data:
             check_cancelled()
             if not len(y):
@@ -41,3 +44,20 @@ def default_xy_test(
             counts = count_correct(criterion, outputs, y)
             correct, classified = correct + counts[0], classified + counts[1]
     return {**({"accuracy": correct / classified} if classified else {}), **mean.metrics()}
+
+
+def default_xy_scores(module: nn.Module, criterion: nn.Module, x: Any, device: torch.device | str) -> torch.Tensor:
+    """Return probabilities, or the numbers of a regression. The loss tells what the outputs mean.
+
+    With a loss of one's own, several outputs are classes.
+    """
+    module.eval()
+    with torch.no_grad():
+        outputs: torch.Tensor = module(as_batch(module, criterion, x, [0], device)[0]).cpu().double()
+    if isinstance(criterion, nn.BCEWithLogitsLoss | nn.MultiLabelSoftMarginLoss):
+        return outputs.sigmoid()
+    if isinstance(criterion, nn.PoissonNLLLoss) and criterion.log_input:
+        return outputs.exp()
+    if isinstance(criterion, tuple(OF_NUMBERS)) or outputs.numel() == len(outputs):
+        return outputs
+    return outputs.softmax(dim=1)

@@ -9,6 +9,7 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.role.helpers import check_cancelled
+from roleml.library.models.mistakes import explaining
 from roleml.library.models.torch.batches import MeanLoss, as_batch, loss_of
 from roleml.library.models.torch.batching import batching
 from roleml.shared.executors import shared_pool
@@ -29,8 +30,18 @@ def default_xy_train(
     `{}`. If the last batch has one sample, batch normalisation may need the batch before it, too: see
     `outputs_of`.
     """
-    if shared_pool().batch > 1:
-        return batching.train(module, optimizer, criterion, data, device)
+    with explaining(data):
+        train = batching.train if shared_pool().batch > 1 else _train
+        return train(module, optimizer, criterion, data, device)
+
+
+def _train(
+    module: nn.Module,
+    optimizer: Optimizer,
+    criterion: nn.Module,
+    data: Iterable[tuple[torch.Tensor, torch.Tensor]],
+    device: torch.device | str,
+) -> dict[str, float]:
     module.train()
     mean, before = MeanLoss(criterion), None
     for x, y in data:

@@ -1,0 +1,175 @@
+"""Metrics over the samples of all clients that a mean of the clients' metrics cannot give, such as F1.
+
+Each client counts its predictions in a tally. The sum of the tallies is the tally of all samples.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from roleml.library.models.arrays import as_array
+from roleml.library.models.bases import Scoring
+from roleml.shared.suggestions import did_you_mean
+
+__all__ = ["SCORES", "Tally", "check_scores"]
+
+Array = npt.NDArray[Any]
+
+_OF_NUMBERS = ("mae", "rmse", "r2")
+SCORES = ("f1", "precision", "recall", "auc", "confusion", "per_class", *_OF_NUMBERS)
+#: For the AUC, probabilities are equal if their log-odds round to the same multiple of this step.
+_STEP = 1 / 512
+#: the numbers in a key of each table; a row that travels has the count after them
+_KEYS = {"classes": 1, "pairs": 2, "hits": 3, "ranks": 3, "sums": 2}
+_MOST_CLASSES = 100_000
+
+
+def check_scores(names: Collection[str]) -> None:
+    """Raise ValueError unless one model can have all these scores."""
+    for name in set(names) - set(SCORES):
+        raise ValueError(f"'scores' has {name!r}{did_you_mean(str(name), SCORES, list_all_up_to=10)}")
+    if len({name in _OF_NUMBERS for name in names}) > 1:
+        raise ValueError("'scores' has metrics for classes and for a regression; keep one kind")
+
+
+class Tally:
+    """Counts and sums from which the scores `names` follow.
+
+    With two classes, `f1`, `precision`, `recall` and `auc` are those of the second. With more classes, or
+    several labels, they are means over the classes that occur (macro).
+    """
+
+    def __init__(self, names: Collection[str]) -> None:
+        check_scores(names)
+        self._names = names
+        self._tables: dict[str, dict[tuple[int, ...], float]] = {name: defaultdict(float) for name in _KEYS}
+
+    def count(self, model: Any, data: Iterable[Any]) -> Tally:
+        """Count the predictions of a model for batches `(x, y)`. Raises ValueError if they do not fit."""
+        if not isinstance(model, Scoring):
+            raise ValueError(  # noqa: TRY004  # the option is wrong
+                f"'scores' needs a model with the method scores(x), which {type(model).__name__} lacks"
+            )
+        add = self._add_numbers if set(self._names) <= set(_OF_NUMBERS) else self._add_classes
+        for x, y in data:
+            if len(y):
+                add(as_array(model.scores(x)).astype(float), as_array(y))
+        return self
+
+    def to_message(self) -> dict[str, Array]:
+        """Return the counts that a client sends."""
+        filled = {name: table for name, table in self._tables.items() if table}
+        return {name: np.array([(*key, count) for key, count in filled[name].items()]) for name in filled}
+
+    def add(self, message: Any) -> None:
+        """Add the counts of a client. Raises ValueError, and adds nothing, if they are malformed."""
+        if not isinstance(message, Mapping) or not all(map(_is_table, message.items())):
+            raise ValueError("the answer has no valid counts for 'scores'")
+        for name, rows in message.items():
+            for *key, count in rows.tolist():
+                self._tables[name][tuple(map(int, key))] += count
+
+    def scores(self) -> dict[str, Any]:
+        """Return the scores by name, or `{}` without samples."""
+        found = self._of_classes() if self._tables["classes"] else self._of_numbers()
+        return {name: found[name] for name in self._names if name in found}
+
+    def _add_numbers(self, predicted: Array, y: Array) -> None:
+        if predicted.size != y.size:
+            raise ValueError(f"'scores' has {', '.join(self._names)}, but the model predicts classes")
+        y = y.reshape(len(y), -1).astype(float)
+        error = predicted.reshape(y.shape) - y
+        for key, value in np.ndenumerate(np.sum([np.ones_like(y), abs(error), error**2, y, y**2], axis=1)):
+            self._tables["sums"][key] += value
+
+    def _add_classes(self, chances: Array, y: Array) -> None:
+        if (chances < 0).any() or (chances > 1).any():
+            raise ValueError(f"'scores' has {', '.join(self._names)}, but the model predicts numbers")
+        if chances.size == len(y):
+            chances = np.column_stack([1 - chances.ravel(), chances.ravel()])
+        if y.shape == chances.shape and np.allclose(chances.sum(axis=1), 1, rtol=0, atol=1e-9):
+            y = y.argmax(axis=1)  # one class, as a probability for each
+        size, several = chances.shape[1], y.shape == chances.shape
+        chances = np.nan_to_num(np.moveaxis(chances, 1, -1).reshape(-1, size))
+        self._tables["classes"][size,] += len(y)
+        if several:
+            true = np.moveaxis(y, 1, -1).reshape(-1, size) > 0.5
+            self._add("hits", np.arange(size), true, chances > 0.5)
+        else:
+            counted = (y.ravel() >= 0) & (y.ravel() < size)  # a loss may ignore a label
+            chances, y = chances[counted], y.ravel()[counted]
+            true = y[:, None] == np.arange(size)
+            self._add("pairs", y, chances.argmax(axis=1))
+        if "auc" in self._names:
+            odds = np.log(chances + 1e-300) - np.log(1 - chances + 1e-300)
+            self._add("ranks", np.arange(size), true, np.round(odds / _STEP))
+
+    def _add(self, name: str, *keys: Array) -> None:
+        columns = (each.ravel().astype(int).tolist() for each in np.broadcast_arrays(*keys))
+        for key, count in Counter(zip(*columns, strict=True)).items():
+            self._tables[name][key] += count
+
+    def _of_numbers(self) -> dict[str, Any]:
+        if not (sums := self._tables["sums"]):
+            return {}
+        targets = sorted({target for _, target in sums})
+        count, absolute, squared, y, y2 = np.array([[sums[at, each] for each in targets] for at in range(5)])
+        with np.errstate(divide="ignore", invalid="ignore"):  # all targets may be equal
+            each = absolute / count, np.sqrt(squared / count), 1 - squared / (y2 - y**2 / count)
+        return dict(zip(_OF_NUMBERS, np.mean(each, axis=1).tolist(), strict=True))
+
+    def _of_classes(self) -> dict[str, Any]:
+        classes, pairs, hits = (self._tables[name] for name in ("classes", "pairs", "hits"))
+        (size,) = max(classes, key=classes.__getitem__)
+        every = range(size)
+        if pairs:
+            confusion = np.array([[pairs.get((true, said), 0) for said in every] for true in every], int)
+            right, samples, predicted = confusion.diagonal(), confusion.sum(axis=1), confusion.sum(axis=0)
+        else:
+            confusion = np.array([[[hits[at, true, said] for said in (0, 1)] for true in (0, 1)] for at in every], int)
+            right, samples, predicted = confusion[:, 1, 1], confusion[:, 1].sum(1), confusion[..., 1].sum(1)
+        by_class = {
+            "precision": right / np.maximum(predicted, 1),
+            "recall": right / np.maximum(samples, 1),
+            "f1": 2 * right / np.maximum(samples + predicted, 1),
+        }
+        counted = [1] if pairs and size == 2 else np.flatnonzero(samples + predicted).tolist()
+        areas = self._areas()
+        return {
+            **{name: _mean(values[counted]) for name, values in by_class.items()},
+            "auc": _mean([areas[at] for at in counted if at in areas]),
+            "confusion": confusion.tolist(),
+            "per_class": {name: values.tolist() for name, values in (by_class | {"samples": samples}).items()},
+        }
+
+    def _areas(self) -> dict[int, float]:
+        """Return the area under the ROC curve of each class that has samples for and against it."""
+        ranks: dict[int, dict[int, list[float]]] = defaultdict(lambda: defaultdict(lambda: [0.0, 0.0]))
+        for (at, true, rank), count in self._tables["ranks"].items():
+            ranks[at][rank][bool(true)] += count
+        areas = {}
+        for at, counts in ranks.items():
+            others, own = np.array([counts[rank] for rank in sorted(counts)]).T
+            if others.any() and own.any():
+                areas[at] = (own * (others.cumsum() - others / 2)).sum() / (own.sum() * others.sum())
+        return areas
+
+
+def _is_table(item: tuple[Any, Any]) -> bool:
+    name, rows = item
+    if name not in _KEYS or not isinstance(rows, np.ndarray) or rows.shape[1:] != (_KEYS[name] + 1,):
+        return False
+    if rows.dtype != np.float64 or not np.isfinite(rows).all():
+        return False
+    counts = name == "sums" or ((rows[:, -1] >= 0) & (rows[:, -1] < 2**40)).all()
+    return bool(counts and ((rows[:, 0] >= (name == "classes")) & (rows[:, 0] < _MOST_CLASSES)).all())
+
+
+def _mean(values: Any) -> float:
+    return float(np.mean(values)) if len(values) else math.nan

@@ -1,0 +1,143 @@
+"""Images in any arrangement and format, datasets of other libraries, and transforms."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+from PIL import Image
+from torch.utils.data import DataLoader, TensorDataset
+
+from roleml.library.data.data import read
+from roleml.library.data.images import images
+from roleml.library.data.options import PARTS
+
+SHADES = np.linspace(0, 1, 16, dtype=np.float32).reshape(4, 4)
+GREY = np.round(SHADES * 255).astype(np.uint8)
+
+
+def save(root: Path, folders: str, pixels: Any = GREY, suffix: str = "png") -> Path:
+    """Write ten images to each folder. `*` stands for cat and dog."""
+    for name in {each.replace("*", kind) for each in folders.split() for kind in ("cat", "dog")}:
+        (root / name).mkdir(parents=True, exist_ok=True)
+        for number in range(10):
+            Image.fromarray(pixels).save(root / name / f"{number}.{suffix}")
+    return root
+
+
+@pytest.mark.parametrize(
+    ("folders", "sizes", "clients"),
+    [
+        ("archive/photos/* __MACOSX/archive/*", [14, 2, 4], []),
+        ("train/*", [14, 2, 4], []),
+        ("zip/Training/* zip/DEV/* zip/eval/*", [20, 20, 20], []),
+        ("train/* val/*", [16, 20, 4], []),
+        ("train/* test", [14, 2, 4], []),
+        ("train/* test/cat/old", [18, 2, 10], []),
+        ("*/train */test", [18, 2, 20], []),
+        ("seg_train/seg_train/* seg_test/seg_test/* seg_pred/seg_pred", [18, 2, 20], []),
+        ("cat/siamese dog/poodle", [14, 2, 4], []),
+        ("north/* south/cat", [21, 3, 6], ["north", "south"]),
+        ("a/train/* a/test/* b/train/* b/test/*", [36, 4, 40], ["a", "b"]),
+    ],
+)
+def test_folders_are_classes_parts_and_clients(tmp_path: Path, folders: str, sizes: Any, clients: Any) -> None:
+    data = read(save(tmp_path, folders), size=4)
+    assert (data.schema.classes, data.clients) == (["cat", "dog"], clients)
+    assert [data.size(part) for part in PARTS] == sizes
+
+
+@pytest.mark.parametrize("folders", ["bus car train", "invalid valid", "control test"])
+def test_a_class_may_have_the_name_of_a_part(tmp_path: Path, folders: str) -> None:
+    assert read(save(tmp_path, folders)).schema.classes == folders.split()
+
+
+def test_classes_may_be_numbers_and_decide_the_level(tmp_path: Path) -> None:
+    dataset = images(save(tmp_path, "2/* 10/*"), classes=[1, 2, 10]).dataset
+    assert {(file.parts[-3], y) for file, y in zip(dataset.files, dataset.y, strict=True)} == {("2", 1), ("10", 2)}
+    assert dataset.data.warnings == [f"{tmp_path} has no images of the classes 1"]
+    assert "write 'by: folder'" in images(tmp_path).dataset.data.warnings[0]
+    assert len(images(tmp_path, by="folder", client="10")) == 16
+
+
+@pytest.mark.parametrize(
+    ("pixels", "suffix", "ends"),
+    [
+        (GREY.astype(np.uint16) * 257, "png", None),
+        ((GREY.astype(np.uint16) * 257).astype(">u2"), "tif", None),
+        (GREY.astype(np.uint16) * 257, "pgm", None),
+        (SHADES, "tif", None),
+        (np.dstack([GREY * 0, 255 - GREY]), "png", None),
+        (np.round(SHADES * 4095).astype(np.uint16), "png", [0, 4095]),
+        (SHADES * 2000 - 1000, "tif", [-1000, 1000]),
+    ],
+)
+def test_all_depths_have_the_same_brightness(tmp_path: Path, pixels: Any, suffix: str, ends: Any) -> None:
+    data = read(save(tmp_path, "*", pixels, suffix), size=4, pixel_range=ends, keep=False)
+    for x in (data.arrays()[0], data.encode(tmp_path / "cat" / f"0.{suffix}")):
+        assert x.dtype == np.float32
+        np.testing.assert_allclose(x[0], [SHADES] * 3, atol=1e-6)
+
+
+def test_floats_beyond_white_need_their_range(tmp_path: Path) -> None:
+    with pytest.raises(ValueError, match=r"cat/0\.tif has floats from 0 to 255.*'pixel_range"):
+        read(save(tmp_path, "*", SHADES * 255, "tif"))
+
+
+def test_a_damaged_image_is_named_left_out_and_counted(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    file = save(tmp_path, "*") / "cat" / "2.png"
+    file.write_bytes(file.read_bytes()[:50])
+    assert sum(len(y) for part in ("train", "test") for _, y in images(tmp_path, part=part)) == 19
+    assert caplog.messages == [f"1 of 20 images are left out: {file} (damaged)"]
+
+
+def test_a_table_names_files_and_labels(tmp_path: Path) -> None:
+    file = save(tmp_path, "all") / "labels.csv"
+    file.write_text("file,site,tags\nall\\0.png,a,sea;sun\n1.png,b,sun\ngone.png,b,sea\n")
+    for source in (tmp_path, file):
+        data = read(source, by="site", size=4, grey=True)
+        assert (data.clients, data.schema.shape) == (["a", "b"], (1, 4, 4))
+        assert data.arrays("all")[1].tolist() == [[1, 1], [0, 1]]
+        assert "gone.png (not found)" in data.warnings[0]
+
+
+def test_datasets_and_loaders_of_torch_are_sources(tmp_path: Path) -> None:
+    from torchvision.datasets import ImageFolder
+
+    x, y = torch.arange(40.0, dtype=torch.float64).reshape(20, 2), torch.arange(20) % 2
+    whole = TensorDataset(x, y)
+    some = DataLoader(whole, 4, sampler=range(10))
+    for source, size in (((x, y), 20), (whole, 20), (list(whole), 20), (DataLoader(whole, 4, True), 20), (some, 10)):
+        got = read(source).arrays("all")
+        assert (got[0].dtype, got[0].tolist(), got[1].tolist()) == (np.float32, x[:size].tolist(), y[:size].tolist())
+    np.testing.assert_equal(read(ImageFolder(save(tmp_path, "*"))).arrays(), read(tmp_path).arrays())
+
+
+def test_datasets_of_hugging_face_are_sources(tmp_path: Path) -> None:
+    from datasets import ClassLabel, Dataset, DatasetDict
+
+    for column, shape in (([Image.fromarray(GREY)] * 4, (3, 32, 32)), ([0.5, 1, 2, 3], (1,))):
+        part = Dataset.from_dict({"x": column, "who": list("aabb"), "label": [0, 1, 1, 1]})
+        part = part.cast_column("label", ClassLabel(names=["well", "ill"]))
+        parts = DatasetDict(train=part, test=part)
+        parts.save_to_disk(str(tmp_path / str(len(shape))))
+        for source in (parts, tmp_path / str(len(shape))):
+            data = read(source, by="who")
+            assert (data.schema.classes, data.schema.shape) == (["well", "ill"], shape)
+            assert data.arrays("test", "a")[1].tolist() == [0, 1]
+
+
+def test_each_part_has_its_transforms(tmp_path: Path) -> None:
+    def first(part: str, **options: Any) -> Any:
+        return next(iter(read(tmp_path, size=4, grey=True, **options).batches(part)))[0][0, 0]
+
+    save(tmp_path, "*")
+    options = {"augment": [{"RandomHorizontalFlip": {"p": 1}}], "transforms": {"test": [{"CenterCrop": 2}]}}
+    for part, expected in zip(PARTS, (SHADES[:, ::-1], SHADES, SHADES[1:3, 1:3]), strict=True):
+        np.testing.assert_allclose(first(part, **options), expected, atol=1e-6)
+    np.testing.assert_allclose(first("test", normalize=True), (SHADES - 0.5) / SHADES.std(), atol=1e-5)
+    with pytest.raises(ValueError, match="did you mean 'RandomCrop'"):
+        first("train", augment=["RandomCorp"])

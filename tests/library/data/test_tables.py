@@ -1,0 +1,241 @@
+"""Tables as people and spreadsheets save them."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import tracemalloc
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from roleml.library.data import sources
+from roleml.library.data.data import read, table
+from roleml.library.data.schema import Schema
+
+PLAIN = "city,area,sold,price\nKöln,50.5,2024-01-31,1200\nParis,70,2024-02-01,3400.5\nKöln,,2024-03-02,900\n"
+GERMAN = "city;area;sold;price\nKöln;50,5;31.01.2024;1.200\nParis;70;01.02.2024;3.400,5\nKöln;#NV;02.03.2024;900\n"
+COLUMNS = {
+    "city": ["Köln", "Paris", "Köln"],
+    "area": [50.5, 70, None],
+    "sold": [19753, 19754, 19784],
+    "price": [1200, 3400.5, 900],
+}
+VALUES = {**COLUMNS, "sold": ["2024-01-31", "2024-02-01", "2024-03-02"]}
+ROWS = [dict(zip(VALUES, row, strict=True)) for row in zip(*VALUES.values(), strict=True)]
+WHOLE = {"test": 0, "validation": 0}
+
+
+@pytest.fixture(autouse=True)
+def _in_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def save(content: str | bytes, name: str = "t.csv") -> str:
+    Path(name).parent.mkdir(parents=True, exist_ok=True)
+    Path(name).write_bytes(content.encode() if isinstance(content, str) else content)
+    return name
+
+
+def columns(source: Any, **options: Any) -> dict[str, list[Any]]:
+    found = read(source, **options).columns()
+    return {name: [None if str(each) == "nan" else each for each in found[name].tolist()] for name in found}
+
+
+SPELLINGS = {
+    "plain.csv": PLAIN,
+    "tabs.tsv": PLAIN.replace(",", "\t"),
+    "mac.CSV": PLAIN.replace("\n", "\r").replace("ö", "o\u0308"),
+    "excel.csv": GERMAN.replace("\n", "\r\n").encode("cp1252"),
+    "mark.csv": PLAIN.encode("utf-8-sig"),
+    "unicode.txt": PLAIN.replace(",", "\t").encode("utf-16"),
+    "no-mark.csv": PLAIN.encode("utf-16-be"),
+    "sep.csv": "sep=;\n" + GERMAN,
+    "title.csv": "Sales, by city\nExported,2024\n\n" + PLAIN + "\n,,,\n",
+    "padded-title.csv": "Sales;;;\n;;;\n" + GERMAN,
+    "units.csv": PLAIN.replace("price\n", "price\n,m²,,EUR\n"),
+    "totals.csv": PLAIN + "Total,120.5,,5500.5\n",
+    "header-twice.csv": PLAIN.replace("Paris", "city,area,sold,price\nParis"),
+    "spaces.csv": PLAIN.replace(",", " , ").replace("Paris", '"Paris"'),
+    "thousands.csv": PLAIN.replace("1200", '"$1,200"').replace(",,", ",#N/A,"),
+    "packed.csv.gz": gzip.compress(PLAIN.encode()),
+    "lines.jsonl": "\n\n".join(map(json.dumps, ROWS)),
+    "list.json": json.dumps(ROWS, indent=1),
+}
+
+
+@pytest.mark.parametrize("name", SPELLINGS)
+def test_all_spellings_of_a_table_have_the_same_values(name: str) -> None:
+    assert columns(save(SPELLINGS[name], name)) == COLUMNS
+
+
+@pytest.mark.extra
+def test_other_formats_and_objects_have_the_same_values() -> None:
+    import pandas as pd
+    import polars as pl
+    import pyarrow as pa
+
+    frame = pd.DataFrame(VALUES).astype({"sold": "datetime64[ns]", "city": "category", "area": "Float64"})
+    frame.to_parquet("t.parquet")
+    frame.to_excel("t.xlsx", index=False, startrow=2)
+    polars = pl.from_pandas(frame)
+    pair = frame.drop(columns="price"), frame["price"].set_axis([2, 0, 1])
+    for source in ("t.parquet", "t.xlsx", frame, polars, polars.lazy(), pa.table(VALUES), VALUES, ROWS, pair):
+        assert columns(source) == COLUMNS
+    with pytest.raises(ValueError, match=r"cut\.parquet cannot be read as Parquet"):
+        read(save(Path("t.parquet").read_bytes()[:99], "cut.parquet"))
+
+
+@pytest.mark.parametrize(
+    ("cells", "options", "values"),
+    [
+        (["12%", "7,5 %", "N/A"], {}, [0.12, 0.075, None]),
+        (["(5)", "−6", "7-"], {}, [-5, -6, -7]),
+        (["1\xa0234,5", "1'000", "1,5E3"], {}, [1234.5, 1000, 1500]),
+        (["1.234", "0.125"], {}, [1.234, 0.125]),
+        (["1.234", "1.000.000"], {}, [1234, 1e6]),
+        (["1.234", "2"], {"decimal": ","}, [1234, 2]),
+        (["-999.0", "ask", "3"], {"missing": [-999, "ask"]}, [None, None, 3]),
+        (["02/01/1970", "13/01/1970"], {}, [1, 12]),
+        (["02/01/1970", "1/13/70"], {}, [31, 12]),
+        (["02/01/1970", "03/01/1970"], {"dates": "day-first"}, [1, 2]),
+        (["2 Jan 1970", "February 1, 1970 6:00 PM", "1970-01-01T14:00+02:00"], {}, [1, 31.75, 0.5]),
+        (["EU", "NA", "None", "N/A"], {}, ["EU", "NA", "None", None]),
+        (["Paris", "paris", "Paris", "a", "A"], {}, ["Paris", "Paris", "Paris", "a", "A"]),
+        (["01", "1"], {"types": {"a": "category"}}, ["01", "1"]),
+        (["1", "3+", "2", "3+"], {}, ["1", "3+", "2", "3+"]),
+        (['"say ""no"" ; go"', "x"], {}, ['say "no" ; go', "x"]),
+    ],
+)
+def test_cells_have_the_value_that_a_reader_sees(cells: list[str], options: Any, values: list[Any]) -> None:
+    assert columns(save("a;b\n" + "".join(f"{cell};1\n" for cell in cells)), **options)["a"] == values
+
+
+@pytest.mark.parametrize(
+    ("content", "names", "rows"),
+    [
+        ("5.1,3.5,a\n4.9,3,b\n4.7,3.2,a\n", ["1", "2", "3"], 3),
+        ("5.1,?,a\n4.9,3,b\n4.7,3.2,a\n", ["1", "2", "3"], 3),
+        ("5.1  3.5 0\n4.9 3   1\n", ["1", "2", "3"], 2),
+        ("x,o,win\n" + "x,x,lose\no,o,win\n" * 6, ["1", "2", "3"], 13),
+        ("x,o,win\no,x,lose\n" * 6, ["1", "2", "3"], 12),
+        ("0,1,kind\n4.9,3,b\n4.7,3.2,a\n", ["0", "1", "kind"], 2),
+        ("400,450,kind\n" + "4.9,3.1,b\n4.7,3.2,a\n" * 6, ["400", "450", "kind"], 12),
+        ("land,2019,2020\nx,3,4\ny,5,9\n", ["land", "2019", "2020"], 2),
+        (",a,a\n0,3,4\n1,5,9\n", ["unnamed 1", "a", "a 3"], 2),
+        ("a,b\nx,\ny,2\nz,3\n", ["a", "b"], 3),
+        ("a,b\nx,y\nu,v\n", ["a", "b"], 2),
+    ],
+)
+def test_the_header_is_told_from_the_rows(content: str, names: list[str], rows: int) -> None:
+    data = read(save(content), target=False)
+    assert (list(data.kinds), data.size("all")) == (names, rows)
+
+
+@pytest.mark.parametrize(
+    ("content", "options", "message"),
+    [
+        ("a;b\n1.234;1\n2.345;0\n", {}, "'1.234' in the column 'a' of .*t.csv .* set 'decimal'"),
+        ("a,b\n01/02/2024,1\n", {}, "'01/02/2024' in the column 'a' of .*t.csv .* set 'dates'"),
+        ("a,b\nМосква,1\n".encode("cp1251"), {}, "t.csv is neither UTF-8 .* set 'encoding'"),
+        ("a,b\n1,1\n2,0\nca. 3,1\n4,0\n5,1\n", {}, "line 4 of .*t.csv has 'ca. 3' in the column 'a'.*'missing'"),
+        ("a,b\nca. 3,x\n1,y\n2,z\n4,u\n", {}, "line 2 of .*t.csv has 'ca. 3'"),
+        ("a,b\n" + "".join(f"{i} kg,1\n" for i in range(12)) + "5 g,0", {}, "column 'a' .* units g, kg"),
+        ("a,b\n1,1\n2,5,0\n3,1\n4,0\n5,1\n", {}, "line 3 of .*t.csv has 3 cells"),
+        ('a,b\nx,1\n"y,0\nz,1\n', {}, "line 3 of .*t.csv has a wrong quote"),
+        ("", {}, "t.csv is empty"),
+        ("a,b\n", {}, "t.csv has no rows"),
+        (b"PK\3\4abc", {}, "t.csv is not a text file"),
+        (PLAIN, {"target": "prize"}, "no column 'prize', which 'target' names; did you mean 'price'"),
+        (PLAIN, {"target": "city", "task": "regression"}, "needs numbers in the column 'city' of t.csv"),
+        ("a,b\n" + "".join(f"{i},n{i}\n" for i in range(30)), {}, "column 'b' .* too many classes"),
+    ],
+)
+def test_an_error_names_the_place_and_the_option(content: Any, options: Any, message: str) -> None:
+    with pytest.raises(ValueError, match=message):
+        table(save(content), **options)
+
+
+def test_another_code_page_is_read_with_its_name() -> None:
+    assert columns(save("a,b\nМосква,1\n".encode("cp1251")), encoding="cp1251")["a"] == ["Москва"]
+
+
+def test_inputs_are_scaled_by_the_training_rows_alone() -> None:
+    save("id,a,c,split,y\n1,1,u,train,1\n2,3,v,train,2\n3,,,train,3\n4,100,v,test,3\n5,7,u,train,\n")
+    data = read("t.csv", validation=0, task="classification")
+    assert [each.tolist() for each in data.arrays()] == [[[-1, 1, 0], [1, 0, 1], [0, 0, 0]], [0, 1, 2]]
+    assert data.arrays("test")[0].tolist() == [[98, 0, 1]]
+    assert data.encode([{"C": "v", "A": 4}]).tolist() == [[2, 0, 1]]
+    assert data.warnings == ["1 rows are left out: the column 'y' of t.csv has no label for them"]
+    assert ("note", "the model gets the labels 1, 2, 3 as 0 to 2") in data.describe()
+
+
+def test_real_clients_get_the_numbers_of_the_simulation() -> None:
+    files = [save("age,city,label\n20,Rome,ill\n40,Bonn,well\n", "s/north.csv")]
+    files.append(save("Label;City;Age\nwell;Rome;30,5\nwell;Wien;70\n", "s/south.csv"))
+    whole = read("s", **WHOLE)
+    merged = Schema.merged(read(file, **WHOLE).schema.to_dict() for file in files)
+    assert (whole.clients, merged.digest) == (["north", "south"], whole.schema.digest)
+    schema = json.loads(json.dumps(merged.to_dict()))
+    south = read(files[1], schema=schema, **WHOLE)
+    for own, simulated in zip(south.arrays(), whole.arrays(client="south"), strict=True):
+        np.testing.assert_allclose(own, simulated)
+    assert south.warnings == ["the column 'label' of s/south.csv has no rows of the classes ill"]
+    with pytest.raises(ValueError, match=r"west\.csv has no column 'city', which the other clients have"):
+        read(save("age,label\n3,ill\n", "s/west.csv"), schema=schema)
+    assert read("s").columns(client="west")["city"].tolist() == [None]
+    with pytest.raises(ValueError, match=r"west\.csv lacks the columns city"):
+        table("s")
+
+
+@pytest.mark.parametrize("path", ["s/{}/{}.csv", "s/{1}/{0}.csv", "s/zip/{}_{}.csv"])
+def test_files_are_clients_and_parts(path: str) -> None:
+    for at, names in enumerate([("c2", "train"), ("c2", "test"), ("c10", "train"), ("c10", "test")]):
+        save(f"a,y\n{at},0.5\n", path.format(*names))
+    data = read("s")
+    assert data.clients == ["c2", "c10"]
+    assert [data.columns(part, at)["a"].item() for at in (0, 1) for part in ("train", "test")] == [0, 1, 2, 3]
+
+
+def test_several_labels_are_lists_or_columns() -> None:
+    expected = [[1, 1], [0, 1], [0, 0]]
+    for source, target in (
+        (save("a,y\n1,sea|sun\n2,sun\n3,\n"), "y"),
+        ({"a": [1, 2, 3], "y": [["sun", "sea"], ["sun"], []]}, "y"),
+        ({"a": [1, 2, 3], "sea": ["Yes", "no", "no"], "sun": [1, 1, 0]}, ["sea", "sun"]),
+    ):
+        data = read(source, target=target, **WHOLE)
+        assert (data.schema.classes, data.arrays()[1].tolist()) == (["sea", "sun"], expected)
+
+
+def test_texts_stay_strings() -> None:
+    save("One, two.\n\nThree\n", "s/a.txt")
+    save("12\n", "s/b.txt")
+    for source in ("s", [["One, two.", "Three"], ["12"]]):
+        data = read(source, **WHOLE)
+        assert data.schema.task == "text"
+        assert [data.arrays(client=at)[0].tolist() for at in (0, 1)] == [["One, two.", "Three"], ["12"]]
+    x, y = read(save('n,say,label\n1,"Good,\nyes",b\n2,Bad,a\n'), text="say", **WHOLE).arrays()
+    assert (x.tolist(), y.tolist()) == (["Good,\nyes", "Bad"], [1, 0])
+
+
+def test_a_file_is_read_once_and_again_when_it_changes() -> None:
+    first = read(save(PLAIN))
+    assert read("t.csv", batch_size=2).parts is first.parts
+    assert read("t.csv", seed=1).source is first.source
+    assert read(save(PLAIN + "Rome,1,2024-01-01,5\n")).size("all") == 4
+
+
+def test_a_large_table_stays_on_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sources, "IN_MEMORY_BYTES", 1000)
+    values = np.random.default_rng(0).random((50, 20_000))
+    tracemalloc.start()
+    try:
+        data = read({f"c{at}": column for at, column in enumerate(values)}, normalize=False)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak < values.nbytes / 2
+    np.testing.assert_allclose(data.arrays("all")[0], values[:-1].T, rtol=1e-6)
