@@ -25,7 +25,7 @@ from roleml.library.data.tables.inputs import Encoder, inputs_of
 from roleml.library.data.tables.source import IMAGE_SUFFIXES, TableSource
 from roleml.library.data.targets import Targets
 
-__all__ = ["Data", "batches", "read", "table"]
+__all__ = ["Data", "batches", "read", "shared", "table"]
 
 logger = logging.getLogger("roleml.data")
 
@@ -194,6 +194,11 @@ def read(source: Any, **options: Any) -> Data:
     return _read(source, options, anew=not isinstance(source, str | os.PathLike))
 
 
+def shared(source: Any, **options: Any) -> Data:
+    """Return data as `read` does, but read an object only once for all clients of a process."""
+    return _read(source, options, anew=False)
+
+
 def batches(
     source: Any, part: str = "train", client: int | str | None = None, seed: int = 0, **options: Any
 ) -> Batches:
@@ -204,7 +209,7 @@ def batches(
     """
     if not isinstance(source, Data):  # else they have their seed
         options["seed"] = seed
-    data = read(source, **options) if client is None else _read(source, options, anew=False)
+    data = (read if client is None else shared)(source, **options)
     return data.batches(part, client)
 
 

@@ -53,6 +53,7 @@ def placed(files: Sequence[Placed], classes: Collection[str] = ()) -> list[Place
     A name in `classes` is neither. Files beside the folders of parts are not returned.
     """
     found = list(_with_parts(files, 0, classes))
+    wrappers = {}
     for part in {each.part for each in found}:
         own = [each.names for each in found if each.part == part and each.names]
         others = {each.names[0] for each in found if each.part != part and each.names}
@@ -62,7 +63,8 @@ def placed(files: Sequence[Placed], classes: Collection[str] = ()) -> list[Place
             if own[0][depth] in kept:
                 break
             depth += 1
-        found = [each._replace(names=each.names[depth:]) if each.part == part else each for each in found]
+        wrappers[part] = depth
+    found = [each._replace(names=each.names[wrappers[each.part] :]) for each in found]
     return sorted(found, key=lambda each: each.file.parts)
 
 

@@ -109,13 +109,21 @@ def _is_source(value: Any, *, among_clients: bool = False) -> bool:
         suffix = re.fullmatch(r"\S+(\.\w+)", value)
         return os.path.exists(value) or bool(suffix and suffix[1].lower() in FORMATS)
     if isinstance(value, tuple | list):
-        return _is_pair(value) if isinstance(value, tuple) else among_clients
+        return (
+            _is_pair(value) and _length(value[0]) == len(value[1])
+            if isinstance(value, tuple)
+            else among_clients
+        )
     if isinstance(value, Mapping):
         return all(
             _is_source(each, among_clients=True) or getattr(each, "shape", ()) for each in value.values()
         )
     dataset = hasattr(value, "__len__") and not hasattr(value, "shape") and not isinstance(value, range)
     return isinstance(value, os.PathLike) or is_frame(value) or dataset
+
+
+def _length(x: Any) -> int:
+    return int(x.shape[0]) if hasattr(x, "shape") else len(x)
 
 
 def _target_columns(y: Any) -> dict[str, Any]:

@@ -132,7 +132,9 @@ class Tally:
             confusion = np.array([[pairs.get((true, said), 0) for said in every] for true in every], int)
             right, samples, predicted = confusion.diagonal(), confusion.sum(axis=1), confusion.sum(axis=0)
         else:
-            confusion = np.array([[[hits[at, true, said] for said in (0, 1)] for true in (0, 1)] for at in every], int)
+            confusion = np.array(
+                [[[hits[at, true, said] for said in (0, 1)] for true in (0, 1)] for at in every], int
+            )
             right, samples, predicted = confusion[:, 1, 1], confusion[:, 1].sum(1), confusion[..., 1].sum(1)
         by_class = {
             "precision": right / np.maximum(predicted, 1),
@@ -145,7 +147,9 @@ class Tally:
             **{name: _mean(values[counted]) for name, values in by_class.items()},
             "auc": _mean([areas[at] for at in counted if at in areas]),
             "confusion": confusion.tolist(),
-            "per_class": {name: values.tolist() for name, values in (by_class | {"samples": samples}).items()},
+            "per_class": {
+                name: values.tolist() for name, values in (by_class | {"samples": samples}).items()
+            },
         }
 
     def _areas(self) -> dict[int, float]:

@@ -9,7 +9,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from roleml.library.federated.evaluation import CLIENTS, MODES, USUAL, Mode, as_number, mode_of, of_part, plain_name
+from roleml.library.federated.evaluation import (
+    CLIENTS,
+    MODES,
+    USUAL,
+    Mode,
+    as_number,
+    mode_of,
+    of_part,
+    plain_name,
+)
 from roleml.library.federated.scores import SCORES
 from roleml.shared.suggestions import did_you_mean
 
@@ -110,7 +119,10 @@ class Goal:
         if self.metric is None:
             return
         (validated,) = of_part("validation", {self.metric: None})
-        value, number = as_number(measured.get(validated, measured.get(self.metric))), progress.rounds_done - 1
+        value, number = (
+            as_number(measured.get(validated, measured.get(self.metric))),
+            progress.rounds_done - 1,
+        )
         if not self.metric.startswith(CLIENTS) or any(name.startswith(CLIENTS) for name in measured):
             progress.last_test = number  # clients do not test in every round
         if not isinstance(value, int | float):

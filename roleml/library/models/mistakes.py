@@ -15,7 +15,8 @@ def wrong_label(label: int, data: Any, option: str = "the size of its last layer
     if classes := getattr(_schema(data), "classes", None):
         where = f"the column {_schema(data).target[0]!r} has" if _schema(data).target else "the data have"
         names = ", ".join(classes[:8]) + ", ..." * (len(classes) > 8)
-        return f"{where} {len(classes)} classes ({names}), and the model has fewer outputs; set {option} to {len(classes)}"
+        count = len(classes)
+        return f"{where} {count} classes ({names}), and the model has fewer outputs; set {option} to {count}"
     larger = f", or set {option} to at least {label + 1}" if label > 0 else ""
     return (
         f"the model has no output for the label {label}; classes count from 0, so read labels such as 1 to 3 "
@@ -25,7 +26,7 @@ def wrong_label(label: int, data: Any, option: str = "the size of its last layer
 
 def wrong_width(given: int, needed: int, data: Any, option: str = "the size of that layer") -> str:
     """Return the message for a layer that gets too many or too few numbers."""
-    text = f"a layer of the model needs {needed} numbers for each sample, and gets {given}; set {option} to {given}"
+    text = f"a layer needs {needed} numbers for each sample, and gets {given}; set {option} to {given}"
     if getattr(schema := _schema(data), "inputs", None):
         return f"{text}, or change 'columns': they give {schema.shape[0]} inputs, with one for each category"
     if len(getattr(schema, "shape", ())) == 3:

@@ -117,7 +117,9 @@ class BaseModelMaintainer(Role):
         return metrics
 
     @Task(expand=True)
-    def evaluate(self, _: RoleInstanceID, update: Any = None, part: str | None = None, scores: Sequence[str] = ()) -> dict[str, Any]:
+    def evaluate(
+        self, _: RoleInstanceID, update: Any = None, part: str | None = None, scores: Sequence[str] = ()
+    ) -> dict[str, Any]:
         """Test a model, and return `{"data_size": 120, "metrics": {...}}`.
 
         If the algorithm gives this role its own model, that model is tested. Otherwise, it is the model with

@@ -111,6 +111,13 @@ def test_other_texts_are_not_templates(value: Any) -> None:
     assert not _is_template(value)
 
 
+def test_numbers_are_replaced_within_a_path() -> None:
+    item = ["sites/$c[1-2]", "$c[1-2]/day$c[5-7]", "a^[0-9]+ $x[1]"]
+    producers = detect_templates(item)
+    assert apply_templates(item, producers) == ["sites/1", "1/day5", item[2]]
+    assert apply_templates(item, producers) == ["sites/2", "2/day6", item[2]]
+
+
 def test_values_are_found_at_any_depth_and_keys_are_not_changed() -> None:
     item = {"a": "$c[1-3]", "b": {"c": ["x", "$a[1,2]"]}, "$c[1]": "plain", "c": ["y", "z", "$c[5-6]"]}
     found: dict[tuple[Any, ...], Any] = {}

@@ -44,7 +44,9 @@ def save(root: Path, folders: str, pixels: Any = GREY, suffix: str = "png") -> P
         ("a/train/* a/test/* b/train/* b/test/*", [36, 4, 40], ["a", "b"]),
     ],
 )
-def test_folders_are_classes_parts_and_clients(tmp_path: Path, folders: str, sizes: Any, clients: Any) -> None:
+def test_folders_are_classes_parts_and_clients(
+    tmp_path: Path, folders: str, sizes: Any, clients: Any
+) -> None:
     data = read(save(tmp_path, folders), size=4)
     assert (data.schema.classes, data.clients) == (["cat", "dog"], clients)
     assert [data.size(part) for part in PARTS] == sizes
@@ -57,7 +59,10 @@ def test_a_class_may_have_the_name_of_a_part(tmp_path: Path, folders: str) -> No
 
 def test_classes_may_be_numbers_and_decide_the_level(tmp_path: Path) -> None:
     dataset = images(save(tmp_path, "2/* 10/*"), classes=[1, 2, 10]).dataset
-    assert {(file.parts[-3], y) for file, y in zip(dataset.files, dataset.y, strict=True)} == {("2", 1), ("10", 2)}
+    assert {(file.parts[-3], y) for file, y in zip(dataset.files, dataset.y, strict=True)} == {
+        ("2", 1),
+        ("10", 2),
+    }
     assert dataset.data.warnings == [f"{tmp_path} has no images of the classes 1"]
     assert "write 'by: folder'" in images(tmp_path).dataset.data.warnings[0]
     assert len(images(tmp_path, by="folder", client="10")) == 16
@@ -87,7 +92,9 @@ def test_floats_beyond_white_need_their_range(tmp_path: Path) -> None:
         read(save(tmp_path, "*", SHADES * 255, "tif"))
 
 
-def test_a_damaged_image_is_named_left_out_and_counted(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_damaged_image_is_named_left_out_and_counted(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     file = save(tmp_path, "*") / "cat" / "2.png"
     file.write_bytes(file.read_bytes()[:50])
     assert sum(len(y) for part in ("train", "test") for _, y in images(tmp_path, part=part)) == 19
@@ -110,9 +117,19 @@ def test_datasets_and_loaders_of_torch_are_sources(tmp_path: Path) -> None:
     x, y = torch.arange(40.0, dtype=torch.float64).reshape(20, 2), torch.arange(20) % 2
     whole = TensorDataset(x, y)
     some = DataLoader(whole, 4, sampler=range(10))
-    for source, size in (((x, y), 20), (whole, 20), (list(whole), 20), (DataLoader(whole, 4, True), 20), (some, 10)):
+    for source, size in (
+        ((x, y), 20),
+        (whole, 20),
+        (list(whole), 20),
+        (DataLoader(whole, 4, True), 20),
+        (some, 10),
+    ):
         got = read(source).arrays("all")
-        assert (got[0].dtype, got[0].tolist(), got[1].tolist()) == (np.float32, x[:size].tolist(), y[:size].tolist())
+        assert (got[0].dtype, got[0].tolist(), got[1].tolist()) == (
+            np.float32,
+            x[:size].tolist(),
+            y[:size].tolist(),
+        )
     np.testing.assert_equal(read(ImageFolder(save(tmp_path, "*"))).arrays(), read(tmp_path).arrays())
 
 

@@ -16,7 +16,7 @@ from roleml.library.data.data import batches, read
 from roleml.library.data.digits import digits
 from roleml.library.data.divisions import Equal
 from roleml.library.data.options import PARTS
-from tests.waiting import wait_until
+from tests.actors import wait_until
 
 X, Y = np.arange(400.0)[:, None], np.arange(400) % 4
 WAYS = [{}, {"alpha": 0.2}, {"classes_per_client": 2}, {"sizes": 1.5}]
@@ -45,8 +45,10 @@ def test_each_sample_has_one_part_and_one_client(way: Any, clients: int, y: Any)
 
 
 def test_a_seed_gives_the_same_shares_on_every_machine() -> None:
-    first = [read((X, Y), clients=5, seed=seed, **way).indices("train", 0).sum() for way in WAYS for seed in (0, 1)]
-    assert list(map(int, first)) == []
+    first = [
+        read((X, Y), clients=5, seed=seed, **way).indices("train", 0).sum() for way in WAYS for seed in (0, 1)
+    ]
+    assert list(map(int, first)) == [12183, 12504, 7758, 26165, 12935, 14901, 1384, 2892]
 
 
 def test_clients_have_their_classes_and_sizes_in_all_parts() -> None:
@@ -77,7 +79,9 @@ def test_data_that_are_apart_stay_apart() -> None:
     np.testing.assert_array_equal(read(pairs[0], test=pairs[1]).arrays("test")[0], X[100:])
 
 
-@pytest.mark.parametrize(("x", "y", "shape"), [([0.5] * 784, [0, 1], (1, 28, 28)), ("To be", [" ", "a"], (5,))])
+@pytest.mark.parametrize(
+    ("x", "y", "shape"), [([0.5] * 784, [0, 1], (1, 28, 28)), ("To be", [" ", "a"], (5,))]
+)
 def test_the_users_of_leaf_are_clients(tmp_path: Path, x: Any, y: Any, shape: Any) -> None:
     for part, count in (("train", 3), ("test", 1)):
         (tmp_path / part).mkdir()

@@ -16,7 +16,9 @@ from roleml.library.data.data import read, table
 from roleml.library.data.schema import Schema
 
 PLAIN = "city,area,sold,price\nKöln,50.5,2024-01-31,1200\nParis,70,2024-02-01,3400.5\nKöln,,2024-03-02,900\n"
-GERMAN = "city;area;sold;price\nKöln;50,5;31.01.2024;1.200\nParis;70;01.02.2024;3.400,5\nKöln;#NV;02.03.2024;900\n"
+GERMAN = (
+    "city;area;sold;price\nKöln;50,5;31.01.2024;1.200\nParis;70;01.02.2024;3.400,5\nKöln;#NV;02.03.2024;900\n"
+)
 COLUMNS = {
     "city": ["Köln", "Paris", "Köln"],
     "area": [50.5, 70, None],
@@ -140,7 +142,11 @@ def test_the_header_is_told_from_the_rows(content: str, names: list[str], rows: 
         ("a;b\n1.234;1\n2.345;0\n", {}, "'1.234' in the column 'a' of .*t.csv .* set 'decimal'"),
         ("a,b\n01/02/2024,1\n", {}, "'01/02/2024' in the column 'a' of .*t.csv .* set 'dates'"),
         ("a,b\nМосква,1\n".encode("cp1251"), {}, "t.csv is neither UTF-8 .* set 'encoding'"),
-        ("a,b\n1,1\n2,0\nca. 3,1\n4,0\n5,1\n", {}, "line 4 of .*t.csv has 'ca. 3' in the column 'a'.*'missing'"),
+        (
+            "a,b\n1,1\n2,0\nca. 3,1\n4,0\n5,1\n",
+            {},
+            "line 4 of .*t.csv has 'ca. 3' in the column 'a'.*'missing'",
+        ),
         ("a,b\nca. 3,x\n1,y\n2,z\n4,u\n", {}, "line 2 of .*t.csv has 'ca. 3'"),
         ("a,b\n" + "".join(f"{i} kg,1\n" for i in range(12)) + "5 g,0", {}, "column 'a' .* units g, kg"),
         ("a,b\n1,1\n2,5,0\n3,1\n4,0\n5,1\n", {}, "line 3 of .*t.csv has 3 cells"),
@@ -194,7 +200,7 @@ def test_real_clients_get_the_numbers_of_the_simulation() -> None:
 def test_files_are_clients_and_parts(path: str) -> None:
     for at, names in enumerate([("c2", "train"), ("c2", "test"), ("c10", "train"), ("c10", "test")]):
         save(f"a,y\n{at},0.5\n", path.format(*names))
-    data = read("s")
+    data = read("s", validation=0)
     assert data.clients == ["c2", "c10"]
     assert [data.columns(part, at)["a"].item() for at in (0, 1) for part in ("train", "test")] == [0, 1, 2, 3]
 

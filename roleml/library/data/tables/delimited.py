@@ -32,6 +32,8 @@ _MARKS = {
 _NOT_WESTERN = re.compile(
     rb"[\x80-\xff]{4}|[\x81\x8d\x8f\x90\x9d]|[\xc0-\xff]{3}|[a-z][\xb3\xb9\xbf\x9f][a-z]"
 )
+#: a cell such as `"Yes" she said` shows that the quotes of a TSV file are a part of its texts
+_QUOTATION = re.compile(r'(^|\t)"[^"\t]+" *[^"\s]')
 
 
 class TextFile:
@@ -99,6 +101,8 @@ def read_delimited(path: Path, options: ReadOptions) -> Grid:
     if len(delimiter) != 1:
         raise ValueError(f"'delimiter' is {delimiter!r}; write one character, or 'tab'")
     escaped = any(re.search(r'\\"\w', line) for line in top)
+    with closing(file.lines()) as lines:
+        literal = delimiter == "\t" and any(map(_QUOTATION.search, lines))
 
     def rows() -> Rows:
         with closing(file.lines()) as lines:
@@ -109,6 +113,7 @@ def read_delimited(path: Path, options: ReadOptions) -> Grid:
                 delimiter=delimiter,
                 escapechar="\\" if escaped else None,
                 skipinitialspace=True,
+                quoting=csv.QUOTE_NONE if literal else csv.QUOTE_MINIMAL,
                 strict=True,
             )
             line = 1

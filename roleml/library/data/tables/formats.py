@@ -100,7 +100,7 @@ def _frame(frame: Any) -> Grid:
     slices = [slice(begin, begin + step) for begin in range(0, sizes.pop(), step)]
     grid = Grid("the table", unique_names(names), lambda: _numbered(map(block, slices)))
     types = zip(grid.names, getattr(frame, "dtypes", ()), strict=False)
-    grid.categories = [*labels, *(name for name, kind in types if str(kind).lower().startswith("categor"))]
+    grid.categories = {name: [] for name, kind in types if str(kind).lower().startswith("categor")} | labels
     return grid
 
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.sources import key_of, tidy
-from roleml.library.data.tables.values import UNKNOWN, is_value
+from roleml.library.data.tables.values import UNKNOWN, is_value, number_of
 
 __all__ = ["Chunk", "Grid", "Rows", "chunk_rows", "grid_of_rows", "unique_names"]
 
@@ -34,8 +34,8 @@ class Grid:
     chunks: Callable[[], Iterator[Chunk]]
     #: the delimiter, which is a hint for the decimal sign
     delimiter: str = ","
-    #: the columns that are categories by their type
-    categories: Sequence[str] = ()
+    #: the columns that are categories by their type, with their order if the type defines it
+    categories: dict[str, list[str]] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
 
     def note(self, text: str) -> None:
@@ -104,7 +104,10 @@ def _find_header(top: Sequence[Row], options: ReadOptions) -> tuple[int | None, 
 
     def is_data(at: int) -> bool:
         full = len(rows[at]) >= usual
-        return full and all(values(at)) and not _counts_up(rows[at], typed, rows[at + 1 : at + 3])
+        names = _counts_up(rows[at], typed, rows[at + 1 : at + 3]) or _stands_out(
+            rows[at], typed, rows[at + 1 :]
+        )
+        return full and all(values(at)) and not names
 
     first = next(filter(is_data, range(len(rows))), len(rows) - 1)
     wanted = {key_of(name) for name in listed(options.target) if not is_value(str(name))}
@@ -116,17 +119,15 @@ def _find_header(top: Sequence[Row], options: ReadOptions) -> tuple[int | None, 
     ]
     found = [at for at in named if 2 * len(rows[at]) > usual] or above
     if not found:
-        return None, next(at for at in range(len(rows)) if len(top[at][1]) >= usual and any(values(at)))
+        return None, next((at for at in range(first) if len(top[at][1]) >= usual and any(values(at))), first)
     header = max(found, key=lambda at: min(usual, len(set(rows[at].values()))))
     if not typed and len(rows) > 9 and not named:
         repeated = (any(row.get(at) == cell for row in lower) for at, cell in rows[header].items())
-        if 2 * sum(repeated) >= len(rows[header]) and rows[header] not in lower:
+        if 2 * sum(repeated) >= len(rows[header]):
             return None, header
     below = header + 1
-    units = (
-        below < first
-        and not any(values(below))
-        and not any(row.get(at) == cell for row in lower for at, cell in rows[below].items())
+    units = below < first and all(
+        at in typed and not re.search(r"\b\d", cell) for at, cell in rows[below].items()
     )
     return header, below + units
 
@@ -141,6 +142,14 @@ def _counts_up(row: dict[int, str], typed: set[int], following: Sequence[dict[in
     fractions = not all(other.get(at, "0").isdecimal() for other in following for at in typed)
     plausible = 1900 < first < 2100 or (first <= 1 and (fractions or len(cells) > 3))
     return counts and plausible and not any(_counts_up(other, typed, ()) for other in following)
+
+
+def _stands_out(row: dict[int, str], typed: set[int], following: Sequence[dict[int, str]]) -> bool:
+    """Tell whether a row has rising numbers, such as wavelengths, beside words that are not categories."""
+    numbers = [number_of(cell)[0].get(".", 0) for at, cell in row.items() if at in typed]
+    words = [(cell, {other.get(at) for other in following}) for at, cell in row.items() if at not in typed]
+    new = all(cell not in below and 5 * len(below) <= len(following) > 0 for cell, below in words)
+    return bool(words) and new and len(numbers) > 1 and numbers == sorted(set(numbers))
 
 
 def _body(rows: Iterable[Row], header: list[str] | None, grid: Grid) -> Iterator[Row]:
@@ -169,4 +178,4 @@ def _body(rows: Iterable[Row], header: list[str] | None, grid: Grid) -> Iterator
 
 
 def _is_total(cells: list[str]) -> bool:
-    return any(map(_TOTAL.fullmatch, cells))
+    return any(map(_TOTAL.fullmatch, cells[:3] + cells[-1:]))

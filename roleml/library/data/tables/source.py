@@ -90,6 +90,7 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     if not target and options.target is None and "text" not in (options.task, schema.get("task")):
         target = _guess_target(source, [name for name in free if name not in chosen + files], bool(text))
     source.target, source.labels = target, _labels(table, target)
+    source.classes = grids[0].categories.get(target[0]) if len(target) == 1 else None
     if files:
         return _images(source, files[0], pieces, options)
     source.inputs = [name for name in chosen if name not in target] or _guess_inputs(source, free)

@@ -132,11 +132,12 @@ class Table:
             rows.add(block.tobytes())
 
     def _join_spellings(self, name: str, column: Column) -> None:
-        """Read `Paris` and `paris` as the more frequent one. Codes such as `a`, `A` and `xY` stay apart."""
+        """Read `Paris`, `paris` and `Paris.` as the most frequent one. The codes `a` and `A` stay apart."""
         alike = defaultdict(list)
         for word in column.codes:
             usual = word in (word.lower(), word.upper(), word.title(), word.capitalize())
-            alike[word.lower() if usual and (len(word) > 2 or word.lower() == "no") else word].append(word)
+            key = word.lower() if usual and (len(word) > 2 or word.lower() == "no") else word
+            alike[key.removesuffix(".")].append(word)
         meant = {}
         for key, words in alike.items():
             best = key if key in ("true", "false") else max(sorted(words), key=column.counts.__getitem__)

@@ -46,7 +46,9 @@ def default_xy_test(
     return {**({"accuracy": correct / classified} if classified else {}), **mean.metrics()}
 
 
-def default_xy_scores(module: nn.Module, criterion: nn.Module, x: Any, device: torch.device | str) -> torch.Tensor:
+def default_xy_scores(
+    module: nn.Module, criterion: nn.Module, x: Any, device: torch.device | str
+) -> torch.Tensor:
     """Return probabilities, or the numbers of a regression. The loss tells what the outputs mean.
 
     With a loss of one's own, several outputs are classes.
