@@ -15,6 +15,7 @@ from roleml.library.federated.aggregator import (
     MERGER_HINT,
     CollectiveAggregator,
     WeightedCollectiveAggregator,
+    objection_to_sum,
 )
 from roleml.library.federated.algorithm import Algorithm, make_algorithm
 from roleml.library.federated.clients import CLIENT
@@ -31,7 +32,7 @@ from roleml.library.mergers.robust import (
 )
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.updates.pipeline import Pipeline
-from roleml.library.updates.step import Cohort
+from roleml.library.updates.step import Cohort, Stage
 from roleml.shared.collections.merger import KeyValueMerger, ValueMerger
 from roleml.shared.suggestions import did_you_mean
 
@@ -87,7 +88,17 @@ class _Rounds:
         self._check_algorithm(coordinator.algorithm)
         self._check_updates(coordinator.updates)
         self._check_delay(coordinator.updates)
+        self._check_rounding(coordinator.updates)
         self._check_tests(coordinator)
+
+    def _check_rounding(self, pipeline: Pipeline) -> None:
+        """Warn if a step loses precision for nothing."""
+        for spec in pipeline.specs if pipeline.secure else ():
+            if spec.cls.stage == Stage.ROUND:
+                text = (
+                    f"{spec.name!r} saves no bytes before 'secure-sum'; give that step fewer 'bits' instead"
+                )
+                self._check.warn((*self._coordinator.path, "options", "updates"), text, Code.ROUNDS)
 
     def _check_delay(self, pipeline: Pipeline) -> None:
         """Warn if the server's optimiser amplifies changes that arrive many rounds late."""
@@ -117,6 +128,9 @@ class _Rounds:
                     aggregator, f"{cls.__name__} {'needs' if weighted else 'takes no'} weights; {MERGER_HINT}"
                 )
                 return False
+        if coordinator.updates.secure and (text := objection_to_sum(cls)):
+            self._error(aggregator, text)
+            return False
         if coordinator.updates.private and not issubclass(cls, ArrayDictAverager | WeightedArrayDictAverager):
             text = f"noise protects clients in a mean, and the merger is {cls.__name__}; use 'average'"
             self._error(aggregator, text)

@@ -53,6 +53,8 @@ def register(actions: Any) -> None:
     )
     add("--users", type=Path, metavar="FILE", default=Path(DEFAULT_USERS),
         help="password file (default: %(default)s)")  # fmt: skip
+    add("--keys", type=Path, metavar="FOLDER",
+        help="also write the keys with which clients sign in secure sums; existing ones are kept")  # fmt: skip
     add(
         "--observer",
         metavar="NAME",
@@ -62,7 +64,7 @@ def register(actions: Any) -> None:
         "for the management pages",
     )
     add("--rotate", metavar="NAME", action="append", default=[],
-        help="give this actor or observer a new password")  # fmt: skip
+        help="give this actor or observer a new password, and a new key in --keys")  # fmt: skip
     add("--remove", metavar="NAME", action="append", default=[],
         help="delete the user and the password of a former actor or observer")  # fmt: skip
     add(
@@ -104,6 +106,8 @@ def run(arguments: argparse.Namespace) -> int:
     at_broker = users_at_broker(arguments, provision)
     former = former_actors(provision, [*known, *at_broker])
     check_removed(arguments, provision, former)
+    if arguments.keys is not None:
+        write_signing_keys(arguments, members)
     if not arguments.certificates:
         remember(arguments, provision, known)
     if arguments.apply is not None:
@@ -223,6 +227,25 @@ def remember(arguments: argparse.Namespace, provision: Provision, known: dict[st
     write_passwords(file, kept | passwords)  # even without new passwords, to restrict who can read the file
     new = len(passwords.items() - known.items())
     note(f"passwords of {len(passwords)} actors, {new} of them new, are in {file}")
+
+
+def write_signing_keys(arguments: argparse.Namespace, members: Members) -> None:
+    """Give each actor a key for secure sums, and say where the files belong."""
+    from roleml.library.secure.messages import require_cryptography
+
+    folder, actors = arguments.keys, [actor for actor in members.actors if actor not in arguments.observer]
+    try:
+        require_cryptography()
+        from roleml.library.secure.identity import PUBLIC, write_keys
+
+        new = write_keys(folder, actors, arguments.rotate, arguments.remove)
+    except (OSError, ValueError, ModuleNotFoundError) as e:
+        raise CommandError(f"cannot write --keys {folder}: {e}") from e
+    note(
+        f"signing keys of {len(actors)} actors, {len(new)} of them new, are in {folder}. Give each client "
+        f"{PUBLIC} and its own NAME.key, in the folder that its ROLEML_KEYS names. Keep the .key files from "
+        "the server and from the broker's administrator"
+    )
 
 
 def environment(arguments: argparse.Namespace, members: Members, provision: Provision) -> str:

@@ -28,7 +28,7 @@ from roleml.library.updates.merger import UnpackingMerger
 from roleml.library.updates.pipeline import Pipeline
 from roleml.shared.collections.merger import DictKeyValueMerger, as_kv_merger
 
-__all__ = ["CollectiveAggregator", "WeightedCollectiveAggregator"]
+__all__ = ["CollectiveAggregator", "WeightedCollectiveAggregator", "objection_to_sum"]
 
 #: the channels of trainers that `aggregate` uses by default
 TRAIN, DATA_SIZE = "train", "get-data-size"
@@ -38,6 +38,17 @@ MERGER_HINT = (
     "use the class 'weighted-aggregator' for the merger 'weighted-average', and 'aggregator' for mergers "
     "without weights"
 )
+
+
+def objection_to_sum(merger: type) -> str:
+    """Return why a merger cannot work with the sum of the models, or an empty string if it can."""
+    for mean in (ArrayDictAverager, WeightedArrayDictAverager):
+        if all(getattr(merger, name, None) is getattr(mean, name, None) for name in ("push", "_push")):
+            return ""
+    return (
+        f"the merger {merger.__name__} needs single updates, which 'secure-sum' hides; use 'average' or "
+        "'weighted-average'"
+    )
 
 
 class CollectiveAggregator(Role):
@@ -79,6 +90,8 @@ class CollectiveAggregator(Role):
         self.updates = Pipeline(updates)
         if self.updates.private:
             raise ValueError("noise needs rounds: use a coordinator, and give it the option 'updates'")
+        if self.updates.secure:
+            raise ValueError("'secure-sum' needs rounds: use a coordinator, and give it the option 'updates'")
         self._sources: list[RoleInstanceID] = []
         #: the weights of the models that have arrived
         self._weights: dict[RoleInstanceID, float] = {}
@@ -192,6 +205,26 @@ class CollectiveAggregator(Role):
             merger.push(source, update)
             self._sources.append(source)
         return {"weight": used}
+
+    @Service(expand=True)
+    def weighting(self, _: RoleInstanceID) -> float | None:
+        """Return the largest weight of a source in this round's mean, or None if the mean has no weights.
+
+        Raises:
+            CallerError: this role needs single models, so that `add-mean` cannot replace `add`.
+        """
+        own = type(self).add is not CollectiveAggregator.add
+        own |= getattr(self._merger, "weights", self._weights) is not self._weights
+        self.require(not own, f"{self.id} has its own 'add' or weights, for updates that 'secure-sum' hides")
+        self.require(not (text := objection_to_sum(type(self._merger))), text)
+        return self.max_weight if isinstance(self._merger, WeightedArrayDictAverager) else None
+
+    @Service(expand=True)
+    def add_mean(self, caller: RoleInstanceID, sources: Sequence[RoleInstanceID], update: Any) -> None:
+        """Take the mean of the models of all sources, in place of the single models."""
+        self._weights[caller], self._sources = 1.0, list(sources)
+        merger: Any = as_kv_merger(self._merger)
+        merger.push(caller, update)
 
     @Service(expand=True)
     def merge(self, _: RoleInstanceID) -> Any:

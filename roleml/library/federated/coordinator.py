@@ -36,6 +36,7 @@ from roleml.library.federated.neighbours import Neighbours
 from roleml.library.federated.round import Round, sizes
 from roleml.library.federated.schedules import Schedule, ScheduledNumber
 from roleml.library.federated.stopping import Goal, Progress
+from roleml.library.federated.summed import SummedMerging
 from roleml.library.models.bases import TestableModel
 from roleml.library.models.parameters import size_of
 from roleml.library.updates.pipeline import Pipeline
@@ -170,7 +171,8 @@ class FLCoordinator(Role):
         self._tests = Passes()
         self._clients = Clients(self)
         self._neighbours = Neighbours(self)
-        self._merging = Merging(self, self._neighbours, self.algorithm, self.updates, late_weight)
+        merging = SummedMerging if self.updates.secure else Merging
+        self._merging = merging(self, self._neighbours, self.algorithm, self.updates, late_weight)
         #: the answers of this round, of the previous one, and of the last tests at the clients
         self._answers, self._late = Answers(self, TRAIN), Answers(self, TRAIN)
         self._evaluations = Answers(self, EVALUATE)
@@ -211,6 +213,8 @@ class FLCoordinator(Role):
         self._clients.record(client, change)
         for answers in (self._answers, self._late, self._evaluations):
             answers.record(client, change)
+        if self._merging.sums:
+            self._merging.sums.record(client, change)
 
     @Task(expand=True, checkpoint=True)
     def run(
@@ -312,7 +316,8 @@ class FLCoordinator(Role):
     def _round(self, this: Round, key: str) -> None:
         """Let clients train the model, and make the next model from their updates."""
         began_s = time.perf_counter()
-        key = key if self.keeps_checkpoints else ""
+        # a stored receipt is of no use: the secrets of a sum do not outlive a process
+        key = key if self.keeps_checkpoints and not self.updates.secure else ""
         self._late, self._answers = self._answers, Answers(self, TRAIN, key=key, waits=self._waits)
         self._merging.begin(this)
         with self._late:  # on exit, cancels the calls of the previous round that still have no answer
@@ -328,11 +333,12 @@ class FLCoordinator(Role):
                     self._take(answer, this)
                     if len(this.answers) >= this.enough:
                         break
-                if len(this.answers) >= this.cohort.at_least or not (more or self._answers.missing):
+                ends = len(this.answers) >= this.cohort.at_least or not (more or self._answers.missing)
+                if ends and self._merging.complete(this):
                     break
             self._take_late(this)
         if this.failed and not (this.answers or this.late_answers):
-            raise self._failure(this)
+            raise self._failure(this) from this.first_error
         clients = self._clients.all() - self._merging.empty
         self.algorithm.clients = clients - (set() if self._waits else self._clients.away())
         self.model().set_params(self._merging.next_model(this, len(clients)))
@@ -404,6 +410,11 @@ class FLCoordinator(Role):
         """
         poisson = self.sampling == "poisson"
         wanted, enough, at_least = sizes(clients, self.enough, self.at_least, known, poisson=poisson)
+        if (secure := self.updates.secure) and (at_least := max(at_least, secure.threshold)) > enough:
+            name = "enough" if enough < wanted else "clients"
+            raise ValueError(
+                f"{name!r} allows {enough} in a round, and 'secure-sum' needs {at_least} clients"
+            )
         return Cohort(self, known, wanted, at_least, rounds, clients if poisson else None), enough
 
     def _select(self, this: Round) -> list[RoleInstanceID]:
@@ -434,7 +445,7 @@ class FLCoordinator(Role):
             if done >= self._clients.all() | set(selected):
                 if len(this.answers) + len(this.empty) >= this.cohort.at_least:
                     return []  # the others have no samples
-                raise self._failure(this)
+                raise self._failure(this) from this.first_error
             deadline.report(self.logger, "round %d is waiting for clients to return", this.number)
             self._clients.wait(arrivals)
 

@@ -15,6 +15,7 @@ from roleml.library.federated.answers import Answer
 from roleml.library.federated.evaluation import as_number, failed_loss, sample_count
 from roleml.library.federated.neighbours import Neighbours
 from roleml.library.federated.round import Round
+from roleml.library.federated.sums import SecureSums
 from roleml.library.models.arrays import named
 from roleml.library.models.entries import Entries, in_form, integers_in
 from roleml.library.models.parameters import fitted, is_unchanged, moved, size_of
@@ -36,6 +37,8 @@ class Merging:
         self._role, self._neighbours = role, neighbours
         self._algorithm, self._updates, self._late_weight = algorithm, updates, late_weight
         self.entries = Entries()
+        self.sums: SecureSums | None = None
+        """The secure sums of the role, if the clients reveal values only in them."""
         #: the clients without samples that the log has named
         self._named: set[Any] = set()
         self.empty: set[RoleInstanceID] = set()
@@ -81,8 +84,8 @@ class Merging:
                 weight = 1.0 if self._updates.private else rest["data_size"]
                 rest["weight"] = self._neighbours.add(client, merged, weight)
         except (ValueError, RoleInteractionError) as error:
-            this.failed[client] = str(error)
-            self._role.logger.warning("round %d continues without %s: %s", this.number, client, error)
+            this.first_error = this.first_error or error
+            self._fail(client, str(error), this)
             return False
         this.lost.discard(client)
         this.nbytes += nbytes
@@ -96,6 +99,14 @@ class Merging:
             this.forms = integers_in(merged, this.forms)
         (this.late_answers if late else this.answers)[client] = rest
         return True
+
+    def complete(self, this: Round) -> bool:
+        """End the merging of a round that has enough answers. Return False if it has to begin again."""
+        return True
+
+    def _fail(self, client: RoleInstanceID, reason: str, this: Round) -> None:
+        this.failed[client] = reason
+        self._role.logger.warning("round %d continues without %s: %s", this.number, client, reason)
 
     def _is_own(self, answer: Mapping[str, Any]) -> bool:
         """Tell whether an answer is not a model, but something that a merger of one's own understands."""

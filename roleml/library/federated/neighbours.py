@@ -11,7 +11,7 @@ from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
-from roleml.core.role.exceptions import ChannelNotFoundError
+from roleml.core.role.exceptions import CallerError, ChannelNotFoundError
 from roleml.core.role.types import ErrorHandlingStrategy
 from roleml.shared.shares import share_of
 
@@ -122,6 +122,20 @@ class Neighbours:
         args = {"source": client, "weight": weight}
         used = self._role.call(AGGREGATOR, "add", args, {"update": update})
         return float(used["weight"]) if isinstance(used, Mapping) and "weight" in used else weight or 1.0
+
+    def weighting(self) -> float | None:
+        """Return the largest weight of a client in a secure sum, or None if all clients count the same."""
+        text = "'secure-sum' needs one of the library's aggregators, which can merge a sum"
+        self._role.require(self._only_aggregate is None, f"{text}, and {self._only_aggregate}")
+        try:
+            found: float | None = self._role.call(AGGREGATOR, "weighting")
+        except ChannelNotFoundError as error:
+            raise CallerError(text) from error
+        return found
+
+    def add_mean(self, clients: Collection[RoleInstanceID], update: Any) -> None:
+        """Give the aggregator the mean of all models of a round."""
+        self._role.call(AGGREGATOR, "add-mean", {"sources": list(clients)}, {"update": update})
 
     def merge(self) -> Any:
         """Return the model merged from those added since `begin`."""

@@ -77,6 +77,8 @@ class Round:
     forms: dict[str, Any] | None = None
     #: clients whose training failed or whose answer cannot be merged, with the reason
     failed: dict[RoleInstanceID, str] = field(default_factory=dict)
+    #: the first of these errors, with the client's traceback
+    first_error: Exception | None = None
 
     #: the size of the parameters that were transferred, to the clients and back
     nbytes: int = 0
@@ -84,6 +86,8 @@ class Round:
     update_nbytes: int = 0
     #: the duration, without the tests
     seconds: float = 0.0
+    #: with secure sums: the number of samples and the mean metrics of the clients' training
+    training: dict[str, float] = field(default_factory=dict)
     #: the result of the server's test, if there is one
     result: dict[str, Any] | None = None
     #: the results of the tests at the clients, if they tested the model
@@ -117,4 +121,4 @@ class Round:
         failed = {str(client): reason for client, reason in self.failed.items()}
         why = {"failed": failed} if failed else {}
         transferred = {"bytes": self.nbytes, "update_bytes": self.update_nbytes}
-        return {**self.measured, **named, **why, "seconds": self.seconds, **transferred}
+        return {**self.training, **self.measured, **named, **why, "seconds": self.seconds, **transferred}

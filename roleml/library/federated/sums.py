@@ -87,8 +87,16 @@ class SecureSums:
         self._exchange(channel, dict.fromkeys(clients, message), answers.__setitem__, total)
         return self._add_up(answers, like, total)
 
-    def add_up(self, receipts: Mapping[RoleInstanceID, Any], like: Mapping[str, Any] | None = None) -> Total:
+    def add_up(
+        self,
+        receipts: Mapping[RoleInstanceID, Any],
+        like: Mapping[str, Any] | None = None,
+        *,
+        at_least: int = 0,
+    ) -> Total:
         """Return the sum of the values that clients hold. Clients without arrays `like` these are left out.
+
+        `at_least` raises the threshold for this sum.
 
         Raises:
             TooFewClientsError: too many clients have left. For another sum, they must hold new values.
@@ -96,9 +104,11 @@ class SecureSums:
         """
         nbytes = _size(list(receipts.values()))
         answers = {str(client): receipt for client, receipt in receipts.items()}
-        return self._add_up(answers, like, Total(nbytes=nbytes, received_nbytes=nbytes))
+        return self._add_up(answers, like, Total(nbytes=nbytes, received_nbytes=nbytes), at_least)
 
-    def _add_up(self, answers: Mapping[str, Any], like: Mapping[str, Any] | None, total: Total) -> Total:
+    def _add_up(
+        self, answers: Mapping[str, Any], like: Mapping[str, Any] | None, total: Total, at_least: int = 0
+    ) -> Total:
         receipts, wanted = {}, fields_of(like or {})
         for name, answer in answers.items():
             try:
@@ -106,7 +116,7 @@ class SecureSums:
             except ValueError as error:
                 total.failed[RoleInstanceID.of(name)] = str(error)
         try:
-            self._run(receipts, total)
+            self._run(receipts, max(self.threshold, at_least), total)
         except TooFewClientsError as error:
             error.lost, error.failed, error.nbytes = total.lost, total.failed, total.nbytes
             raise
@@ -115,11 +125,11 @@ class SecureSums:
             total.failed.pop(client, None)
         return total
 
-    def _run(self, receipts: Mapping[str, Receipt], total: Total) -> None:
+    def _run(self, receipts: Mapping[str, Receipt], threshold: int, total: Total) -> None:
         require_cryptography()
         from roleml.library.secure.server import ServerSide
 
-        server, warn = ServerSide(receipts, self.threshold), partial(warn_once, self._role.logger)
+        server, warn = ServerSide(receipts, threshold), partial(warn_once, self._role.logger)
         if not server.signed:
             warn(UNSIGNED)
         if rare := {each for receipt in receipts.values() for each in receipt.fields} - {*server.plan.fields}:

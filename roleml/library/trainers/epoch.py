@@ -6,6 +6,7 @@ import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextvars import ContextVar
 from functools import cached_property
 from typing import Any, cast
 
@@ -24,8 +25,12 @@ from roleml.library.federated.algorithm import (
     make_algorithm,
     name_of,
 )
+from roleml.library.federated.evaluation import as_number, failed_loss
 from roleml.library.models.arrays import named
 from roleml.library.models.entries import Entries
+from roleml.library.secure.means import metric_terms
+from roleml.library.secure.messages import Receipt
+from roleml.library.secure.role import KEYS, Held, Summand
 from roleml.library.trainers.base import BaseModelMaintainer
 from roleml.library.trainers.memory import Memory
 from roleml.library.trainers.planner import FixedTrainingPlanner, TrainingPlanner
@@ -35,8 +40,10 @@ from roleml.shared.importing import as_class
 
 __all__ = ["EpochTrainer", "FixedTrainingPlanner", "TrainingPlanner"]
 
+_within_sum = ContextVar("within_sum", default=False)
 
-class EpochTrainer(BaseModelMaintainer):
+
+class EpochTrainer(BaseModelMaintainer, Summand):
     """A trainer that trains `model` on `dataset`, epoch by epoch, with the hyperparameters of `planner`.
 
     A subclass may override `train` or `train2`. Coordinators get the answer of either.
@@ -125,7 +132,8 @@ class EpochTrainer(BaseModelMaintainer):
     def _data_size(self, caller: RoleInstanceID) -> int:
         """Return the number of samples for a server, or 1 if it is unknown."""
         if type(self).get_data_size is not EpochTrainer.get_data_size:
-            return self.get_data_size(caller, {}, {})  # type: ignore[call-arg]  # as a handler
+            with self._for_sum():
+                return self.get_data_size(caller, {}, {})  # type: ignore[call-arg]  # as a handler
         if (size := self._count_samples()) is not None:
             return size
         if not self._warned_of_size:
@@ -180,7 +188,7 @@ class EpochTrainer(BaseModelMaintainer):
         """
         nothing: dict[str, Any] = {"update": None, "data_size": 0, "metrics": {}}
         with self.lock:
-            self.updates.prepare(caller, updates)  # a protected client does not tell that it has no samples
+            self._prepare(caller, updates)  # a protected client does not tell that it has no samples
             if count_samples(self.dataset()) == 0 and not self.private:
                 return nothing
         answer = self._take_part(caller, num_epochs, algorithm, updates, update, state, options)
@@ -199,7 +207,7 @@ class EpochTrainer(BaseModelMaintainer):
         with self.lock:
             algorithm, model = self._use(spec), self.model()
             algorithm.require_hooks(type(model))
-            self.updates.prepare(caller, steps)
+            self._prepare(caller, steps)
             self.round_memory().updates = self.updates.pipeline
             # a server that sends these parameters will do so again
             self.replaced_params = frozenset() if update is None else self._receive(caller, update)
@@ -213,6 +221,11 @@ class EpochTrainer(BaseModelMaintainer):
             )
             if isinstance(update, Mapping) and isinstance(trained, Mapping):
                 trained = self._complete(trained, update, model)
+            if self.updates.summed:
+                self.require(
+                    told is None, f"'secure-sum' cannot hide the state of {algorithm.spec['type']!r}"
+                )
+                return {"update": self._hold_update(caller, trained, update, local.metrics), "data_size": 1}
             packed = self.updates.pack(trained, update)
             answer = {"update": packed, **({"algorithm": spec["type"]} if spec else {})}
             if self.private:
@@ -221,6 +234,40 @@ class EpochTrainer(BaseModelMaintainer):
                 self.metrics.log(self.current_epoch + 1, **self.updates.metrics)
             answer |= {"data_size": self._data_size(caller), "metrics": local.metrics}
             return answer if told is None else {**answer, "state": told}
+
+    def _prepare(self, caller: RoleInstanceID, steps: Sequence[Mapping[str, Any]] | None) -> None:
+        self.require(
+            not self.has_keys or any(step["name"] == "secure-sum" for step in steps or ()),
+            f"{self.id} has signing keys ({KEYS}), so it sends no single updates; add secure-sum to the "
+            f"option 'updates' of {caller}",
+        )
+        self.updates.prepare(caller, steps)
+
+    def _hold_update(
+        self, caller: RoleInstanceID, trained: Any, update: Any, metrics: Mapping[str, Any]
+    ) -> Receipt:
+        """Keep the update, the number of samples and the metrics for a secure sum."""
+        self.require(update is not None, "'secure-sum' needs the server's model in the payload 'update'")
+        pipeline, samples = self.updates.pipeline, 1 if self.private else self._data_size(caller)
+        assert pipeline.secure is not None
+        terms = pipeline.terms(trained, update, self, samples)
+        if not self.private:
+            if failed_loss({"loss": as_number(metrics.get("loss"))}):
+                raise ValueError("the loss of its training is not finite")
+            terms |= metric_terms(samples, metrics)
+        return self.hold(caller, terms, bits=pipeline.secure.bits, threshold=pipeline.secure.threshold)
+
+    @contextmanager
+    def _for_sum(self) -> Iterator[None]:
+        """Let this role call its own handlers, which a subclass may override, for the terms of a sum."""
+        token = _within_sum.set(True)
+        try:
+            yield
+        finally:
+            _within_sum.reset(token)
+
+    def _held(self) -> Held:
+        return self.round_memory()
 
     def _complete(self, trained: Mapping[str, Any], update: Mapping[str, Any], model: Any) -> dict[str, Any]:
         """Return an algorithm's update with all names that the server has sent.
@@ -250,6 +297,11 @@ class EpochTrainer(BaseModelMaintainer):
     @property
     def private(self) -> bool:
         return self.updates.private
+
+    def require_public(self) -> None:
+        super().require_public()
+        summed = (self.updates.summed or self.has_keys) and not _within_sum.get()
+        self.require(not summed, f"{self.id} protects its data, and reveals values only in secure sums")
 
     @property
     def _algorithm(self) -> Algorithm:
@@ -296,7 +348,7 @@ class EpochTrainer(BaseModelMaintainer):
             ):
                 result = model.train(data, **hyperparams)
             metrics = {f"{prefix}{name}": value for name, value in result.items()}
-            told = {} if self.private else metrics
+            told = {} if self.private or self.updates.summed else metrics
             self.metrics.log(self.current_epoch + 1, **{**told, "seconds": time.perf_counter() - began_s})
             self.logger.info("epoch %d: %s", self.current_epoch, told)
             self.epoch_completed.emit(args={**told, "epoch": self.current_epoch})
@@ -312,7 +364,7 @@ def _train2_by_train(self: EpochTrainer, caller: RoleInstanceID, args: Args, pay
             f"{self.id} has a 'train' of its own, which cannot use the option {name!r} of {caller}; remove "
             "that option, or override 'train2' instead",
         )
-    self.updates.prepare(caller, None)
+    self._prepare(caller, None)
     options = {**args, **payloads}
     update = options.pop("update", None)
     if self.dataset.implemented and count_samples(self.dataset()) == 0 and not self._data_size(caller):

@@ -18,6 +18,7 @@ class Delta(Step):
     """
 
     stage: ClassVar[Stage] = Stage.CHANGE
+    summable: ClassVar[bool] = True
 
     def encode(self, values: Array, transfer: Transfer) -> tuple[Array, Any]:
         change = values - transfer.layout.row

@@ -27,6 +27,7 @@ class Clip(Step):
     """
 
     stage: ClassVar[Stage] = Stage.CLIP
+    summable: ClassVar[bool] = True
 
     def __init__(self, norm: float, quantile: float | None = None) -> None:
         """

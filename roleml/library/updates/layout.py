@@ -30,6 +30,7 @@ class Layout:
     def __init__(self, model: Any, untrained: Mapping[str, Kind] | None = None) -> None:
         """``untrained`` has the kind of each entry with floats that are not trained: see `Entries`."""
         self.model = model
+        self._kinds = untrained or {}
         self._whole = Entries(untrained).without_form(model)
         self._in_row = list(_in_row(self._formed(model), untrained or {}))
         row = self._row_leaves(model)
@@ -51,6 +52,14 @@ class Layout:
     def others(self) -> list[Any]:
         """The values of the known model that are sent beside a row."""
         return self._beside(self.model)
+
+    def untrained(self) -> Iterator[tuple[str, Kind, Any]]:
+        """Yield a name, the kind and the known value for those `others` that have a fixed form, in order."""
+        in_row, formed = iter(self._in_row), self._formed(self.model)
+        for name, value in (named(formed) or {"": formed}).items():
+            for i, leaf in enumerate(leaves(value)):
+                if not next(in_row):
+                    yield f"{name}[{i}]" if i else name, self._kinds.get(name, "other"), leaf
 
     def split(self, params: Any) -> tuple[Array, list[Any]]:
         """Return the row of other parameters, and the values that are sent beside it.

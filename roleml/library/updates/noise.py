@@ -36,6 +36,7 @@ class Noise(Step):
     """
 
     stage: ClassVar[Stage] = Stage.NOISE
+    summable: ClassVar[bool] = True
     private: ClassVar[bool] = True
 
     def __init__(
@@ -57,7 +58,7 @@ class Noise(Step):
                 `clients` also from the server.
             together: if the clients add the noise, the number of clients whose sum has all of it. With 1,
                 each update is protected alone. Otherwise, epsilon is for those who see only the models, and
-                not for the server, which gets single updates with less noise.
+                not for the server, which gets single updates with less noise, unless `secure-sum` follows.
         """
         if at not in ("server", "clients"):
             raise ValueError(f"'at' is {at!r}; write server or clients")
@@ -90,6 +91,7 @@ class Noise(Step):
             )
         clip.enforced = self.at == "server"
         self._clip, self._clip_position = clip, list(steps).index(clip)
+        self._summed = steps[-1].stage == Stage.SUM
 
     @property
     def _alone(self) -> bool:
@@ -186,7 +188,7 @@ class Noise(Step):
             return "a client is never selected"
         if self.at == "server":
             return "the updates of a client do not count"
-        if self.together == 1:
+        if self.together == 1 or self._summed:
             return "a client has other data"
         return "a client has other data, for those who see only the models, and not the single updates"
 
@@ -219,6 +221,11 @@ class Noise(Step):
         self._accountant.add(multiplier, seen, cohort.probability)
         cohort.metrics["epsilon"] = self._accountant.epsilon
         return change
+
+    def abandoned(self, cohort: Cohort) -> None:
+        if self.at == "clients":  # late shares may still reveal the sum to the server
+            assert self.multiplier is not None
+            self._accountant.add(self.multiplier, cohort.clients)
 
     # at both
 

@@ -21,6 +21,7 @@ from roleml.library.updates.layout import Array, Layout
 from roleml.library.updates.noise import Noise
 from roleml.library.updates.packing import Zstd
 from roleml.library.updates.rounding import Half, Int4, Int8
+from roleml.library.updates.secure import SecureSum
 from roleml.library.updates.selection import LowRank, RandomK, TopK
 from roleml.library.updates.step import Cohort, Stage, Step, Transfer
 from roleml.messaging.codec import register_dataclass
@@ -40,8 +41,14 @@ STEPS: dict[str, type[Step]] = {
     "int8": Int8,
     "int4": Int4,
     "zstd": Zstd,
+    "secure-sum": SecureSum,
 }
 """The steps that configurations can select by name."""
+
+_NOT_SUMMABLE = {
+    Stage.SELECT: "each client sends other positions or factors, which cannot be added",
+    Stage.PACK: "masked numbers cannot be compressed",
+}
 
 
 @register_dataclass
@@ -95,6 +102,10 @@ def read_steps(steps: Sequence[Any]) -> list[StepSpec]:
     if not isinstance(steps, list | tuple):
         raise TypeError(f"'updates' is {steps!r}; write a list of steps, such as [delta, top-k, int8]")
     specs = [step if isinstance(step, StepSpec) else _read(step) for step in steps]
+    for spec in specs if any(spec.cls.stage == Stage.SUM for spec in specs) else ():
+        if not spec.cls.summable:
+            reason = _NOT_SUMMABLE.get(spec.cls.stage, "its class is not 'summable'")
+            raise ValueError(f"{spec.name!r} does not fit 'secure-sum', since {reason}; remove one of them")
     for before, after in pairwise(specs):
         if before.cls.stage == after.cls.stage:
             raise ValueError(f"{before.name!r} and {after.name!r} have the same purpose; remove one of them")
@@ -166,6 +177,11 @@ class Pipeline:
         return any(step.private for step in self.steps)
 
     @property
+    def secure(self) -> SecureSum | None:
+        """The step `secure-sum`, if there is one. Senders then use `terms` instead of `pack`."""
+        return next((step for step in self.steps if isinstance(step, SecureSum)), None)
+
+    @property
     def scattered(self) -> bool:
         """True if each client sends other numbers: see `Step.scattered`."""
         return any(step.scattered for step in self.steps)
@@ -212,7 +228,7 @@ class Pipeline:
             )
         if not isinstance(update, Packed):
             return update
-        transfer = Transfer(role, self._layout_of(model), list(update.extras))
+        transfer = Transfer(role, self.layout_of(model), list(update.extras))
         try:
             values = self._decoded(np.asarray(update.values), transfer, 0, len(self.steps))
             return transfer.layout.join(values, update.others)
@@ -227,12 +243,17 @@ class Pipeline:
         """Return the parameters merged in a round, after the last changes of the steps."""
         if all(type(step).merged is Step.merged for step in self.steps):
             return params
-        layout = self._layout_of(model)
+        layout = self.layout_of(model)
         row, others = layout.split(params)
         change = row - layout.row
         for step in reversed(self.steps):
             change = step.merged(change, cohort)
         return layout.join(layout.row + change, others)
+
+    def abandoned(self, cohort: Cohort) -> None:
+        """Tell the steps that a secure sum has failed."""
+        for step in self.steps:
+            step.abandoned(cohort)
 
     # at the sender
 
@@ -261,7 +282,26 @@ class Pipeline:
         """
         if not self.steps:
             return params, {}
-        layout = self._layout_of(model)
+        if self.secure:
+            raise ValueError(f"{role.id} packs single updates, which 'secure-sum' forbids; use EpochTrainer")
+        values, others, transfer = self._encoded(params, model, role)
+        packed = Packed(self.names, values, transfer.extras, others)
+        metrics = {"model_bytes": transfer.metrics["model_bytes"]} if self.private else transfer.metrics
+        return packed, {**metrics, "update_bytes": packed.nbytes}
+
+    def terms(self, params: Any, model: Any, role: Role, samples: float) -> dict[str, Any]:
+        """Work like `pack`, but return the values that the role holds for a secure sum."""
+        assert self.secure is not None
+        values, others, transfer = self._encoded(params, model, role)
+        if isinstance(self.steps[0], Delta):
+            change = self._decoded(values, transfer, 1, len(self.steps))
+        else:
+            change = self._decoded(values, transfer, 0, len(self.steps)) - transfer.layout.row
+        return self.secure.terms(change, others, transfer.layout, samples)
+
+    def _encoded(self, params: Any, model: Any, role: Role) -> tuple[Array, list[Any], Transfer]:
+        """Return the row after all steps, the values beside it, and what the steps have added."""
+        layout = self.layout_of(model)
         values, others = layout.split(params)
         seeds = [role.ctx.seed, zlib.crc32(str(role.id).encode()), self._sent]
         if self.private:  # noise cannot hide statistics and counters, so these stay those of the server
@@ -280,11 +320,10 @@ class Pipeline:
             transfer.extras.append(extra)
             if feedback and i == lossy[-1]:
                 self.lost = whole - self._decoded(values, transfer, lossy[0], i + 1)
-        packed = Packed(self.names, values, transfer.extras, others)
+        transfer.metrics["model_bytes"] = model_bytes
         self._sent += 1
         self._layout = None  # a client need not keep the server's model
-        metrics = {} if self.private else transfer.metrics
-        return packed, {**metrics, "model_bytes": model_bytes, "update_bytes": packed.nbytes}
+        return values, others, transfer
 
     # at both
 
@@ -306,7 +345,8 @@ class Pipeline:
             values = self.steps[i].decode(values, transfer.extras[i], transfer)
         return values
 
-    def _layout_of(self, model: Any) -> Layout:
+    def layout_of(self, model: Any) -> Layout:
+        """Return the layout of a model that both ends know."""
         if self._layout is None or self._layout.model is not model:
             self._layout = Layout(model, self._untrained)
         return self._layout

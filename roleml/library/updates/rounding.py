@@ -18,6 +18,7 @@ class Half(Step):
     """Send 16 bits for each number, in half precision."""
 
     stage: ClassVar[Stage] = Stage.ROUND
+    summable: ClassVar[bool] = True
 
     def encode(self, values: Array, transfer: Transfer) -> tuple[Array, Any]:
         # many changes are too small for half precision, so they are first scaled to its range
@@ -39,6 +40,7 @@ class Int8(Step):
     """
 
     stage: ClassVar[Stage] = Stage.ROUND
+    summable: ClassVar[bool] = True
 
     def encode(self, values: Array, transfer: Transfer) -> tuple[Array, Any]:
         return rounded(values, 127, transfer.random)
@@ -51,6 +53,7 @@ class Int4(Step):
     """Send 4 bits for each number, like `Int8`. What was lost by rounding is added to the next update."""
 
     stage: ClassVar[Stage] = Stage.ROUND
+    summable: ClassVar[bool] = True
 
     def __init__(self, feedback: bool = True) -> None:
         self.feedback = feedback

@@ -8,6 +8,7 @@ from typing import Any
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.library.updates.pipeline import STEPS, Pipeline, StepSpec, read_steps
+from roleml.library.updates.step import Stage
 
 __all__ = ["Sender"]
 
@@ -41,6 +42,11 @@ class Sender:
     def private(self) -> bool:
         """True if a step protects this role, which then sends nothing but updates: see `Step.private`."""
         return self.pipeline.private or any(spec.cls.private for spec in self.required)
+
+    @property
+    def summed(self) -> bool:
+        """True if this role reveals its values only in secure sums."""
+        return bool(self.pipeline.secure) or any(spec.cls.stage == Stage.SUM for spec in self.required)
 
     def prepare(self, caller: RoleInstanceID, request: Sequence[Mapping[str, Any]] | None) -> None:
         """Use the steps that a caller asks for.

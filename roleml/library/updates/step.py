@@ -31,6 +31,8 @@ class Stage(IntEnum):
     """Send fewer bits for each number."""
     PACK = 6
     """Compress without loss."""
+    SUM = 7
+    """Hide the update in a sum with those of other clients."""
 
 
 @dataclass
@@ -91,6 +93,9 @@ class Step:
     scattered: ClassVar[bool] = False
     """True if each client sends other numbers of the model. Robust mergers cannot compare these."""
 
+    summable: ClassVar[bool] = False
+    """True if `secure-sum` may follow. The sender then calls `decode` itself, and the receiver does not."""
+
     feedback: bool = False
     """True if the sender adds the numbers that were lost to its next update (error feedback)."""
 
@@ -134,6 +139,9 @@ class Step:
     def merged(self, change: Array, cohort: Cohort) -> Array:
         """Return the change of the receiver's model in a round, after all updates were merged."""
         return change
+
+    def abandoned(self, cohort: Cohort) -> None:
+        """Record that the clients have sent updates for a secure sum that failed."""
 
     # at both
 

@@ -213,7 +213,7 @@ def test_a_protected_client_keeps_its_statistics() -> None:
     assert arrived["count"] == known["count"]
 
 
-@pytest.mark.parametrize("step", [name for name in STEPS if name != "noise"])
+@pytest.mark.parametrize("step", [name for name in STEPS if name not in ("noise", "secure-sum")])
 @pytest.mark.parametrize("shape", [(), (0,), (1,), (1, 1)])
 def test_entries_keep_their_shape(step: str, shape: tuple[int, ...]) -> None:
     known = {"w": np.zeros(300, np.float32), "scale": np.ones(shape, np.float32), "on": np.array(True)}

@@ -1,0 +1,30 @@
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from roleml.library.secure.identity import write_keys
+from tests.actors import Actors
+
+
+@pytest.fixture
+def actors() -> Iterator[Actors]:
+    yield (actors := Actors())
+    actors.stop()
+
+
+@pytest.fixture
+def others() -> Iterator[Actors]:
+    """Actors on a second broker, for a run to compare with."""
+    yield (actors := Actors())
+    actors.stop()
+
+
+@pytest.fixture
+def keys(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The folder with the signing keys of 50 clients."""
+    write_keys(folder := tmp_path / "keys", [f"client{number}" for number in range(50)])
+    monkeypatch.setenv("ROLEML_KEYS", str(folder))
+    return folder
