@@ -21,8 +21,9 @@ from roleml.library.federated.algorithm import Algorithm, make_algorithm
 from roleml.library.federated.clients import CLIENT
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.federated.coordinator import FLCoordinator
-from roleml.library.federated.evaluation import CLIENTS
+from roleml.library.federated.evaluation import CLIENTS, plain_name
 from roleml.library.federated.schedules import Schedule
+from roleml.library.federated.scores import SCORES
 from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
 from roleml.library.mergers.robust import (
     CoordinateMedian,
@@ -227,9 +228,14 @@ class _Rounds:
         name = metric.removeprefix(CLIENTS)
         testers = [self._coordinator] if name == metric else self._clients().values()
         known = {reported for tester in testers for reported in _metrics(tester)}
-        if not known or name.split(".")[0] in known:
+        if not known or not known.isdisjoint({name.split(".")[0], plain_name(name).split(".")[0]}):
             return True
-        self._error(self._coordinator, f"no role reports {metric!r}{did_you_mean(name, known)}", "metric")
+        if plain_name(name) in (self._coordinator.options.get("scores") or ()):
+            return True
+        hint = f"; to measure it, add 'scores: [{plain_name(name)}]'" if plain_name(name) in SCORES else ""
+        self._error(
+            self._coordinator, f"no role reports {metric!r}{did_you_mean(name, known)}{hint}", "metric"
+        )
         return False
 
     def _clients(self) -> dict[RoleInstanceID, Hosted]:
@@ -261,7 +267,11 @@ def _can_test(hosted: Hosted) -> bool:
     element = (
         "dataset" if hosted.cls is not None and issubclass(hosted.cls, FLCoordinator) else "dataset-test"
     )
-    return hosted.cls is None or element not in hosted.cls.elements or element in hosted.impls
+    return (
+        hosted.cls is None
+        or element not in hosted.cls.elements
+        or not {element, "dataset-validation"}.isdisjoint(hosted.impls)
+    )
 
 
 def _metrics(hosted: Hosted) -> Collection[str]:

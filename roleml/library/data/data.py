@@ -74,7 +74,9 @@ class Data:
         for warning in self.warnings:
             warn_once(logger, warning)
         indices, finish = self.indices(part, client), Finish(self.schema, part, self.options)
-        return Share(self._take, indices, self.targets.y[indices], self.schema, finish)
+        share = Share(self._take, indices, self.targets.y[indices], self.schema, finish)
+        share.data = self
+        return share
 
     def batches(self, part: str = "train", client: int | str | None = None) -> Batches:
         """Return samples in batches `(x, y)` of arrays."""

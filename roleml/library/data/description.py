@@ -52,7 +52,7 @@ def describe(name: str, source: Source, schema: Schema, parts: Parts) -> list[tu
     return lines
 
 
-def plot(targets: Targets, parts: Parts, marks: str = "·▁▂▃▄▅▆▇█") -> list[str]:
+def plot(targets: Targets, parts: Parts, marks: str) -> list[str]:
     """Return a row for each client: its number of training samples, and a bar for each class."""
     shares = {name: parts.indices("train", at) for at, name in enumerate(parts.clients[:_MOST_CLIENTS])}
     shares = shares or {"all": parts.indices("train")}
@@ -76,5 +76,5 @@ def plot(targets: Targets, parts: Parts, marks: str = "·▁▂▃▄▅▆▇�
 
 def aligned(lines: Sequence[tuple[str, str]]) -> list[str]:
     """Return labelled lines with their texts below each other."""
-    width = max(len(label) for label, _ in lines)
+    width = max((len(label) for label, _ in lines), default=0)
     return [f"{label:<{width}}  {text}".rstrip() for label, text in lines]

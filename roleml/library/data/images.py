@@ -63,6 +63,6 @@ def images(folder: str | os.PathLike[str], batch_size: int = 32, seed: int = 0, 
     `which` are the arguments of `ImageFolderDataset`.
     """
     dataset = ImageFolderDataset(folder, seed=seed, batch_size=batch_size, **which)
-    view = dataset.data.batches(which.get("part", "train"), which.get("client"))
+    view: Batches = dataset.data.batches(which.get("part", "train"), which.get("client"))
     view.dataset = dataset
     return view

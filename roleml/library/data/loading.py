@@ -49,6 +49,9 @@ class Finish:
 class Share:
     """The samples of a part or a client, which are read as they are needed. Item `i` is `(x, y)`."""
 
+    #: the `Data` that the samples belong to
+    data: Any = None
+
     def __init__(
         self, take: Callable[[Array], Array], indices: Array, y: Array, schema: Schema, finish: Finish
     ) -> None:

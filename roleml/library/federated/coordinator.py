@@ -5,8 +5,7 @@ from __future__ import annotations
 import copy
 import threading
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import nullcontext
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Literal
 
 from roleml.core.context import RoleInstanceID
@@ -14,11 +13,10 @@ from roleml.core.logs import warn_once
 from roleml.core.role.base import Role, RoleHost
 from roleml.core.role.channels import Event, MemberChange, MemberHandler, Service, Task
 from roleml.core.role.elements import Element
-from roleml.core.role.exceptions import CallerError, RoleInteractionError
+from roleml.core.role.exceptions import CallerError
 from roleml.core.role.metrics import Metrics
 from roleml.core.role.types import Message
 from roleml.library.data.bases import IterableDataset
-from roleml.library.data.counting import Passes
 from roleml.library.federated.algorithm import Algorithm, make_algorithm
 from roleml.library.federated.answers import Answer, Answers, messages_for
 from roleml.library.federated.clients import CLIENT, Clients
@@ -26,11 +24,9 @@ from roleml.library.federated.deadline import RoundDeadline
 from roleml.library.federated.evaluation import (
     CLIENTS,
     Mode,
-    as_number,
-    checked_test,
     failed_loss,
-    summary,
 )
+from roleml.library.federated.measuring import Measuring
 from roleml.library.federated.merging import Merging
 from roleml.library.federated.neighbours import Neighbours
 from roleml.library.federated.round import Round, sizes
@@ -59,10 +55,14 @@ class FLCoordinator(Role):
     Clients that go offline are left out until they are back. An update that does not fit the server's model
     is not merged. If the actor keeps checkpoints, it saves one after each round, with all roles of the
     server. `run` then continues with the round that was not completed.
+
+    With `dataset_validation`, each round is measured on it, as `val_accuracy` and so on. `dataset` is then
+    used once, for the `test_accuracy` of the chosen model. The same holds for the clients' data.
     """
 
     model: Element[Any] = Element(TestableModel)
     dataset: Element[Any] = Element(IterableDataset, optional=True)
+    dataset_validation: Element[Any] = Element(IterableDataset, optional=True)
 
     round_completed = Event()
     fl_completed = Event()
@@ -88,6 +88,8 @@ class FLCoordinator(Role):
         max_seconds: float | None = None,
         max_bytes: float | None = None,
         mode: Mode | None = None,
+        scores: Sequence[str] = (),
+        test_at_clients: bool = False,
     ) -> None:
         """A number of clients is an integer, or a share such as `0.1`.
 
@@ -122,6 +124,10 @@ class FLCoordinator(Role):
             max_bytes: stop when this many bytes of parameters were transferred, to the clients and back.
             mode: `min` if low values of `metric` are better, and `max` if high values are. For usual metrics,
                 such as `accuracy` and `loss`, it may be omitted.
+            scores: further metrics, over the samples of all clients: `f1`, `precision`, `recall`, `auc`,
+                `confusion` and `per_class`, or `mae`, `rmse` and `r2`.
+            test_at_clients: let the clients test the chosen model at the end. They always do if they have
+                measured rounds on a `dataset_validation`.
 
         Raises:
             ValueError: an option is invalid, or requires another one.
@@ -146,7 +152,8 @@ class FLCoordinator(Role):
         self.wait_for_lost = wait_for_lost
         self.algorithm = make_algorithm(algorithm)
         self.updates = Pipeline(updates)
-        for name, value in (("late_weight", late_weight), ("evaluate_every", evaluate_every)):
+        revealing = {"evaluate_every": evaluate_every, "test_at_clients": test_at_clients}
+        for name, value in {"late_weight": late_weight, **revealing}.items():
             if value and self.updates.private:
                 raise ValueError(f"{name!r} would reveal more of a client than the noise hides; remove it")
         if self.updates.private and (self.algorithm.reports or self.algorithm.partial):
@@ -156,7 +163,7 @@ class FLCoordinator(Role):
             raise ValueError(
                 f"'algorithm' is {self.algorithm.spec['type']}, which {text}; remove the noise, or use fedavg"
             )
-        self.evaluate_every = evaluate_every
+        self.evaluate_every, self.test_at_clients = evaluate_every, test_at_clients
         self.goal = Goal(metric, patience, target, max_seconds, max_bytes, mode)
 
         #: the progress of the current run, or of the run that was active at the last checkpoint
@@ -168,7 +175,7 @@ class FLCoordinator(Role):
         #: the arguments of the last run; None if an earlier version began it
         self._arguments: list[Any] | None = None
         self._running = threading.Lock()
-        self._tests = Passes()
+        self._measuring = Measuring(scores)
         self._clients = Clients(self)
         self._neighbours = Neighbours(self)
         merging = SummedMerging if self.updates.secure else Merging
@@ -289,18 +296,29 @@ class FLCoordinator(Role):
                 self.require(progress.rounds_done, f"{self.id} cannot begin a run: {reason}")
                 break
             self._round(this, f"{progress.run}/{progress.rounds_done}")
+            self._measuring.compare_schemas(this.answers, self.logger)
             self._test(this)
             progress.add(this.seconds, this.nbytes, this.measured if self.algorithm.partial else this.result)
+            progress.clients_validate |= self._measuring.clients_validate
             self.goal.record(progress, this.measured, self.model().get_params())
             self._tell(this)
             self.save_checkpoint()
         if self.keeps_checkpoints:  # with the last model, if the best one replaces it
             params = progress.best and copy.deepcopy(self.model().get_params())
             self._finished = {"rounds": rounds, "progress": progress.to_state(), "params": params}
+        result = self._choose(progress)
+        if tested := self._test_chosen(progress):
+            step = progress.rounds_done if progress.best is None else progress.best.round + 1
+            self.metrics.log(progress.rounds_done, **tested, chosen_step=step)
+            result = {**(result or {}), **tested, "round": step - 1}
         self.fl_completed.emit(
             args={"rounds": progress.rounds_done, "reason": reason or "all rounds are done"}
         )
         self.logger.info("FL is done!!!! %s", reason or "")
+        return result
+
+    def _choose(self, progress: Progress) -> dict[str, Any] | None:
+        """Go back to the best model, if there is one. Return the metrics of the chosen round."""
         if progress.best is None:
             if self.goal.metric is not None:
                 self.logger.warning(
@@ -483,11 +501,10 @@ class FLCoordinator(Role):
 
     def _test(self, this: Round) -> None:
         """Test the model on the server's data, and every `evaluate_every` rounds also at the clients."""
-        if self.dataset.implemented:
-            dataset = self.dataset()
-            with self._tests.over(dataset) if isinstance(dataset, Iterator) else nullcontext(dataset) as data:
-                tested = {} if self.algorithm.partial else self.model().test(data)
-            this.result = {name: as_number(value) for name, value in tested.items()} | this.cohort.metrics
+        part = "validation" if self.dataset_validation.implemented else None
+        if (dataset := self.dataset_validation if part else self.dataset).implemented:
+            tested = {} if self.algorithm.partial else self._measuring.here(self.model(), dataset(), part)
+            this.result = tested | this.cohort.metrics
             self.logger.info("round %d test result is: %s", this.number, this.result)
             if (name := failed_loss(this.result)) is not None:
                 warn_once(self.logger, f"the model of {self.id} has diverged: its {name} is not finite")
@@ -497,24 +514,25 @@ class FLCoordinator(Role):
         if self.evaluate_every and (for_result or (this.number + 1) % self.evaluate_every == 0):
             this.evaluation = self._evaluate()
 
-    def _evaluate(self) -> dict[str, float]:
+    def _test_chosen(self, progress: Progress) -> dict[str, Any]:
+        """Test the chosen model on the test parts, which the rounds have not used."""
+        tested = {}
+        if self.dataset_validation.implemented and self.dataset.implemented and not self.algorithm.partial:
+            tested = self._measuring.here(self.model(), self.dataset(), "test")
+        if self.test_at_clients or progress.clients_validate:
+            tested |= self._evaluate("test")
+        return tested
+
+    def _evaluate(self, part: str | None = None) -> dict[str, Any]:
         """Let the clients test the model. Return the means and the spread of their metrics."""
-        message = Message({}, {"update": self._merging.sent(self.model().get_params())})
+        message = Message(
+            self._measuring.request(part), {"update": self._merging.sent(self.model().get_params())}
+        )
         clients = self._clients.all() - {*self._clients.away(), *self._answers.missing}
-        tests, errors = [], []
         with Answers(self, EVALUATE) as self._evaluations:
             self._call(self._evaluations, dict.fromkeys(sorted(clients), message))
-            for answer in self._evaluations.until(Deadline(self.deadline.seconds)):
-                if answer.lost:
-                    continue
-                try:
-                    tests.append(checked_test(answer.result()))
-                except (ValueError, RoleInteractionError) as error:
-                    self.logger.warning("%s has not tested the model: %s", answer.client, error)
-                    errors.append(error)
-        if errors and not tests:
-            raise RuntimeError(f"no client could test the model; the first error: {errors[0]}") from errors[0]
-        return summary(tests, self.goal.mode_of)
+            answers = self._evaluations.until(Deadline(self.deadline.seconds))
+            return self._measuring.of_clients(answers, self.goal, self.logger)
 
     def _call(self, answers: Answers, messages: Mapping[RoleInstanceID, Message]) -> None:
         answers.ask(messages)

@@ -17,6 +17,7 @@ from roleml.core.role.metrics import Metrics
 from roleml.core.role.types import Args, Payloads
 from roleml.library.data.bases import IterableDataset
 from roleml.library.data.counting import Passes, count_samples
+from roleml.library.data.loading import Batches
 from roleml.library.data.views import DatasetViewFactory
 from roleml.library.federated.algorithm import (
     ALGORITHMS,
@@ -233,6 +234,8 @@ class EpochTrainer(BaseModelMaintainer, Summand):
             if self.updates.metrics:
                 self.metrics.log(self.current_epoch + 1, **self.updates.metrics)
             answer |= {"data_size": self._data_size(caller), "metrics": local.metrics}
+            if self.dataset.implemented and isinstance(data := self.dataset(), Batches):
+                answer["schema"] = data.dataset.schema.digest
             return answer if told is None else {**answer, "state": told}
 
     def _prepare(self, caller: RoleInstanceID, steps: Sequence[Mapping[str, Any]] | None) -> None:

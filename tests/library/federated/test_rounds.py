@@ -102,6 +102,7 @@ class Federation:
         elements = {"model": self.model}
         if options.pop("tested", True):
             elements["dataset"] = SimpleDataset([1])
+        elements |= options.pop("data", {})
         self.caller = Caller()
         self.server = host(
             "server",
