@@ -1,4 +1,4 @@
-# An image with RoleML and the packages of the extras in EXTRAS: by default numpy and scikit-learn, without torch.
+# An image with RoleML and the packages of the extras in EXTRAS: by default numpy, scikit-learn and cryptography, without torch.
 #
 #   docker build -t roleml .
 #   docker build -t roleml-torch --build-arg EXTRAS=torch .
@@ -6,7 +6,7 @@
 ARG PYTHON=3.12
 
 FROM python:${PYTHON}-slim AS build
-ARG EXTRAS=digits
+ARG EXTRAS=digits,secure
 WORKDIR /src
 COPY pyproject.toml constraints.txt README.md LICENSE ./
 RUN python -m venv /opt/build && /opt/build/bin/pip install --no-cache-dir --constraint constraints.txt hatchling

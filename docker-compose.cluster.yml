@@ -62,6 +62,12 @@ services:
     <<: *actor
   conductor:
     <<: *actor
+  hub:
+    <<: *actor
+  device:
+    <<: *actor
+  ui:
+    <<: *actor
 
 volumes:
   broker1-data:

@@ -3,6 +3,7 @@
 #   brokers/make-env.sh                          once: write random passwords into .env
 #   docker compose up --build                    results/ gets summary.json, record.jsonl and model.npz
 #   docker compose up -d --scale client=10       more clients, even during the run
+#   docker compose up -d --build hub device ui   instead: devices that stand by for submitted runs
 #   docker compose down -v                       stop, and delete the broker's data
 #
 # The management pages are at http://127.0.0.1:15672; user and password are in .env. See docs/compose.md.
@@ -97,5 +98,46 @@ services:
       server: {condition: service_healthy}
     restart: "no"
 
+  # Standing devices. The profile keeps them out of a plain `docker compose up`.
+  hub:
+    <<: *actor
+    profiles: [hub]
+    command: [hub, hub.yaml, --folder, /home/roleml/hub, --ready-file, /tmp/ready]
+    user: roleml
+    volumes:
+      - ./examples/standing:/work:ro
+      - hub-data:/home/roleml
+    depends_on:
+      setup: {condition: service_completed_successfully}
+    healthcheck: *in-service
+    restart: unless-stopped
+
+  device:
+    <<: *actor
+    profiles: [hub]
+    command: [join, device.yaml, --name, "device-{host}", --folder, /tmp/runs, --ready-file, /tmp/ready]
+    volumes:
+      - ./examples/standing:/work:ro
+    depends_on:
+      hub: {condition: service_healthy}
+    healthcheck: *in-service
+    deploy:
+      replicas: 3
+    restart: unless-stopped
+
+  ui:
+    <<: *actor
+    profiles: [hub]
+    command: [ui, --host, 0.0.0.0, --port, "8000"]
+    hostname: localhost  # for the address that it prints
+    ports:
+      - "127.0.0.1:8000:8000"
+    depends_on:
+      hub: {condition: service_healthy}
+    healthcheck:
+      test: ["CMD", "python", "-c", "import socket; socket.create_connection(('127.0.0.1', 8000))"]
+    restart: unless-stopped
+
 volumes:
+  hub-data:
   broker-data:

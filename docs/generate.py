@@ -26,6 +26,7 @@ from roleml.core.builders.keys import (
 )
 from roleml.core.builders.value_types import Record
 from roleml.core.role.elements import Element, ElementImplementation
+from roleml.hub.settings import DEVICE_FILE, HUB_FILE
 from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.types import COUNTED_PROFILE, TEMPLATE
 from roleml.names import SHORT_NAMES
@@ -55,6 +56,12 @@ SECTIONS = [
     ("An experiment", "The section `experiment` of a run, for [simulations](simulation.md).", SECTION),
     ("A device", "An entry of an experiment's `devices`.", DEVICE),
     ("A fleet", "The section `fleet` of a run, for `roleml submit`.", FLEET),
+    ("A standing device", "The file of [`roleml join`](standing-devices.md).", DEVICE_FILE),
+    (
+        "A hub",
+        "The file of `roleml hub`. For its servers, it also has the keys of a device up to `environment`.",
+        replace(HUB_FILE, fields={k: v for k, v in HUB_FILE.fields.items() if k not in DEVICE_FILE.fields}),
+    ),
 ]
 
 CODES_HEAD = """\

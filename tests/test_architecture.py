@@ -25,6 +25,7 @@ LAYERS = [
     "simulation",
     "checks",
     "federated",
+    "hub",
     "cli",
 ]
 CORE_LAYERS = ["context", "role", "actor", "builders"]
@@ -67,6 +68,7 @@ HEAVY = {
 TIME_OF_DAY = {
     "roleml/cli/prometheus/collector.py",
     "roleml/cli/remote/tail.py",
+    "roleml/hub/role.py",
     "roleml/runs/problems.py",
     "roleml/core/actor/reports.py",
     "roleml/core/actor/subscriptions.py",

@@ -17,6 +17,7 @@ from roleml.cli.demo import command as demo
 from roleml.cli.doctor import command as doctor
 from roleml.cli.explain import command as explain
 from roleml.cli.graph import command as graph
+from roleml.cli.hub import standing, submit, submitted
 from roleml.cli.new import command as new
 from roleml.cli.prometheus import command as prometheus
 from roleml.cli.remote import call, logs, record, tail
@@ -42,6 +43,9 @@ COMMANDS = [
     compare,
     check,
     graph,
+    standing,
+    submit,
+    submitted,
     status,
     call,
     tail,

@@ -77,7 +77,7 @@ def test_passwords_are_random_kept_and_private(tmp_path: Path) -> None:
 
 def test_ports_are_open_on_this_machine_only() -> None:
     ports = [port for service in with_cluster().values() for port in service.get("ports", [])]
-    assert ports == ["127.0.0.1:5672:5672", "127.0.0.1:15672:15672"]
+    assert ports == ["127.0.0.1:5672:5672", "127.0.0.1:15672:15672", "127.0.0.1:8000:8000"]
 
 
 def test_mounted_files_exist_and_only_the_results_are_writable() -> None:
@@ -107,7 +107,7 @@ def test_the_commands_are_valid_and_their_files_exist() -> None:
 
 
 def test_the_health_check_of_actors_uses_their_ready_file() -> None:
-    for name in ("server", "client"):
+    for name in ("server", "client", "hub", "device"):
         service = services()[name]
         ready_file = str(parser().parse_args(service["command"]).ready_file)
         assert service["healthcheck"]["test"] == ["CMD", "test", "-e", ready_file]
@@ -165,7 +165,8 @@ def test_the_files_of_the_image_exist_and_it_has_neither_torch_nor_a_root_user()
         assert f"!{source}" in ignored, f"{source} is copied, but .dockerignore excludes it"
     project = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
     (extras,) = [line.partition("=")[2] for line in lines if line.startswith("ARG EXTRAS=")]
-    (installed,) = re.findall(rf"^{extras} = (.*)$", project, re.MULTILINE)
+    installed = " ".join(re.findall(rf"^(?:{extras.replace(',', '|')}) = (.*)$", project, re.MULTILINE))
+    assert "cryptography" in installed
     assert "scikit-learn" in installed
     assert "torch" not in installed
     assert [line for line in lines if line.startswith("USER ")][-1] == "USER roleml"

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from roleml.hub.messages import HUB
 from roleml.library.conductor.helpers import one_by_one
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml
@@ -15,6 +16,7 @@ __all__ = ["Members", "read_members"]
 
 #: the keys under which a batch or a Conductor's configuration lists actors
 PROFILES = ("profiles", "profiles_separate", "profiles_individual")
+_OF_HUB = ("devices", "users", "admins")
 
 
 @dataclass(frozen=True)
@@ -23,6 +25,8 @@ class Members:
 
     actors: tuple[str, ...]
     broker: str | None
+    #: a hub, with its devices and users
+    standing: tuple[str, ...] = ()
 
 
 def read_members(files: Sequence[Path]) -> Members:
@@ -36,8 +40,12 @@ def read_members(files: Sequence[Path]) -> Members:
     """
     actors: dict[str, None] = {}
     brokers: dict[str, Path] = {}
+    standing: list[str] = []
     for file in files:
-        for config in _configs(_load(file), file):
+        document = _load(file)
+        standing += _of_hub(document, file)
+        actors |= dict.fromkeys(standing)
+        for config in _configs(document, file):
             if "name" in config:
                 actors[str(config["name"])] = None
             if isinstance(broker := config.get("broker"), str) and not broker.startswith("embedded:"):
@@ -50,12 +58,20 @@ def read_members(files: Sequence[Path]) -> Members:
     if len(brokers) > 1:
         named = "; ".join(f"{_without_password(broker)} in {file}" for broker, file in brokers.items())
         raise CommandError(f"the actors use different brokers; provision each broker separately: {named}")
-    return Members(tuple(actors), next(iter(brokers), None))
+    return Members(tuple(actors), next(iter(brokers), None), tuple(standing))
 
 
 def _load(file: Path) -> Any:
     with reading(file):
         return load_yaml(file)
+
+
+def _of_hub(document: Any, file: Path) -> list[str]:
+    """Return all names in the file of a hub, or none for another file."""
+    lists = [document[key] or [] for key in _OF_HUB if key in document] if isinstance(document, dict) else []
+    if not all(isinstance(each, list) for each in lists):
+        raise CommandError(f"{', '.join(map(repr, _OF_HUB))} in {file} must be lists of names")
+    return [HUB, *(str(name) for each in lists for name in each)] if lists else []
 
 
 def _configs(document: Any, file: Path) -> Iterator[dict[str, Any]]:

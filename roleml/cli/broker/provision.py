@@ -44,7 +44,7 @@ def register(actions: Any) -> None:
         nargs="+",
         type=Path,
         metavar="CONFIG",
-        help="configuration of an actor, a list of actors, or a run",
+        help="configuration of an actor, a list of actors, a run, or a hub",
     )
     add(
         "--vhost",
@@ -99,7 +99,9 @@ def run(arguments: argparse.Namespace) -> int:
     known = {} if arguments.certificates else read_passwords(arguments.users)
     passwords = passwords_of(arguments, members, vhost, known)
     try:
-        provision = Provision(vhost, passwords, arguments.max_queue_bytes, arguments.observer)
+        provision = Provision(
+            vhost, passwords, arguments.max_queue_bytes, arguments.observer, members.standing
+        )
     except ValueError as e:
         raise CommandError(str(e)) from e
     check_rotated(arguments, provision, known)

@@ -10,12 +10,15 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, positive
+from roleml.cli.hub.user import connected
 from roleml.cli.launch import add_expected, add_surveying
 from roleml.cli.surveying import expected_actors, surveying, surveyor_of
 from roleml.hosting.foreground import telling
 from roleml.shared.interruptions import Interruption
+from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
+    from roleml.hub.messages import Overview
     from roleml.runs.survey import Survey
 
 __all__ = ["expected_actors", "register", "run_status", "run_top", "surveying", "surveyor_of"]
@@ -26,6 +29,7 @@ rest. With a configuration, the command works without the plugin."""
 
 STATUS = f"""\
 Show the actors of an application: who is online, the status and backlog of each role, and the last errors.
+With a hub, also show its devices, and your runs with the devices that they wait for.
 {SOURCES}"""
 
 TOP = f"""\
@@ -67,23 +71,58 @@ def register(commands: Any) -> None:
 def run_status(arguments: argparse.Namespace) -> int:
     """Survey the actors once, print the result, and return the exit code."""
     from roleml.cli.status.table import lines
+    from roleml.hub.messages import HUB
+    from roleml.hub.texts import status_lines
+    from roleml.messaging.exceptions import MsgConnectionError
     from roleml.runs.problems import problems
 
     try:
         with surveying(arguments) as surveyor:
             survey = surveyor.look(arguments.timeout)
+        overview = _overview(arguments) if "hub" in survey.reports.get(HUB, {}).get("roles", ()) else None
     except Interruption as interruption:
         return interruption.exit_code
+    except (MsgConnectionError, CommandError):  # the users of a hub need no right to survey the broker
+        if arguments.config is not None or (overview := _overview(arguments)) is None:
+            raise
+        print(
+            json.dumps({HUB: asdict(overview)}, indent=2)
+            if arguments.json
+            else "\n".join(status_lines(overview))
+        )
+        return int(arguments.strict and _is_troubled(overview))
     if arguments.json:
         actors = asdict(survey)["actors"]
         for actor in actors.values():
             actor["set_aside"] = actor["dead_lettered"]  # its earlier name
+        if overview is not None:
+            actors[HUB] |= asdict(overview)
         print(json.dumps(actors, indent=2))
     else:
         # the width is 0 without a terminal, which means no limit
         print("\n".join(lines(survey, width=shutil.get_terminal_size((0, 0)).columns)))
+        if overview is not None:
+            print("", *status_lines(overview), sep="\n")
     absent = any(sight.presence != "online" for sight in survey.actors.values())
-    return 1 if arguments.strict and (absent or survey.short_of or any(problems(survey))) else 0
+    troubled = absent or survey.short_of or any(problems(survey)) or (overview and _is_troubled(overview))
+    return 1 if arguments.strict and troubled else 0
+
+
+def _overview(arguments: argparse.Namespace) -> Overview | None:
+    """Return the devices and runs, if the broker has a hub that knows this user."""
+    from roleml.messaging.exceptions import MsgConnectionError
+
+    try:
+        with connected(arguments) as client:
+            return client.overview()
+    except (MsgConnectionError, CommandError):
+        return None
+
+
+def _is_troubled(overview: Overview) -> bool:
+    return any(run.hanging for run in overview.runs) or any(
+        each.state == "offline" for each in overview.devices
+    )
 
 
 @telling("roleml top")

@@ -91,13 +91,14 @@ class Provision:
     """The users of one application, which has its own vhost.
 
     ``passwords`` maps actors to passwords. A user with ``None`` can only log in by certificate. ``observers``
-    also have access to the management pages.
+    also have access to the management pages. ``standing`` actors have their limits, for several runs.
     """
 
     vhost: str
     passwords: Mapping[str, str | None]
     max_queue_bytes: int = UNLIMITED
     observers: Collection[str] = ()
+    standing: Collection[str] = ()
 
     def __post_init__(self) -> None:
         if not self.passwords:
@@ -134,6 +135,7 @@ class Provision:
         return {
             "users": [
                 _user(self.user_of(actor), password, ["monitoring"] if actor in self.observers else [])
+                | ({"limits": _limits(OBSERVER_FACTOR)} if actor in self.standing else {})
                 for actor, password in self.passwords.items()
             ],
             "vhosts": [{"name": self.vhost}],

@@ -1,0 +1,122 @@
+"""`roleml submit` and `roleml watch`: queue a run at a hub, and follow it. `roleml key`: sign it."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from roleml.cli.command import at_least, setting
+from roleml.cli.hub.user import add_command, connected
+from roleml.hosting.foreground import telling
+from roleml.shared.printable import printable
+
+if TYPE_CHECKING:
+    from roleml.hub.client import HubClient
+
+__all__ = ["register", "run_key", "run_submit", "run_watch"]
+
+#: The time for the devices to accept or refuse a run, before `submit` returns without their answer.
+ANSWER_S = 20.0
+
+
+def register(commands: Any) -> None:
+    """Add `submit`, `watch` and `key` to the command line."""
+    add = add_command(commands, "submit", "queue a run for standing devices", run_submit).add_argument
+    add("file", metavar="FILE", type=Path, help="the file that `roleml simulate` runs")
+    add(
+        "--sign",
+        metavar="KEY",
+        type=Path,
+        default=os.environ.get("ROLEML_SIGN"),
+        help="send your modules too, signed with this file of `roleml key` (default: ROLEML_SIGN)",
+    )
+    add("--set", metavar="NAME=VALUE", type=setting, action="append", default=[], help="change a setting")
+    add("--devices", metavar="PATTERN", help="a regular expression for the names of the devices")
+    add("--label", metavar="WORD", dest="labels", action="append", help="a label that each device must have")
+    add("--at-least", metavar="N", type=at_least(1), help="the least number of devices")
+    add("--share", action="store_true", default=None, help="share devices with runs that allow it too")
+    add("--watch", action="store_true", help="show the progress until the run ends")
+    add_command(commands, "watch", "follow a submitted run", run_watch, of_run=True)
+    key = commands.add_parser("key", help="make a key for signing runs", description=run_key.__doc__)
+    key.add_argument("user", metavar="NAME", help="your name at the hub")
+    key.add_argument("--folder", type=Path, default=Path("keys"), help="default: %(default)s")
+    key.set_defaults(run=run_key)
+
+
+def run_submit(arguments: argparse.Namespace) -> int:
+    """Queue a run at the hub, print its id and the refusals of devices, and return. The run needs nothing
+    more from this machine. The options for devices replace the keys of the file's section 'fleet'.
+    """
+    from roleml.hub.packing import read_submission
+    from roleml.hub.texts import reasons
+
+    fleet = {key: getattr(arguments, key) for key in ("devices", "labels", "at_least", "share")}
+    settings = {name: values[0] if len(values) == 1 else values for name, values in arguments.set}
+    submission = read_submission(arguments.file, key_file=arguments.sign, settings=settings, **fleet)
+    with connected(arguments) as client:
+        number = client.submit(submission)
+        if number is None:
+            _say("the hub is offline; the broker stores the run, which gets its id when the hub is back")
+            return 3 if arguments.watch else 0
+        with _going_on(number):
+            print(number, flush=True)
+            if arguments.watch:
+                return _watch(client, number)
+            view = client.wait(number, lambda view: not view.undecided, ANSWER_S)
+    state, *refusals = reasons(view)
+    _say(f"run {number} {state}", *refusals)
+    return 1 if view.state in ("refused", "failed") else 0
+
+
+def run_watch(arguments: argparse.Namespace) -> int:
+    """Show the progress of a submitted run until it ends. After Ctrl-C, the run goes on."""
+    with connected(arguments) as client, _going_on(arguments.number):
+        return _watch(client, arguments.number)
+
+
+@telling("roleml key")
+def run_key(arguments: argparse.Namespace) -> int:
+    """Make a private key for `roleml submit --sign`, unless it exists. Print the line with which a device
+    or the hub trusts it, and then runs any code of yours.
+    """
+    from roleml.hub.signatures import public_key
+
+    print(f"trusts: {{{arguments.user}: '{public_key(arguments.folder, arguments.user)}'}}")
+    _say(f"the private key is {arguments.folder / arguments.user}.key; give only the line above to others")
+    return 0
+
+
+def _watch(client: HubClient, number: int) -> int:
+    from roleml.hub.texts import facts, remarks
+
+    shown: object = ()
+    view = None
+    for view in client.follow(number):
+        news = view and (view.state, view.reason, view.position, view.present, view.hanging, view.refusals)
+        if news != shown and view is None:
+            _say("the hub is offline; the run continues when it is back")
+        elif news != shown and view is not None:
+            unusual = view.reason or view.refusals or view.hanging or view.present < len(view.hosts)
+            _say("  ".join(filter(None, [view.state, *facts(view)])), *(remarks(view) if unusual else ()))
+        shown = news
+    if view is not None and view.hosts:
+        _say(f"its results: roleml fetch {number}")
+    return 0 if view is not None and view.state == "finished" else 1
+
+
+@contextmanager
+def _going_on(number: int) -> Iterator[None]:
+    try:
+        yield
+    except KeyboardInterrupt:
+        _say(f"run {number} goes on; to stop it: roleml stop {number}")
+        raise
+
+
+def _say(*lines: str) -> None:
+    print("\n  ".join(map(printable, lines)), file=sys.stderr, flush=True)

@@ -1,0 +1,105 @@
+"""`roleml stop`, `fetch`, `devices` and `ui`, and `roleml runs --broker`: the state of a hub."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from roleml.cli.command import at_least
+from roleml.cli.hub.user import add_command, connected
+from roleml.hosting.foreground import telling
+from roleml.shared.printable import printable
+
+__all__ = ["list_runs", "register", "run_devices", "run_fetch", "run_stop", "run_ui"]
+
+#: The time for connected devices to confirm the end of a run.
+CONFIRM_S = 30.0
+
+
+def register(commands: Any) -> None:
+    """Add the commands to the command line."""
+    add_command(commands, "stop", "stop a submitted run", run_stop, of_run=True)
+    add = add_command(commands, "fetch", "download a submitted run", run_fetch, of_run=True).add_argument
+    add("-o", "--output", metavar="FOLDER", type=Path, help="default: runs/hub-ID-NAME")
+    add = add_command(commands, "devices", "list the devices of a hub", run_devices).add_argument
+    add("--json", action="store_true", help="print all data as JSON")
+    add = add_command(commands, "ui", "show devices and runs in a browser", run_ui).add_argument
+    add(
+        "--host", default="127.0.0.1", help="0.0.0.0 lets a phone connect, without TLS (default: %(default)s)"
+    )
+    add("--port", type=at_least(0), default=0, help="default: a free one")
+
+
+def run_stop(arguments: argparse.Namespace) -> int:
+    """Stop a queued or running run. Connected devices end it at once, others when they return."""
+    from roleml.hub.texts import reasons
+
+    number = arguments.number
+    with connected(arguments) as client:
+        if not client.stop_run(number):
+            print(f"the hub is offline; the broker stores the order, and run {number} stops when it is back")
+            return 0
+        view = client.wait(number, lambda view: "stopping" not in view.waiting.values(), CONFIRM_S)
+    print(printable(f"run {number} {reasons(view)[0]}"))
+    if view.waiting:
+        print(f"it ends on {', '.join(view.waiting)} when they are back")
+    return 0
+
+
+def run_fetch(arguments: argparse.Namespace) -> int:
+    """Download the settings, metrics, logs and model of a run, write its report, and print its folder."""
+    from roleml.hub.copies import fetch
+
+    with connected(arguments) as client:
+        view, folder = fetch(client, arguments.number, arguments.output)
+    if view.state != "finished":
+        print(
+            f"run {view.number} has not finished: {view.state}, {view.position or 'no steps'}",
+            file=sys.stderr,
+        )
+    print(folder)
+    return 0
+
+
+def run_devices(arguments: argparse.Namespace) -> int:
+    """List the devices of a hub, with their labels, their versions, and what they do."""
+    from roleml.hub.texts import device_table
+
+    with connected(arguments) as client:
+        devices = client.overview().devices
+    print(
+        json.dumps(list(map(asdict, devices)), indent=2)
+        if arguments.json
+        else "\n".join(device_table(devices))
+    )
+    return 0
+
+
+@telling("roleml runs")
+def list_runs(arguments: argparse.Namespace) -> int:
+    from roleml.hub.texts import run_table
+
+    with connected(arguments) as client:
+        runs = client.overview().runs
+    print(json.dumps(list(map(asdict, runs)), indent=2) if arguments.json else "\n".join(run_table(runs)))
+    return 0
+
+
+def run_ui(arguments: argparse.Namespace) -> int:
+    """Serve the devices of a hub and your runs to a browser, until Ctrl-C. The pages need no internet.
+    Everybody who has the printed address can see and stop the same runs as you.
+    """
+    from roleml.hub.site import Site
+
+    with connected(arguments) as client, Site(client, arguments.host, arguments.port) as site:
+        try:
+            print(site.url, flush=True)
+            site.serve_forever()
+        except KeyboardInterrupt:
+            print("the runs go on; to stop one: roleml stop ID", file=sys.stderr)
+            raise
+    return 0

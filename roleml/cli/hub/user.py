@@ -1,0 +1,55 @@
+"""The options and the connection of the commands that a hub's users type."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from roleml.cli.command import at_least
+from roleml.hosting.foreground import Command, telling
+
+if TYPE_CHECKING:
+    from roleml.hub.client import HubClient
+
+__all__ = ["add_command", "add_login", "connected"]
+
+EXIT_CODES = """\
+exit codes: 0 success; 1 the run was refused, or did not finish while it was watched; 2 usage error; 3 the
+broker or the hub cannot be reached; 130 interrupted"""
+
+
+def add_command(
+    commands: Any, name: str, summary: str, run: Command, *, of_run: bool = False
+) -> argparse.ArgumentParser:
+    """Add a command, which the docstring of ``run`` describes."""
+    parser: argparse.ArgumentParser = commands.add_parser(
+        name, help=summary, description=run.__doc__, epilog=EXIT_CODES
+    )
+    if of_run:
+        parser.add_argument("number", metavar="ID", type=at_least(1), help="the number of the run")
+    add_login(parser)
+    parser.set_defaults(run=telling(f"roleml {name}")(run))
+    return parser
+
+
+def add_login(parser: argparse.ArgumentParser) -> None:
+    add = parser.add_argument
+    add(
+        "--broker",
+        metavar="URL",
+        nargs="?",
+        const="",
+        help="the hub's broker, amqp[s]://NAME@host/vhost; without a URL, that of ROLEML_BROKER",
+    )
+    add("--name", metavar="NAME", help="your name at the hub (default: the user in the URL)")
+
+
+@contextmanager
+def connected(arguments: argparse.Namespace) -> Iterator[HubClient]:
+    from roleml.cli.observer import stop_signals
+    from roleml.hub.client import connect
+
+    with stop_signals(), connect(arguments.broker, arguments.name) as client:
+        yield client

@@ -1,0 +1,78 @@
+"""Local copies of the folders of submitted runs."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection
+from pathlib import Path
+
+from roleml.hub.client import HubClient
+from roleml.hub.messages import CHUNK_BYTES, HUB, OPEN, RunView
+from roleml.hub.parts import SERVER_STOP_S
+from roleml.hub.texts import reasons
+from roleml.runs.folder import RUN, RUNS
+from roleml.runs.report.page import write
+from roleml.runs.run import Run, State
+from roleml.shared.usage import CommandError
+
+__all__ = ["Copy", "fetch"]
+
+_STATES: dict[str, State] = {"stopped": "interrupted", "failed": "failed"}
+
+
+class Copy:
+    """The copy of a run's folder, or of its files with certain suffixes. For one thread at a time."""
+
+    def __init__(self, client: HubClient, number: int, folder: Path, only: Collection[str] = ()) -> None:
+        self._client, self._number, self._only = client, number, only
+        self.folder = folder.resolve()
+        self._copied: dict[str, tuple[int, int]] = {}
+
+    def update(self, view: RunView) -> bool:
+        """Download what is new. Return false if the run has no folder yet."""
+        files = self._client.ask("list-files", number=self._number)
+        for name, state in files.items():
+            file = (self.folder / name).resolve()
+            if not file.is_relative_to(self.folder):
+                raise CommandError(f"the hub names a file outside of the run's folder: {name!r}")
+            if state != self._copied.get(name) and (not self._only or file.suffix in self._only):
+                grows = name in self._copied and file.suffix == ".jsonl" and state[0] >= file.stat().st_size
+                if self._download(name, file, grows=grows):
+                    self._copied[name] = state
+        if RUN in files and view.state in _STATES:  # only the hub knows why
+            run = Run.read(self.folder)
+            run.state, run.reason = _STATES[view.state], "\n".join(reasons(view))
+            run.save()
+        return RUN in files
+
+    def _download(self, name: str, file: Path, *, grows: bool) -> bool:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        with file.open("ab" if grows else "wb") as stream:
+            while chunk := self._client.ask(
+                "read-file", number=self._number, name=name, offset=stream.tell()
+            ):
+                stream.write(chunk)
+                if len(chunk) < CHUNK_BYTES:
+                    break
+        if chunk is None:
+            file.unlink()
+        return chunk is not None
+
+
+def fetch(client: HubClient, number: int, folder: Path | None = None) -> tuple[RunView, Path]:
+    """Download a run with its report, by default to `runs/hub-NUMBER-NAME`. It may be there already.
+
+    Raises:
+        CommandError: the run has no files, or the folder has something else.
+    """
+    view = client.wait(number, lambda view: view.state in OPEN or HUB not in view.waiting, SERVER_STOP_S)
+    described = client.ask("read-file", number=number, name=RUN, offset=0)
+    if described is None:
+        raise CommandError(f"the hub has no files of run {number}; its state is: {'; '.join(reasons(view))}")
+    folder = folder or RUNS / f"hub-{number}-{Path(view.name).name}"
+    is_same = (folder / RUN).exists() and Run.read(folder).id == json.loads(described)["id"]
+    if not is_same and any(folder.glob("*")):
+        raise CommandError(f"{folder} is not empty; name another folder with --output")
+    Copy(client, number, folder).update(view)
+    write(folder)
+    return view, folder

@@ -1,0 +1,107 @@
+"""A submission from the file of a run. This is the only step that needs the submitter's machine."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from roleml.core.builders.errors import Problems, require_mapping
+from roleml.core.builders.value_types import without_empty
+from roleml.hub.submission import MOST_BYTES, SCRIPT_FILE, Study, Submission
+from roleml.library.conductor.fleet import FLEET
+from roleml.library.conductor.helpers import match_actors
+from roleml.runs.defaults import with_defaults, with_run_seed
+from roleml.runs.settings import settings as values_in
+from roleml.runs.values import plain
+from roleml.shared.importing import importing_from
+from roleml.shared.module_files import imports_of, installed_at
+from roleml.shared.usage import CommandError, reading
+from roleml.shared.yaml_files import load_yaml_with_marks
+from roleml.simulation.experiment import Experiment
+
+__all__ = ["read_submission"]
+
+
+def read_submission(
+    file: Path, *, key_file: Path | None = None, settings: Mapping[str, Any] | None = None, **fleet: Any
+) -> Submission:
+    """Read a run configuration. With a key, add the modules beside it that it needs, and sign all.
+
+    ``settings`` are those of `Experiment.changed`. ``fleet`` replaces keys of `FleetOptions`.
+
+    Raises:
+        CommandError, ConfigError: the file is wrong, or cannot run on standing devices.
+    """
+    with reading(file):
+        document, marks = load_yaml_with_marks(file)
+    require_mapping(document, marks)
+    problems, wishes = Problems(marks), [document.get("fleet") or {}, without_empty(fleet)]
+    for wish in wishes:
+        FLEET.check(wish, ("fleet",), problems)
+    problems.raise_if_any()
+    config, script, settings = {**document, "fleet": wishes[0] | wishes[1]}, None, dict(settings or {})
+    short = False
+    experiment = Experiment(file.absolute(), config, marks).changed(settings=settings)
+    if experiment.seed == -1:  # all machines need the same one
+        experiment = experiment.changed(seed=secrets.randbits(31))
+    with importing_from(experiment.sources):
+        _require_commands(experiment)
+        config = dict(
+            with_run_seed(experiment.config, experiment.seed) if experiment.seed else experiment.config
+        )
+        described = plain(with_defaults(config))
+    texts = [text for each in values_in(config) for text in (each.value, each.names[-1])]
+    files = _modules([text for text in texts if isinstance(text, str) and "." in text], experiment.sources)
+    if script is not None:
+        files |= {
+            SCRIPT_FILE: script.read_bytes(),
+            **_modules([*imports_of(str(script))], [str(script.parent)]),
+        }
+    modules = sorted({Path(name).parts[0].removesuffix(".py") for name in files})
+    study = Study(experiment.name, config, [], described, modules, files if key_file else {})
+    submission = Submission.of(
+        study if short else replace(study, actors=_on_devices(study, experiment)), key_file
+    )
+    if len(submission.pack()) > MOST_BYTES:
+        raise CommandError(f"the code of {file} exceeds {MOST_BYTES >> 20} MiB; install it on the devices")
+    return submission
+
+
+def _require_commands(experiment: Experiment) -> None:
+    if not experiment.conducted or not experiment.commands:
+        raise CommandError(
+            f"{experiment.path.name} does not say when the run ends; a submitted run needs 'roles', and "
+            "commands such as experiment: {commands: [call coordinator run]}"
+        )
+    if experiment.conductor_deploys():
+        raise CommandError("the hub deploys a submitted run; remove the method 'deploy' from its Conductor")
+
+
+def _on_devices(study: Study, experiment: Experiment) -> list[str]:
+    wish = study.fleet
+    actors = match_actors(experiment.actor_names, wish.actors)
+    if not actors:
+        raise CommandError(
+            f"no actor matches {wish.actors}; name those for devices with fleet: {{actors: PATTERN}}"
+        )
+    if (wish.at_least or 0) > len(actors):
+        raise CommandError(f"'at_least' is {wish.at_least}, but only {len(actors)} actors run on devices")
+    return actors
+
+
+def _modules(names: list[str], folders: Sequence[str]) -> dict[str, bytes]:
+    """Return the files of the modules and packages with which these names begin, and of their imports."""
+    seen, files = set(), {}
+    while names:
+        top = names.pop().partition(".")[0]
+        if top in seen or not top.isidentifier() or installed_at(top):
+            continue
+        seen.add(top)
+        for folder in map(Path, reversed(folders)):
+            for file in [*folder.glob(f"{top}.py"), *folder.glob(f"{top}/**/*.py")]:
+                files[file.relative_to(folder).as_posix()] = file.read_bytes()
+                names += imports_of(str(file))
+    return files

@@ -1,0 +1,187 @@
+"""The process of one run on one machine: ``python -m roleml.hub.process FOLDER``.
+
+It builds its actors as a simulation does, but in the run's `Network`. At the hub, it also records the run,
+and executes the Conductor's commands.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import math
+import os
+import signal
+import sys
+import time
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from functools import cache
+from pathlib import Path
+from typing import Any, NoReturn
+
+from roleml.core.actor.actor import Actor
+from roleml.core.builders.actor import ActorBuilder
+from roleml.core.context import Context
+from roleml.hosting.foreground import FAILED, NO_BROKER, describe
+from roleml.hub.activity import Reporter
+from roleml.hub.messages import HUB, parsed
+from roleml.hub.network import Network
+from roleml.hub.parts import BROKER, DECLARED, END, JOB, SUBMISSION, Job
+from roleml.hub.policy import Allowed, is_trusted, localised, runs_script
+from roleml.hub.submission import RECORDER, SCRIPT_FILE, Submission
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.messaging.transport import wrapped_transports
+from roleml.shared.importing import guard_names
+from roleml.shared.interruptions import Interruption, StopSignals
+from roleml.simulation.experiment import CONDUCTOR
+
+__all__ = ["main"]
+
+logger = logging.getLogger("roleml.hub")
+
+#: The time for handlers when a device's run ends, and for devices to start if the server does not wait.
+STOP_S, START_S = 1.0, 10.0
+
+
+class _Builder(ActorBuilder):
+    """A builder of actors that take no further roles, since the machine has not judged those."""
+
+    def _create_actor(self, ctx: Context, handshakes: Sequence[str]) -> Actor:
+        return Actor(
+            ctx,
+            allow_pickle=False,
+            checkpoint=self.checkpoint,
+            resume=True,
+            collective=self.artifacts.collective,
+        )
+
+
+class _Process:
+    def __init__(self, folder: Path, job: Job, reporter: Reporter) -> None:
+        self._folder, self._job, self._reporter = folder, job, reporter
+        self._submission = Submission.unpack((folder / SUBMISSION).read_bytes())
+        self._study, self._hosts = self._submission.study, job.assignment.hosts
+        self._configs = self._study.configs(self._hosts)
+        self._actors: dict[str, Actor] = {}
+        self._awaited: set[str] = set()
+        self._network = Network(
+            os.environ.pop(BROKER), job.assignment, [*self._configs, RECORDER], cache(self._declared)
+        )
+
+    def load_code(self) -> None:
+        """Unpack the modules of a trusted run. For any other run, restrict what its names may import."""
+        settings = self._job.settings
+        if not is_trusted(settings, self._job.assignment.owner, self._submission):
+            guard_names(Allowed(settings.allow))
+            return
+        for name, content in self._study.files.items():
+            file = self._folder / "code" / name
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_bytes(content)
+        sys.path.insert(0, str(self._folder / "code"))
+        if settings.script is None and SCRIPT_FILE in self._study.files:
+            script = str(self._folder / "code" / SCRIPT_FILE)
+            self._job = replace(self._job, settings=replace(settings, script=script))
+
+    def take_part(self) -> None:
+        """Serve until a signal."""
+        self._build()
+        ((name, actor),) = self._actors.items()
+        first = {CONDUCTOR, *(self._study.experiment(self._hosts).run_spec().get("deployment_order") or ())}
+        try:
+            self._wait_for([each for each in self._before(name) if each in first])
+            actor.start()
+            self._reporter.update(state="running")
+            actor.wait()
+        finally:
+            actor.stop(STOP_S)
+
+    def lead(self) -> None:
+        """Execute the commands, and write the folder of the run."""
+        from roleml.hub.server import Server
+
+        with Server(self._study, self._job, self._folder / "code") as server:
+            self._build()
+            server.begin(self._actors)
+            with wrapped_transports(self._network.connect):
+                recording = server.record(self._reporter.on_progress)
+            for name, actor in self._actors.items():
+                self._wait_for(self._before(name))
+                actor.start()
+            self._wait_for(self._configs)
+            recording.follow(self._configs)
+            self._reporter.update(state="running")
+            server.conduct(recording, self._configs)
+
+    def _build(self) -> None:
+        settings, results = self._job.settings, self._job.results
+        own = {
+            "workdir": results,
+            "src": self._folder / "code",
+            "checkpoint": self._folder,
+            "log_console_level": "WARNING",
+        }
+        for name, config in self._configs.items():
+            if self._hosts.get(name, HUB) == settings.name:
+                if settings.script and runs_script(config):  # it may have relative paths
+                    own["workdir"] = Path(settings.script).parent
+                builder = _Builder()
+                builder.load_config({**localised(config, settings, self._study, results), **own})
+                with wrapped_transports(self._network.connect):
+                    self._actors[name] = builder.build()
+                self._reporter.actors.append(self._actors[name])
+
+    def _before(self, name: str) -> list[str]:
+        names = list(self._configs)
+        return names[: names.index(name)]
+
+    def _wait_for(self, names: Collection[str]) -> None:
+        """Wait until the roles of these actors have started."""
+        asker, missing = next(iter(self._actors.values())), set(names) - self._actors.keys() - self._awaited
+        end_s, pause_s = math.inf if self._job.assignment.waits else time.monotonic() + START_S, 0.1
+        self._awaited |= missing
+        while missing and time.monotonic() < end_s:
+            missing = {
+                name
+                for name, report in asker.reports_of(missing).items()
+                if not self._has_started(name, report)
+            }
+            time.sleep(pause_s if missing else 0)
+            pause_s = min(1.2 * pause_s, 5.0)
+
+    def _declared(self, actor: str, role: str, event: str) -> None:
+        with (self._folder / DECLARED).open("a", encoding="utf-8") as file:
+            file.write(f"{actor} {role} {event}\n")
+
+    def _has_started(self, name: str, report: Any) -> bool:
+        roles = report["roles"] if isinstance(report, dict) else {}
+        return all(
+            role in roles and roles[role]["status"] in ("READY", "PAUSED")
+            for role in self._configs[name]["roles"]
+        )
+
+
+def main(folder: Path) -> NoReturn:
+    job = parsed(Job, json.loads((folder / JOB).read_text(encoding="utf-8")))
+    reporter = Reporter(os.dup(1), job.settings.memory_mb)
+    os.dup2(2, 1)  # roles may print
+    reporter.start()
+    leads = job.settings.name == HUB
+    # SIGTERM kills a server: in a clean stop, its Conductor would cancel the run.
+    with StopSignals(lambda _: None, [END] if leads else [END, signal.SIGTERM]):
+        try:
+            process = _Process(folder, job, reporter)
+            process.load_code()
+            (process.lead if leads else process.take_part)()
+        except Interruption as interruption:
+            reporter.leave(interruption.exit_code)
+        except MsgConnectionError as error:
+            logger.warning("%s", error)
+            reporter.leave(NO_BROKER)
+        except Exception as error:  # noqa: BLE001  # the process ends here, and the submitter reads why
+            reporter.leave(FAILED, state="failed", error=describe(error))
+        reporter.leave(0, state="finished")
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))

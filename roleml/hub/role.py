@@ -1,0 +1,222 @@
+"""The hub's role: the channels for users and devices, around the `Schedule`."""
+
+from __future__ import annotations
+
+import copy
+import logging
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.base import Role
+from roleml.core.role.channels import Event, MemberChange, MemberHandler, Service, Task
+from roleml.core.role.exceptions import CallerError
+from roleml.hub.messages import CHUNK_BYTES, HUB, OPEN, CheckIn, Orders, Overview, parsed
+from roleml.hub.schedule import Schedule, Ticket
+from roleml.hub.settings import HubSettings
+from roleml.hub.store import State, Store
+from roleml.hub.submission import Submission
+from roleml.hub.views import device_views, run_view
+from roleml.shared.interfaces import Runnable
+
+__all__ = ["Hub"]
+
+logger = logging.getLogger("roleml.hub")
+
+TICK_S = 0.5
+#: The most queued and running runs of one user.
+MOST_OPEN = 100
+
+
+class Hub(Role, Runnable):
+    """The role that keeps the queue of runs. It never calls a device: devices ask for their orders.
+
+    Args:
+        settings: returns the current settings.
+        runs: the parent of the folders that the servers write, each named by the number of its run.
+    """
+
+    #: Lets the devices ask at once. It has no content, since everybody may subscribe.
+    changed = Event()
+
+    def __init__(self, settings: Callable[[], HubSettings], store: Store, runs: Path) -> None:
+        super().__init__()
+        self._settings, self._store, self._runs = settings, store, runs
+        self._lock, self._saving = threading.Lock(), threading.Lock()
+        self._schedule = Schedule(time.time())
+        self._submissions: dict[str, bytes] = {}
+        self._announced: dict[int, tuple[str, bool]] = {}
+        self._ended = threading.Event()
+
+    def restore(self) -> None:
+        """Continue with the stored queue. Raises the errors of `Store.load`."""
+        state, self._submissions = self._store.load()
+        schedule, now = self._schedule, time.time()
+        schedule.tickets = {ticket.number: ticket for ticket in state.tickets}
+        for name, labels in state.devices.items():
+            schedule.check_in(name, CheckIn(labels=labels), now)
+            schedule.lose(name, now)
+        for ticket in schedule.open:
+            if ticket.digest not in self._submissions:
+                schedule.end(ticket, "failed", "the hub has lost its settings", now)
+            elif ticket.hosts and not (self._runs / str(ticket.number)).exists():
+                ticket.begin_again()
+
+    def run(self) -> None:
+        while not self._ended.wait(TICK_S):
+            self._advance()
+
+    def stop(self) -> None:
+        self._ended.set()
+
+    def _advance(self) -> bool:
+        """Make the due decisions, store them, and tell the devices. Return false if they are not stored."""
+        settings, schedule = self._settings(), self._schedule
+        with self._saving:
+            with self._lock:
+                for name in [
+                    name for name in schedule.members if name != HUB and not settings.is_device(name)
+                ]:
+                    del schedule.members[name]
+                schedule.advance(time.time())
+                self._submissions = {each.digest: self._submissions[each.digest] for each in schedule.open}
+                devices = {name: each.told.labels for name, each in schedule.members.items()}
+                state = State(list(map(copy.copy, schedule.tickets.values())), devices)
+                submissions = dict(self._submissions)
+            stored, before = self._store.save(state, submissions), self._announced
+            now = self._announced = {t.number: (t.state, t.waits) for t in state.tickets if t.state in OPEN}
+        for each in state.tickets:
+            if before.get(each.number) != now.get(each.number):
+                logger.info(
+                    "run %d of %s: %s", each.number, each.owner, f"{each.state}; {each.reason}".strip("; ")
+                )
+        if before != now:
+            self.changed.emit({})
+        return stored
+
+    # for devices
+
+    @Service(expand=True)
+    def check_in(self, caller: RoleInstanceID, told: Any) -> dict[str, Any]:
+        """Take the `CheckIn` of a device, and return its `Orders`."""
+        name, state = caller.actor_name, parsed(CheckIn, told)
+        if name != HUB and not self._settings().is_device(name):
+            return asdict(
+                Orders(refusal=f"{name} is not among the 'devices' in the hub's file; waiting for that")
+            )
+        if not self.ctx.relationships.instance_belongs_to_relationship(caller, "device"):
+            self.ctx.relationships.add_to_relationship("device", caller)
+        with self._lock:
+            self._schedule.check_in(name, state, time.time())
+            return asdict(self._schedule.orders(name))
+
+    @MemberHandler("device", "lost")
+    def on_lost(self, device: RoleInstanceID, _: MemberChange) -> None:
+        with self._lock:
+            self._schedule.lose(device.actor_name, time.time())
+
+    @Service(expand=True)
+    def get_submission(self, caller: RoleInstanceID, token: str) -> bytes | None:
+        """Return the submission of a run in the caller's orders, or None if it is no longer among them."""
+        with self._lock:
+            for each in self._schedule.orders(caller.actor_name).runs:
+                if each.token == token:
+                    return self._submissions[self._schedule.tickets[each.number].digest]
+        return None
+
+    # for users; the broker stores their tasks while the hub is offline
+
+    @Task(expand=True)
+    def submit(self, caller: RoleInstanceID, packed: bytes) -> int:
+        """Queue a run, and return its number once it is stored."""
+        try:
+            submission = Submission.unpack(packed)
+        except ValueError as error:
+            raise CallerError(str(error)) from error
+        study, tickets = submission.study, self._schedule.tickets
+        folders = [int(each.name) for each in self._runs.glob("*") if each.name.isdecimal()]
+        with self._as_user(caller) as visible:
+            own = [each for each in visible.values() if each.owner == caller.actor_name]
+            number = next((each.number for each in own if each.digest == submission.digest), 0)
+            if not number:
+                self.require(
+                    sum(each.state in OPEN for each in own) < MOST_OPEN,
+                    f"you have {MOST_OPEN} open runs already",
+                )
+                number = max([0, *tickets, *folders]) + 1
+                tickets[number] = Ticket(
+                    number, caller.actor_name, study.name, submission.digest, study.fleet, study.actors
+                )
+                self._submissions[submission.digest] = packed
+        self._store_now()
+        return number
+
+    @Task(expand=True)
+    def stop_run(self, caller: RoleInstanceID, number: int) -> int:
+        """End a run, unless it has ended, and return its number."""
+        with self._as_user(caller, number) as visible:
+            if visible[number].state in OPEN:
+                self._schedule.end(visible[number], "stopped", f"by {caller.actor_name}", time.time())
+        self._store_now()
+        return number
+
+    def _store_now(self) -> None:
+        while not self._advance() and not self._ended.wait(TICK_S):
+            pass  # until then, the broker keeps the task
+
+    @Service(expand=True)
+    def overview(self, caller: RoleInstanceID, number: int | None = None) -> dict[str, Any]:
+        """Return the caller's `Overview`, or only one run of it."""
+        schedule, now = self._schedule, time.time()
+        with self._as_user(caller, number) as visible:
+            runs = [
+                run_view(schedule, each, now) for each in visible.values() if number in (None, each.number)
+            ]
+            devices = device_views(schedule, visible, now) if number is None else []
+            return asdict(Overview(caller.actor_name, runs, devices))
+
+    @Service(expand=True)
+    def list_files(self, caller: RoleInstanceID, number: int) -> dict[str, tuple[int, int]]:
+        """Return the size and the time of change of each file of a run."""
+        folder, found = self._folder(caller, number), {}
+        for file in folder.rglob("*"):
+            try:
+                if file.is_file() and not file.is_symlink():
+                    found[file.relative_to(folder).as_posix()] = file.stat().st_size, file.stat().st_mtime_ns
+            except FileNotFoundError:  # a draft that the server has renamed
+                continue
+        return found
+
+    @Service(expand=True)
+    def read_file(self, caller: RoleInstanceID, number: int, name: str, offset: int) -> bytes | None:
+        """Return up to `CHUNK_BYTES` of a file of a run, or None if it no longer exists."""
+        folder = self._folder(caller, number)
+        self.require((folder / name).resolve().is_relative_to(folder), "that is not a file of the run")
+        try:
+            with (folder / name).open("rb") as file:
+                file.seek(offset)
+                return file.read(CHUNK_BYTES)
+        except FileNotFoundError:
+            return None
+
+    def _folder(self, caller: RoleInstanceID, number: int) -> Path:
+        with self._as_user(caller, number) as visible:
+            return (self._runs / str(visible[number].number)).resolve()
+
+    @contextmanager
+    def _as_user(self, caller: RoleInstanceID, number: int | None = None) -> Iterator[dict[int, Ticket]]:
+        """Hold the lock, and yield the runs that a user may see. A run of others is like a missing one."""
+        user, settings, schedule = caller.actor_name, self._settings(), self._schedule
+        self.require(settings.is_user(user), f"{user} is not among the 'users' of the hub")
+        with self._lock:
+            schedule.attended[user] = time.time()
+            visible = {
+                n: each for n, each in schedule.tickets.items() if user in (each.owner, *settings.admins)
+            }
+            self.require(number is None or number in visible, f"{user} has no run {number}")
+            yield visible

@@ -1,0 +1,161 @@
+"""The files of a device and of the hub."""
+
+from __future__ import annotations
+
+import datetime
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Annotated, Any, TypeVar
+
+from roleml.core.builders.errors import Problems
+from roleml.core.builders.keys import ACTOR
+from roleml.core.builders.value_types import (
+    Field,
+    Integer,
+    ListOf,
+    MappingOf,
+    Name,
+    Record,
+    Text,
+    without_empty,
+)
+from roleml.shared.usage import CommandError, reading
+from roleml.shared.yaml_files import load_yaml_with_marks
+
+__all__ = ["DEVICE_FILE", "HUB_FILE", "DeviceSettings", "HubSettings", "Settings", "read_settings"]
+
+S = TypeVar("S", bound="Settings")
+
+_DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
+_DAY, _TIME = f"({'|'.join(_DAYS)})", r"((?:[01]\d|2[0-3]):[0-5]\d|24:00)"
+_HOURS = re.compile(rf"(?=.)(?:{_DAY}(?:-{_DAY})?)? ?(?:{_TIME}-{_TIME})?")
+#: the name of the data that a device gives to all runs
+ANY = "*"
+
+
+def _includes(hours: str, moment: datetime.datetime) -> bool:
+    """Tell whether a moment is in a period. A night belongs to the day on which it begins."""
+    found = _HOURS.fullmatch(hours.strip().lower())
+    if found is None:
+        raise ValueError(f"expected days, times or both, such as 'mon-fri 18:00-06:00', not {hours!r}")
+    first, last = _DAYS.index(found[1] or "mon"), _DAYS.index(found[2] or found[1] or "sun")
+    begin, end, now = found[3] or "00:00", found[4] or "24:00", f"{moment:%H:%M}"
+    in_time = begin <= now < end if begin < end else not end <= now < begin
+    return in_time and (moment.weekday() - (now < begin) - first) % 7 <= (last - first) % 7
+
+
+def _check_key(text: str) -> None:
+    if not re.fullmatch("[0-9a-f]{64}", text):
+        raise ValueError("expected a public key of 64 hexadecimal digits, as `roleml key` prints it")
+
+
+_NAME = ACTOR.fields["name"].kind
+_NAMES = ListOf(_NAME, "names")
+_PERIODS = ListOf(Name("a period", lambda text: _includes(text, datetime.datetime.min)), "periods")
+_KEYS = MappingOf(_NAME, Name("a public key", _check_key), "users to public keys")
+_PATHS = MappingOf(Text("a name"), Text("a path"), "names to paths")
+
+
+@dataclass(frozen=True)
+class Settings:
+    """The rules of a machine for the runs that it hosts."""
+
+    broker: Annotated[str | None, "the URL of the broker"] = None
+    folder: Annotated[str | None, "the folder for its runs; by default roleml-NAME"] = None
+    data: Annotated[
+        dict[str, str], Field(_PATHS, "its data: one path, or a path for each name that runs may ask for")
+    ] = field(default_factory=dict)
+    allow: Annotated[
+        list[str], "installed classes and functions that unsigned runs may use, such as my_app.*"
+    ] = field(default_factory=list)
+    trusts: Annotated[
+        dict[str, str], Field(_KEYS, "the public keys of users whose signed runs may bring any code")
+    ] = field(default_factory=dict)
+    signed_only: Annotated[bool, "refuse unsigned runs, even if they only use RoleML's library"] = False
+    hours: Annotated[
+        list[str],
+        Field(_PERIODS, "the local times at which it works, such as [mon-fri 18:00-06:00, sat-sun]"),
+    ] = field(default_factory=list)
+    max_runs: Annotated[int, Field(Integer(1), "the most runs at the same time")] = 4
+    threads: Annotated[int | None, Field(Integer(1), "the threads of NumPy and torch in each run")] = None
+    memory_mb: Annotated[int | None, Field(Integer(1), "end a run whose process needs more memory")] = None
+    min_free_mb: Annotated[int, Field(Integer(0), "pause while the folder's disk has less free space")] = 200
+    environment: Annotated[dict[str, str], "variables for its runs, such as CUDA_VISIBLE_DEVICES"] = field(
+        default_factory=dict
+    )
+
+    def is_free(self, moment: datetime.datetime) -> bool:
+        return not self.hours or any(_includes(each, moment) for each in self.hours)
+
+    def data_for(self, name: str) -> str | None:
+        """Return the path for the data that a run asks for."""
+        return self.data.get(name) or self.data.get(ANY)
+
+
+@dataclass(frozen=True)
+class DeviceSettings(Settings):
+    """The file of `roleml join`."""
+
+    name: Annotated[str | None, Field(_NAME, "its name; by default the user in the broker's URL")] = None
+    labels: Annotated[list[str], "words that runs can ask for"] = field(default_factory=list)
+    works_for: Annotated[list[str] | None, Field(_NAMES, "the users whose runs it takes; by default all")] = (
+        None
+    )
+    script: Annotated[str | None, "its own training script, for 'federated' runs"] = None
+
+
+@dataclass(frozen=True)
+class HubSettings(Settings):
+    """The file of `roleml hub`. The keys that devices have too apply to the servers of runs."""
+
+    devices: Annotated[list[str] | None, Field(_NAMES, "who may join; by default all but the users")] = None
+    users: Annotated[list[str] | None, Field(_NAMES, "who may submit runs; by default everybody")] = None
+    admins: Annotated[list[str], Field(_NAMES, "users who may see, fetch and stop all runs")] = field(
+        default_factory=list
+    )
+
+    def is_user(self, name: str) -> bool:
+        return self.users is None or name in (*self.users, *self.admins)
+
+    def is_device(self, name: str) -> bool:
+        return (
+            name not in (*(self.users or ()), *self.admins) if self.devices is None else name in self.devices
+        )
+
+
+DEVICE_FILE = Record.of(DeviceSettings, "device_file", "the file of a device")
+HUB_FILE = Record.of(HubSettings, "hub_file", "the file of a hub")
+
+
+def read_settings(cls: type[S], file: Path | None, **given: Any) -> S:
+    """Read a file, whose paths begin at its folder. ``given`` values replace its keys, unless they are None.
+
+    Raises:
+        CommandError, ConfigError: the file cannot be read, or a value is wrong.
+    """
+    record, values = HUB_FILE if cls is HubSettings else DEVICE_FILE, {}
+    if file is not None:
+        with reading(file):
+            document, marks = load_yaml_with_marks(file)
+        values = _checked(record, document or {}, Problems(marks), file.parent)
+    values |= _checked(record, given, Problems(), Path())
+    for path in filter(None, [*values.get("data", {}).values(), values.get("script")]):
+        if not Path(path).exists():
+            raise CommandError(f"{path} does not exist")
+    return cls(**values)
+
+
+def _checked(record: Record, document: Any, problems: Problems, base: Path) -> dict[str, Any]:
+    def absolute(path: str) -> str:
+        return str((base / Path(path).expanduser()).absolute())
+
+    if isinstance(document, Mapping) and isinstance(document.get("data"), str):
+        document = {**document, "data": {ANY: document["data"]}}
+    record.check(document, (), problems)
+    problems.raise_if_any()
+    values = without_empty(document)
+    if "data" in values:
+        values["data"] = {name: absolute(path) for name, path in values["data"].items()}
+    return values | {key: absolute(values[key]) for key in ("folder", "script") if key in values}

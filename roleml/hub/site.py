@@ -1,0 +1,135 @@
+"""The web server of `roleml ui`. It acts as one user, so the hub decides what it may show and stop."""
+
+from __future__ import annotations
+
+import io
+import re
+import secrets
+import shutil
+import socket
+import sys
+import tempfile
+import threading
+from contextlib import nullcontext
+from html import escape
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import IO, Any
+
+from roleml.hub import pages
+from roleml.hub.client import HubClient
+from roleml.hub.copies import Copy, fetch
+from roleml.hub.messages import OPEN
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.runs.lock import locked
+from roleml.runs.report.data import Reader
+from roleml.runs.report.page import POLICY, html
+from roleml.shared.usage import CommandError
+
+__all__ = ["Site"]
+
+_PATH = re.compile(
+    rf"/(?P<secret>[\w-]+)/(runs/(?P<number>\d{{1,9}})/)?(?P<page>|{pages.LIVE}|stop|run\.zip)"
+)
+_HEADERS = {
+    "Content-Type": "text/html; charset=utf-8",
+    "Content-Security-Policy": POLICY.replace("form-action 'none'", "form-action 'self'")
+    + "; frame-ancestors 'none'",
+    "Cache-Control": "no-store",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+}
+
+
+class Site(ThreadingHTTPServer):
+    """The pages of a hub. The address has a secret, without which nobody can read them or press a button."""
+
+    def __init__(self, client: HubClient, host: str = "127.0.0.1", port: int = 0) -> None:
+        self.client, self.secret = client, secrets.token_urlsafe(16)
+        self._folder = tempfile.TemporaryDirectory(prefix="roleml-ui-")
+        self._lock = threading.Lock()
+        self._copies: dict[int, tuple[Copy, Reader]] = {}
+        super().__init__((host, port), _Handler)
+        shown = socket.gethostname() if host == "0.0.0.0" else host
+        self.url = f"http://{shown}:{self.server_port}/{self.secret}/"
+
+    def server_close(self) -> None:
+        super().server_close()
+        self._folder.cleanup()
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        if not isinstance(sys.exc_info()[1], ConnectionError):  # the browser was closed
+            super().handle_error(request, client_address)
+
+    def run_page(self, number: int) -> str:
+        """Return the report of a run, below its state and its buttons."""
+        view, folder = self.client.view(number), Path(self._folder.name, f"run {number}")
+        is_open = view.state in OPEN
+        live = is_open or bool(view.waiting)
+        with self._lock, locked(folder) if is_open else nullcontext():  # the lock marks the copy as running
+            if number not in self._copies:
+                self._copies[number] = (
+                    Copy(self.client, number, folder, (".json", ".jsonl", ".yaml")),
+                    Reader(folder),
+                )
+            copy, reader = self._copies[number]
+            if not copy.update(view):
+                return pages.document(folder.name, pages.banner(view), live=live)
+            return html(reader.read(), live=pages.LIVE if live else None, top=pages.banner(view))
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: Site
+
+    def do_GET(self) -> None:  # the name in the standard library
+        found = _PATH.fullmatch(self.path)
+        if found is None or not secrets.compare_digest(found["secret"].encode(), self.server.secret.encode()):
+            self._tell(404, "not found")
+            return
+        try:
+            if found["number"] is None:
+                self._page(pages.document("RoleML", pages.fleet(self.server.client.overview()), live=True))
+            else:
+                self._answer(int(found["number"]), found["page"])
+        except MsgConnectionError:
+            self._tell(200, "The hub is offline.", live=found["page"] in ("", pages.LIVE))
+        except CommandError as error:
+            self._tell(404, str(error))
+        except ValueError as error:
+            self._tell(500, str(error))
+
+    def do_POST(self) -> None:
+        self.do_GET()
+
+    def _answer(self, number: int, page: str) -> None:
+        client = self.server.client
+        if page == "stop" and self.command == "POST":
+            client.stop_run(number)
+            self._send(303, io.BytesIO(), {"Location": "./"})
+        elif page == "stop":
+            self._page(pages.document("Stop", pages.question(client.view(number)), live=False))
+        elif page == "run.zip":
+            with tempfile.TemporaryDirectory() as parent:
+                _, folder = fetch(client, number, Path(parent, f"run-{number}"))
+                archive = Path(shutil.make_archive(str(folder), "zip", parent, folder.name))
+                with archive.open("rb") as file:
+                    name = f"attachment; filename={archive.name}"
+                    self._send(200, file, {"Content-Type": "application/zip", "Content-Disposition": name})
+        else:
+            self._page(self.server.run_page(number))
+
+    def _tell(self, status: int, text: str, *, live: bool = False) -> None:
+        self._page(pages.document("RoleML", f'<p class="state">{escape(text)}</p>', live=live), status)
+
+    def _page(self, text: str, status: int = 200) -> None:
+        self._send(status, io.BytesIO(text.encode("utf-8", "backslashreplace")), {})
+
+    def _send(self, status: int, body: IO[bytes], headers: dict[str, str]) -> None:
+        self.send_response(status)
+        for name, value in {**_HEADERS, **headers, "Content-Length": str(body.seek(0, io.SEEK_END))}.items():
+            self.send_header(name, value)
+        self.end_headers()
+        body.seek(0)
+        shutil.copyfileobj(body, self.wfile)
+
+    def log_message(self, format: str, *args: Any) -> None: ...

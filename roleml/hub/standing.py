@@ -1,0 +1,126 @@
+"""The two programs that stand by: the hub, and a device."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import Any, Generic, TypeVar
+
+from roleml.core.actor.actor import BaseActor
+from roleml.core.builders.errors import ConfigError
+from roleml.core.context import ActorProfile, Context
+from roleml.core.logs import configure_logging
+from roleml.hosting.foreground import FAILED, run_gracefully, start
+from roleml.hosting.launch import chosen_broker
+from roleml.hosting.ready_file import prepare_ready_file, present_while
+from roleml.hub.device import Device
+from roleml.hub.login import login
+from roleml.hub.messages import HUB, HUB_ROLE, parsed
+from roleml.hub.parts import Parts
+from roleml.hub.role import Hub
+from roleml.hub.settings import DeviceSettings, HubSettings, Settings, read_settings
+from roleml.hub.signatures import require_cryptography
+from roleml.hub.store import Folder, Store
+from roleml.hub.submission import RESERVED
+from roleml.messaging.rabbitmq.admin.shelf import Shelf
+from roleml.messaging.rabbitmq.url import BrokerURL
+from roleml.shared.interruptions import StopSignals
+from roleml.shared.system_errors import require_writable
+from roleml.shared.usage import CommandError
+
+__all__ = ["run_device", "run_hub"]
+
+logger = logging.getLogger("roleml.hub")
+
+S = TypeVar("S", bound=Settings)
+TEND_S = 0.25
+
+
+class _Current(Generic[S]):
+    """Settings that follow their file. A change that is wrong, or empties the file, is ignored."""
+
+    def __init__(self, cls: type[S], file: Path | None, given: dict[str, Any]) -> None:
+        self._file, self._read = file, lambda: read_settings(cls, file, **given)
+        self._changed = file.stat().st_mtime_ns if file and file.exists() else 0
+        self._settings = self._read()
+
+    def __call__(self) -> S:
+        try:
+            stat = self._file.stat() if self._file and self._file.exists() else None
+            if stat and stat.st_size and stat.st_mtime_ns != self._changed:
+                self._changed = stat.st_mtime_ns
+                self._settings = self._read()
+                logger.info("read %s again", self._file)
+        except (OSError, CommandError, ConfigError) as error:
+            logger.warning("keeping the earlier settings: %s", error)
+        return self._settings
+
+
+def run_device(file: Path | None, ready_file: Path | None = None, **given: Any) -> int:
+    """Stand by until a signal, and return the exit code. ``given`` has keys of `DeviceSettings`."""
+    current = _Current(DeviceSettings, file, given)
+    name, url = login(chosen_broker(given.get("broker"), current().broker or ""), current().name)
+    if name in RESERVED:
+        raise CommandError(f"a device cannot be named {name}; choose another name with --name")
+    return _stand_by(name, url, lambda: replace(current(), name=name), ready_file, lambda *_: None)
+
+
+def run_hub(file: Path | None, ready_file: Path | None = None, **given: Any) -> int:
+    """Keep the queue until a signal, and return the exit code. ``given`` has keys of `HubSettings`."""
+    current = _Current(HubSettings, file, given)
+    _, url = login(chosen_broker(given.get("broker"), current().broker or ""), HUB)
+
+    def add_hub(actor: BaseActor, folder: Path) -> None:
+        broker = BrokerURL.parse(url, HUB)
+        if broker.identity_of(HUB) is None:
+            logger.warning(
+                "names are not verified, so each user can act as any other: see roleml broker provision"
+            )
+        hub = Hub(current, Store([Folder(folder / "queue"), Shelf(broker, HUB)]), folder / "runs")
+        hub.restore()
+        actor.add_role(HUB_ROLE.instance_name, hub)
+
+    return _stand_by(
+        HUB, url, lambda: parsed(DeviceSettings, {**asdict(current()), "name": HUB}), ready_file, add_hub
+    )
+
+
+def _stand_by(
+    name: str,
+    url: str,
+    settings: Callable[[], DeviceSettings],
+    ready_file: Path | None,
+    add_roles: Callable[[BaseActor, Path], object],
+) -> int:
+    folder = Path(settings().folder or f"roleml-{name}").absolute()
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if settings().trusts:
+        require_cryptography()
+    if ready_file is not None:
+        prepare_ready_file(ready_file)
+    configure_logging(name)
+    parts, failed = Parts(name, url, folder, settings), threading.Event()
+    if not parts.paused():
+        require_writable(folder)
+
+    def connect() -> BaseActor:
+        """Make an actor without a native role, so that nobody can deploy to it, or read its log."""
+        context = Context.build(ActorProfile(name), initial_relationships={"hub": [HUB_ROLE]})
+        return BaseActor(context, broker=url, log_remote=False)
+
+    def serve(actor: BaseActor, signals: StopSignals) -> None:
+        add_roles(actor, folder)
+        actor.add_role("device", Device(settings, parts))
+        actor.when_returned(lambda *_: failed.set())
+        start(actor, signals)
+        try:
+            with present_while(actor.is_connected, ready_file):
+                while not failed.wait(TEND_S):
+                    parts.tend()
+        finally:
+            parts.close()
+
+    return run_gracefully(connect, serve) or FAILED

@@ -1,0 +1,160 @@
+"""A submitted run: its configuration, its code, and the signature of both."""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from roleml.core.builders.value_types import without_empty
+from roleml.hub.messages import HUB, parsed
+from roleml.hub.signatures import sign
+from roleml.library.conductor.fleet import FleetOptions
+from roleml.library.conductor.types import validate_run_spec_template
+from roleml.messaging.codec import Body, Codec
+from roleml.messaging.exceptions import DecodeError
+from roleml.simulation.experiment import CONDUCTOR, Experiment
+
+__all__ = [
+    "CLIENTS",
+    "DATA",
+    "MOST_BYTES",
+    "RECORDER",
+    "RESERVED",
+    "SCRIPT",
+    "SCRIPT_FILE",
+    "Study",
+    "Submission",
+]
+
+#: The name of the actor that records a run, and all names that no device may have.
+RECORDER = "hub-recorder"
+RESERVED = (HUB, CONDUCTOR, RECORDER, "server")
+MOST_BYTES = 8 << 20
+#: Placeholders in a study from the short form: all devices, the data with the following name, and the script.
+CLIENTS, DATA, SCRIPT = "client.*", "$data:", "$script"
+#: The submitter's script among the files of a study.
+SCRIPT_FILE = "submitted-script.py"
+#: The keys of an actor that a run decides. The machine decides the others, such as folders and the broker.
+_KEYS = (
+    "name",
+    "roles",
+    "relationships",
+    "relationship_links",
+    "contacts",
+    "seed",
+    "element_preset",
+    "collective_implementor",
+)
+
+
+@dataclass(frozen=True)
+class Study:
+    """The content of a submission."""
+
+    name: str
+    #: a complete configuration; each machine derives its actors from it
+    config: dict[str, Any]
+    #: the actors that need a device; empty if each device is a client under its own name
+    actors: list[str]
+    #: the configuration with all defaults, for `Run.settings`
+    settings: Any = None
+    #: the names of the submitter's own modules, and their files if the run is signed
+    modules: list[str] = field(default_factory=list)
+    files: dict[str, bytes] = field(default_factory=dict)
+    nonce: str = field(default_factory=lambda: secrets.token_hex(8))
+
+    @cached_property
+    def fleet(self) -> FleetOptions:
+        return FleetOptions(**without_empty(self.config.get("fleet") or {}))
+
+    def experiment(self, hosts: Mapping[str, str], code: Path = Path()) -> Experiment:
+        """Return the experiment for these devices, whose modules are in the folder ``code``."""
+        config = self.config if self.actors else _with_clients(self.config, list(hosts))
+        return Experiment(code / f"{self.name}.yaml", config)
+
+    def configs(self, hosts: Mapping[str, str]) -> dict[str, dict[str, Any]]:
+        """Return the configurations of the actors that take part, in the order of their start."""
+        left_out, configs = set(self.actors) - hosts.keys(), {}
+        for name, config in self.experiment(hosts).complete_configs().items():
+            if name not in left_out:
+                configs[name] = {key: config[key] for key in _KEYS if key in config}
+                configs[name]["relationships"] = {
+                    relationship: [each for each in members if each.actor_name not in left_out]
+                    for relationship, members in config["relationships"].items()
+                }
+        return configs
+
+    def configs_for(self, machine: str, hosts: Mapping[str, str]) -> dict[str, dict[str, Any]]:
+        """Return the configurations of one machine. Without ``hosts``, all that it might get."""
+        device = "device" if machine == HUB else machine
+        hosts = hosts or dict.fromkeys(self.actors or [device], device)
+        return {name: each for name, each in self.configs(hosts).items() if hosts.get(name, HUB) == machine}
+
+
+@dataclass(frozen=True)
+class Submission:
+    """An encoded study, with its signature if it has one."""
+
+    content: bytes
+    signature: bytes = b""
+
+    @staticmethod
+    def of(study: Study, key_file: Path | None = None) -> Submission:
+        content = _encoded(asdict(study))
+        return Submission(content, sign(content, key_file) if key_file else b"")
+
+    @staticmethod
+    def unpack(packed: bytes) -> Submission:
+        """Undo `pack`, and check the form. Nothing is imported. Raises ValueError for an invalid one."""
+        if len(packed) > MOST_BYTES:
+            raise ValueError(f"a run may have {MOST_BYTES >> 20} MiB of settings and code")
+        try:
+            submission = parsed(Submission, _decoded(packed))
+            study = submission.study
+        except (DecodeError, TypeError) as error:
+            raise ValueError(f"this is not a submission: {error}") from error
+        validate_run_spec_template(study.config)  # which refuses short forms, whose expansion runs code
+        if (
+            any(Path(name).is_absolute() or ".." in Path(name).parts for name in study.files)
+            or "/" in study.name
+        ):
+            raise ValueError("a file of the run is outside of its folder")
+        return submission
+
+    def pack(self) -> bytes:
+        return _encoded(asdict(self))
+
+    @cached_property
+    def study(self) -> Study:
+        return parsed(Study, _decoded(self.content))
+
+    @cached_property
+    def digest(self) -> str:
+        return hashlib.sha256(self.content + self.signature).hexdigest()[:32]
+
+
+def _with_clients(config: Mapping[str, Any], names: list[str]) -> dict[str, Any]:
+    """Replace the numbered clients of the short form, and their pattern, by the devices."""
+
+    def renamed(value: Any) -> Any:
+        if isinstance(value, Mapping):
+            return {renamed(key): renamed(item) for key, item in value.items()}
+        if isinstance(value, str) and value.partition("/")[0] == CLIENTS:
+            return "|".join(names) + value.removeprefix(CLIENTS)
+        return list(map(renamed, value)) if isinstance(value, list) else value
+
+    others = [each for each in config["profiles"] if each["name"] != "client"]
+    return {**renamed(config), "profiles": [*({"name": name} for name in names), *others]}
+
+
+def _encoded(value: Any) -> bytes:
+    return bytes(Codec().encode(value).to_frame())
+
+
+def _decoded(frame: bytes) -> Any:
+    return Codec().decode(Body.from_frame(frame))

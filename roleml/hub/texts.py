@@ -1,0 +1,86 @@
+"""Runs and devices in words, for the console and for the page."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+
+from roleml.hub.messages import OPEN, DeviceView, Overview, RunView
+from roleml.library.recorder.progress import clock
+from roleml.shared.printable import printable
+from roleml.shared.units import counted
+
+__all__ = ["device_table", "facts", "reasons", "remarks", "run_table", "status_lines"]
+
+MOST_NAMES = 8
+
+
+def facts(run: RunView) -> list[str]:
+    """Return the position, the main metric, the devices and the duration. Each may be empty."""
+    name = next((name for name in run.metrics if "accuracy" in name), next(iter(run.metrics), ""))
+    return [
+        run.position,
+        name and f"{name} {run.metrics[name]:.4g}",
+        f"{run.present} of {counted(len(run.hosts), 'device')}" if run.hosts else "",
+        clock(run.seconds) if run.hosts else "",
+    ]
+
+
+def reasons(run: RunView) -> list[str]:
+    """Return the state with its reason, and a line for each refusal."""
+    joint = " " if run.reason.startswith("by ") else ": "
+    return [
+        joint.join(filter(None, [run.state, run.reason])),
+        *(f"{who}: {why}" for who, why in _grouped(run.refusals)),
+    ]
+
+
+def remarks(run: RunView) -> list[str]:
+    """Return all that explains the state of a run."""
+    verb = "waiting for" if run.state in OPEN else "not yet ended on"
+    return [*reasons(run)[not run.reason :], *(f"{verb} {who} ({why})" for who, why in _grouped(run.waiting))]
+
+
+def run_table(runs: Sequence[RunView]) -> list[str]:
+    """Return a row for each run, with its remarks below it."""
+    if not runs:
+        return ["no runs; 'roleml submit FILE' queues one"]
+    rows = [[str(run.number), run.owner, run.name, run.state, *facts(run)] for run in runs]
+    head, *rest = _aligned(["ID WHO NAME STATE PROGRESS METRIC DEVICES TIME".split(), *rows])
+    lines = [head]
+    for run, row in zip(runs, rest, strict=True):
+        lines += [row, *(printable(f"    {text}") for text in remarks(run))]
+    return lines
+
+
+def device_table(devices: Sequence[DeviceView]) -> list[str]:
+    if not devices:
+        return ["no devices; 'roleml join' adds this machine"]
+    rows = [[each.name, ",".join(each.labels), each.version, each.state, each.detail] for each in devices]
+    return _aligned([["DEVICE", "LABELS", "VERSION", "STATE", ""], *rows])
+
+
+def status_lines(overview: Overview) -> list[str]:
+    """Return the devices, and the runs that have not ended."""
+    runs = [run for run in overview.runs if run.state in OPEN]
+    return [*device_table(overview.devices), *(["", *run_table(runs)] if runs else [])]
+
+
+def _grouped(texts: Mapping[str, str]) -> list[tuple[str, str]]:
+    """Join the names that have the same text."""
+    names = defaultdict[str, list[str]](list)
+    for name, text in texts.items():
+        names[text].append(name)
+    return [
+        (
+            ", ".join(each[:MOST_NAMES])
+            + (f" and {len(each) - MOST_NAMES} more" if each[MOST_NAMES:] else ""),
+            text,
+        )
+        for text, each in names.items()
+    ]
+
+
+def _aligned(rows: list[list[str]]) -> list[str]:
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return [printable("  ".join(map(str.ljust, row, widths)).rstrip()) for row in rows]
