@@ -17,6 +17,7 @@ from roleml.core.builders.errors import ConfigError
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.shared.yaml_files import load_yaml
 from roleml.simulation import Experiment, RunEndedError, run
+from roleml.simulation.apart import run_apart
 from tests.programs import Program
 
 ROLES = """
@@ -446,7 +447,9 @@ def test_a_process_for_each_actor_gives_the_same_result(folder: Path, broker_url
             assert program.end() == 0, program.text
         outcomes.append(json.loads(program.text.splitlines()[-1]))
     assert outcomes[0]["result"]["total"] == outcomes[1]["result"]["total"] == 14
-    assert abs(outcomes[0]["bytes_sent"] - outcomes[1]["bytes_sent"]) < 3000
+    # without a record, which separate processes send through the broker
+    apart = run_apart(Experiment.load(folder / "config.yaml"), broker_url)
+    assert abs(outcomes[0]["bytes_sent"] - apart.bytes_sent) < 3000
 
 
 LOGGING = """

@@ -1,0 +1,88 @@
+"""A resumed run is the same run, with the same settings."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from roleml import runs
+from roleml.library.recorder.entries import read_record
+from roleml.runs.finding import runs_in
+from roleml.runs.run import Run
+from roleml.shared.usage import CommandError
+from roleml.simulation import Experiment, run
+from tests.released.samples import SAMPLES, needs_samples
+from tests.runs.application import simulate
+
+pytestmark = pytest.mark.usefixtures("project")
+
+RESUME = ("--checkpoint", "saved", "--resume")
+
+
+def losses(own: Run) -> list[float]:
+    entries = read_record(own.folder / "record.jsonl")
+    return [
+        each.values["loss"] for each in entries if "accuracy" in each.values and each.source[0] == "server"
+    ]
+
+
+@pytest.mark.parametrize(
+    "goal", [{}, {"metric": "loss", "mode": "max"}], ids=["last", "the first is the best"]
+)
+def test_more_rounds_continue_the_run(goal: dict[str, str]) -> None:
+    first = simulate("digits", *RESUME, **goal)
+    longer, fresh = simulate("digits", *RESUME, rounds=4, **goal), simulate("digits", rounds=4, **goal)
+    assert (longer.id, longer.folder, longer.result) == (first.id, first.folder, fresh.result)
+    assert losses(longer) == losses(fresh)
+    assert len(losses(simulate("digits", *RESUME, rounds=4, **goal))) == 4
+
+
+def test_a_role_of_ones_own_is_called_again_with_more_rounds() -> None:
+    Path("own.yaml").write_text(
+        "profiles: [{name: a}]\nroles: {a: {b: toy_runs.Counter}}\nexperiment: {commands: [call a/b count]}"
+    )
+    assert [simulate("own", *RESUME, rounds=rounds).result for rounds in (2, 5)] == [2, 5]
+
+
+def test_other_settings_are_refused(capsys: pytest.CaptureFixture[str]) -> None:
+    first = simulate("digits", *RESUME)
+    for change, text in {
+        "--set=trainer.lr=0.5": "trainer.model.lr was 0.05, and is 0.5",
+        "--set=trainer.dataset.alpha=0.5": "trainer.dataset.alpha was",
+        "--seed=3": "settings: seed was 0, and is 3. Restore",
+        "--set=rounds=1": "coordinator.rounds was 2, and is 1",
+    }.items():
+        assert simulate("digits", *RESUME, change, code=2) == first
+        assert text in capsys.readouterr().err
+    assert simulate("digits", *RESUME, "--batch=2", "-v", algorithm="fedavg").id == first.id
+    experiment = Experiment.load("digits.yaml").changed(seed=1, actor={"checkpoint": "saved", "resume": True})
+    with pytest.raises(CommandError, match="seed was 0"):
+        run(experiment)
+
+
+def test_another_command_begins_a_new_run_on_the_saved_model() -> None:
+    first = simulate("digits", *RESUME)
+    second = simulate("digits", *RESUME, "-c", "call coordinator run num_rounds=3")
+    assert second.details["starts_from"] == first.id != second.id
+    assert losses(first) + losses(second) == losses(simulate("digits", rounds=5))
+
+
+def test_a_resumed_run_gets_back_its_folder_and_its_random_seed() -> None:
+    first = simulate("digits", *RESUME, "-o", "runs/1", "--seed=-1")
+    other = simulate("toy", "-o", "runs/1")
+    again = simulate("digits", *RESUME, "-o", "runs/1", "--seed=-1", rounds=3)
+    assert [each.id for each in runs_in()] == [other.id, first.id]
+    assert (again.folder, again.seed) == (Path("runs/1"), first.seed)
+    assert losses(simulate("runs/1/config")) == losses(again)
+
+
+@needs_samples
+def test_checkpoints_of_an_earlier_version_continue() -> None:
+    sample = SAMPLES / "f6580d3/fedavg"
+    shutil.copytree(sample / "saved", "saved")
+    Path("saved").chmod(0o700)
+    own = simulate(str(sample / "config"), *RESUME, "-c", "call coordinator run num_rounds=5")
+    assert own.result["accuracy"] == 0.7611111111111111
+    assert runs.compare(sample / "runs/1").rows()[0]["accuracy"] == pytest.approx(0.5667, abs=1e-4)
