@@ -32,6 +32,7 @@ from roleml.library.conductor.types import COUNTED_PROFILE, TEMPLATE
 from roleml.names import SHORT_NAMES
 from roleml.simulation.devices import DEVICE
 from roleml.simulation.keys import SECTION
+from roleml.simulation.sweep.options import SWEEP
 
 HERE = Path(__file__).resolve().parent
 
@@ -54,6 +55,7 @@ SECTIONS = [
     ("A preset", "An entry of `element_preset`.", PRESET),
     ("A run", "The document that the [Conductor](conductor.md) deploys.", TEMPLATE),
     ("An experiment", "The section `experiment` of a run, for [simulations](simulation.md).", SECTION),
+    ("A sweep", "The section `sweep` of a file for a [search](howto-sweep.md#search).", SWEEP),
     ("A device", "An entry of an experiment's `devices`.", DEVICE),
     ("A fleet", "The section `fleet` of a run, for `roleml submit`.", FLEET),
     ("A standing device", "The file of [`roleml join`](standing-devices.md).", DEVICE_FILE),

@@ -21,6 +21,7 @@ PARTS = {"core", "library", "messaging", "shared"}
 #: Packages that the extra `unit` does not install. A test that needs one has the mark `extra`, or its file
 #: imports one at the top. Where these tests are left out, no other test can import the packages.
 EXTRA = "torch torchvision safetensors transformers peft PIL mlxtend mlflow tensorboardX nbclient".split()
+EXTRA += ["optuna", "wandb"]
 IMPORTS_EXTRA = re.compile(rf"^(import|from) ({'|'.join(EXTRA)})\b", re.MULTILINE)
 
 # Failed assertions in these modules also show their values.
@@ -31,6 +32,7 @@ pytest_plugins = ["tests.broker.fixtures"]
 os.environ.setdefault("MPLBACKEND", "Agg")
 # Several tests run at the same time. With more threads, torch wastes most of the processor's time on waiting.
 os.environ["OMP_NUM_THREADS"] = "1"
+os.environ["MLFLOW_DISABLE_TELEMETRY"] = "true"
 os.environ.pop("ROLEML_BROKER", None)
 for variable in ("MAKEFLAGS", "MAKEOVERRIDES", "ARGS"):  # the make of a test would get these from `make test`
     os.environ.pop(variable, None)

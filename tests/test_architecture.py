@@ -57,6 +57,8 @@ HEAVY = {
     "prometheus_client": ("roleml/cli/",),
     "opentelemetry": ("roleml/core/actor/tracing.py",),
     "mlflow": ("roleml/library/",),
+    "wandb": ("roleml/library/",),
+    "optuna": ("roleml/simulation/sweep/search.py",),
     "tensorboardX": ("roleml/library/",),
     "cloudpickle": ("roleml/messaging/",),
     "numpy": ("roleml/library/", "roleml/messaging/codec", "roleml/cli/"),

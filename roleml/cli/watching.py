@@ -68,7 +68,8 @@ def announce(run: Run) -> Path:
     if run.earlier is not None:
         print(f"the earlier run of {folder} is now in {shown_path(run.earlier)}", file=sys.stderr)
     if run.resumed:
-        print(f"continuing run {run.id} in {folder}", file=sys.stderr)
+        changed = "; its code has changed since it began" if "+" in (run.code_hash or "") else ""
+        print(f"continuing run {run.id} in {folder}{changed}", file=sys.stderr)
     elif "starts_from" in run.details:
         print(f"the new run {run.id} starts from the saved state", file=sys.stderr)
     return folder

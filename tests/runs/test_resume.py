@@ -14,7 +14,7 @@ from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 from roleml.simulation import Experiment, run
 from tests.released.samples import SAMPLES, needs_samples
-from tests.runs.application import simulate
+from tests.runs.application import TOY, simulate
 
 pytestmark = pytest.mark.usefixtures("project")
 
@@ -39,11 +39,14 @@ def test_more_rounds_continue_the_run(goal: dict[str, str]) -> None:
     assert len(losses(simulate("digits", *RESUME, rounds=4, **goal))) == 4
 
 
-def test_a_role_of_ones_own_is_called_again_with_more_rounds() -> None:
+def test_a_role_of_ones_own_is_called_again_with_more_rounds(capsys: pytest.CaptureFixture[str]) -> None:
     Path("own.yaml").write_text(
         "profiles: [{name: a}]\nroles: {a: {b: toy_runs.Counter}}\nexperiment: {commands: [call a/b count]}"
     )
     assert [simulate("own", *RESUME, rounds=rounds).result for rounds in (2, 5)] == [2, 5]
+    Path("toy_runs.py").write_text(f"{TOY}# changed\n")
+    simulate("own", *RESUME, rounds=6)
+    assert capsys.readouterr().err.count("its code has changed since it began") == 1
 
 
 def test_other_settings_are_refused(capsys: pytest.CaptureFixture[str]) -> None:

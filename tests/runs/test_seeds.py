@@ -29,7 +29,8 @@ class Net(SimpleTorchXYModel):
 
 def data(**which):
     x = torch.randn(80, 8)
-    return torch.utils.data.DataLoader(torch.utils.data.TensorDataset(x, (x[:, 0] > 0).long()), 4, "client" in which)
+    samples = torch.utils.data.TensorDataset(x, (x[:, 0] > 0).long())
+    return torch.utils.data.DataLoader(samples, 4, shuffle="client" in which)
 """
 
 

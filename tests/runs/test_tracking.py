@@ -21,6 +21,7 @@ def _offline(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.delenv(name)
     folders = {f"WANDB_{name}_DIR": str(tmp_path / ".wandb") for name in ("CACHE", "CONFIG", "DATA")}
     quiet = {"MLFLOW_DISABLE_TELEMETRY": "true", "DO_NOT_TRACK": "true", "WANDB_ERROR_REPORTING": "false"}
+    quiet |= {f"WANDB_X_DISABLE_{name}": "true" for name in ("STATS", "META", "MACHINE_INFO")}
     for name, value in {**folders, **quiet, "WANDB_MODE": "offline"}.items():
         monkeypatch.setenv(name, value)
 
