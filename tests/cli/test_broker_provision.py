@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from roleml.cli.main import main
+from roleml.library.secure.identity import read_identity
 
 ACTOR = "name: server\nbroker: amqp://broker.example:5673/fl?heartbeat=5\n"
 BATCH = "profiles:\n- name: client1\n- {name: client2, address: here}\n"
@@ -155,3 +156,31 @@ def test_a_refused_change_of_users_leaves_the_passwords_as_they_are(
     assert provision("server.yaml", *options.split()) == 2
     assert message in capsys.readouterr().err
     assert (folder / "roleml-users.txt").read_text() == before
+
+
+def test_signing_keys_are_private_and_change_only_on_request(folder: Path) -> None:
+    def public(*more: str) -> dict[str, str]:
+        assert provision("--vhost", "fl", "--keys", "keys", "--format", "script", *more) == 0
+        return dict(line.split(":") for line in (folder / "keys/public.txt").read_text().splitlines())
+
+    first = public("batch.yaml", "--observer", "watcher")
+    assert list(first) == ["client1", "client2"]
+    assert stat.S_IMODE((folder / "keys/client1.key").stat().st_mode) == 0o600
+    signature = read_identity(folder / "keys", "client1").sign(b"text")
+    read_identity(folder / "keys", "client2").verify("client1/trainer", signature, b"text", "a text")
+
+    old = (folder / "keys/client1.key").rename(folder / "handed-over")
+    assert public("batch.yaml") == first
+    with pytest.raises(ValueError, match=r"cannot read .*client1\.key"):
+        read_identity(folder / "keys", "client1")
+    assert public("batch.yaml", "--rotate", "client1")["client2"] == first["client2"]
+    old.replace(folder / "keys/client1.key")
+    with pytest.raises(ValueError, match="does not match"):
+        read_identity(folder / "keys", "client1")
+    assert list(public("server.yaml", "--remove", "client2")) == ["client1", "server"]
+
+
+def test_damaged_signing_keys_are_not_replaced(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (folder / "public.txt").write_text("client1:abc\n")
+    assert provision("server.yaml", "--keys", ".") != 0
+    assert "public.txt is damaged" in capsys.readouterr().err

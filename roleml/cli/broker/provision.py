@@ -64,7 +64,7 @@ def register(actions: Any) -> None:
         "for the management pages",
     )
     add("--rotate", metavar="NAME", action="append", default=[],
-        help="give this actor or observer a new password, and a new key in --keys")  # fmt: skip
+        help="give this actor or observer a new password (and key, with --keys)")  # fmt: skip
     add("--remove", metavar="NAME", action="append", default=[],
         help="delete the user and the password of a former actor or observer")  # fmt: skip
     add(

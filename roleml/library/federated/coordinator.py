@@ -23,6 +23,7 @@ from roleml.library.federated.clients import CLIENT, Clients
 from roleml.library.federated.deadline import RoundDeadline
 from roleml.library.federated.evaluation import (
     CLIENTS,
+    DETAILS,
     Mode,
     failed_loss,
 )
@@ -42,7 +43,7 @@ from roleml.shared.deadline import Deadline
 __all__ = ["FLCoordinator"]
 
 #: the names of the clients' tasks
-TRAIN, EVALUATE = "train2", "evaluate"
+TRAIN, EVALUATE, EVALUATE_FOR_SUM = "train2", "evaluate", "evaluate-for-sum"
 
 
 class FLCoordinator(Role):
@@ -152,6 +153,8 @@ class FLCoordinator(Role):
         self.wait_for_lost = wait_for_lost
         self.algorithm = make_algorithm(algorithm)
         self.updates = Pipeline(updates)
+        if self.updates.secure and metric is not None and metric.endswith(DETAILS):
+            raise ValueError(f"'metric' is {metric}, which 'secure-sum' hides; use the mean of the clients")
         revealing = {"evaluate_every": evaluate_every, "test_at_clients": test_at_clients}
         for name, value in {"late_weight": late_weight, **revealing}.items():
             if value and self.updates.private:
@@ -529,9 +532,11 @@ class FLCoordinator(Role):
             self._measuring.request(part), {"update": self._merging.sent(self.model().get_params())}
         )
         clients = self._clients.all() - {*self._clients.away(), *self._answers.missing}
-        with Answers(self, EVALUATE) as self._evaluations:
+        with Answers(self, EVALUATE_FOR_SUM if self._merging.sums else EVALUATE) as self._evaluations:
             self._call(self._evaluations, dict.fromkeys(sorted(clients), message))
             answers = self._evaluations.until(Deadline(self.deadline.seconds))
+            if self._merging.sums:
+                return self._measuring.of_sum(answers, self._merging.sums, self.logger)
             return self._measuring.of_clients(answers, self.goal, self.logger)
 
     def _call(self, answers: Answers, messages: Mapping[RoleInstanceID, Message]) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from typing import Any
 
@@ -14,6 +14,10 @@ from roleml.library.federated.answers import Answer
 from roleml.library.federated.evaluation import CLIENTS, as_number, checked_test, of_part, summary
 from roleml.library.federated.scores import Tally, check_scores
 from roleml.library.federated.stopping import Goal
+from roleml.library.federated.sums import SecureSums, checked_receipt
+from roleml.library.models.arrays import named
+from roleml.library.secure.means import means_of
+from roleml.library.secure.messages import TooFewClientsError
 
 __all__ = ["Measuring"]
 
@@ -48,26 +52,63 @@ class Measuring:
         Raises:
             RuntimeError: the tests of all clients have failed.
         """
-        tests, errors = [], []
+        tests = []
         tallies: dict[str | None, Tally] = {}
-        for answer in sorted((each for each in answers if not each.lost), key=lambda each: each.client):
-            try:
-                result = answer.result()
-                size, metrics = checked_test(result)
-                part = result["part"] if str(result.get("part")) in ("validation", "test") else None
-                self.clients_validate |= part == "validation"
-                if self.scores and size:
-                    tallies.setdefault(part, Tally(self.scores)).add(result.get("tally"))
-                tests.append((size, of_part(part, metrics)))
-            except (ValueError, RoleInteractionError) as error:
-                logger.warning("%s has not tested the model: %s", answer.client, error)
-                errors.append(error)
-        if errors and not tests:
-            raise RuntimeError(f"no client could test the model; the first error: {errors[0]}") from errors[0]
+
+        def take(answer: Answer, part: str | None) -> None:
+            size, metrics = checked_test(answer.value)
+            if self.scores and size:
+                tallies.setdefault(part, Tally(self.scores)).add(answer.value.get("tally"))
+            tests.append((size, of_part(part, metrics)))
+
+        self._read(answers, take, logger)
         found = summary(tests, goal.mode_of)
         for part, tally in tallies.items():
             found |= of_part(part, {CLIENTS + name: value for name, value in tally.scores().items()})
         return found
+
+    def of_sum(self, answers: Iterable[Answer], sums: SecureSums, logger: logging.Logger) -> dict[str, Any]:
+        """Work like `of_clients`, for answers of `evaluate-for-sum`. A sum does not tell the spread."""
+        receipts: dict[str | None, dict[Any, Any]] = {}
+
+        def take(answer: Answer, part: str | None) -> None:
+            if (receipt := named(answer.value).get("receipt")) is not None:
+                receipts.setdefault(part, {})[answer.client] = checked_receipt(receipt)
+
+        self._read(answers, take, logger)
+        found: dict[str, Any] = {}
+        for part, held in receipts.items():
+            try:
+                total = sums.add_up(held)
+            except TooFewClientsError as error:
+                logger.warning("the tests of the clients stay secret: %s", error)
+                continue
+            for client, reason in total.failed.items():
+                logger.warning("the test of %s is not in the sum: %s", client, reason)
+            values = Tally(self.scores).add_terms(total.values).scores()
+            for name, (mean, count) in means_of(total.values).items():
+                values = {name: mean, f"{name}.count": count, **values}
+            found |= of_part(part, {CLIENTS + name: value for name, value in values.items()})
+        return found
+
+    def _read(
+        self, answers: Iterable[Answer], take: Callable[[Answer, str | None], None], logger: logging.Logger
+    ) -> None:
+        """Pass on each answer with the part of the data that it is about. Log those that fail."""
+        arrived, errors = (
+            sorted((each for each in answers if not each.lost), key=lambda each: each.client),
+            [],
+        )
+        for answer in arrived:
+            try:
+                part = str(named(answer.result()).get("part"))
+                take(answer, part if part in ("validation", "test") else None)
+                self.clients_validate |= part == "validation"
+            except (ValueError, RoleInteractionError) as error:
+                logger.warning("%s has not tested the model: %s", answer.client, error)
+                errors.append(error)
+        if errors and len(errors) == len(arrived):
+            raise RuntimeError(f"no client could test the model; the first error: {errors[0]}") from errors[0]
 
     def compare_schemas(self, answers: Mapping[Any, Mapping[str, Any]], logger: logging.Logger) -> None:
         """Warn if the same number means different things to two clients, which makes all metrics wrong."""

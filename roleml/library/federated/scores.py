@@ -27,6 +27,9 @@ SCORES = ("f1", "precision", "recall", "auc", "confusion", "per_class", *_OF_NUM
 _STEP = 1 / 512
 #: the numbers in a key of each table; a row that travels has the count after them
 _KEYS = {"classes": 1, "pairs": 2, "hits": 3, "ranks": 3, "sums": 2}
+#: In a secure sum, all clients need the same bins for the AUC: this many on each side of even odds, each a
+#: step of asinh(log-odds).
+_BINS, _BIN_STEP = 1024, 1 / 128
 _MOST_CLASSES = 100_000
 
 
@@ -74,6 +77,27 @@ class Tally:
         for name, rows in message.items():
             for *key, count in rows.tolist():
                 self._tables[name][tuple(map(int, key))] += count
+
+    def to_terms(self) -> dict[str, Array]:
+        """Return the counts for a secure sum, in arrays whose shapes depend only on the model."""
+        size = max((size for (size,) in self._tables["classes"]), default=0)
+        shapes = {"pairs": (size, size), "hits": (size, 2, 2), "ranks": (size, 2, 2 * _BINS)}
+        terms = {}
+        for name, rows in self.to_message().items():
+            keys = rows[:, :-1].astype(int).T
+            if name == "ranks":
+                keys[2] = _BINS + np.rint(np.arcsinh(keys[2] * _STEP) / _BIN_STEP)
+            table: Array = np.zeros(shapes.get(name, keys.max(axis=1) + 1), float if name == "sums" else int)
+            np.add.at(table, tuple(keys), rows[:, -1].astype(table.dtype))
+            terms[f"tally.{name}"] = table
+        return terms
+
+    def add_terms(self, total: Mapping[str, Array]) -> Tally:
+        """Add the sum of the clients' `to_terms`. Raises ValueError if it is malformed."""
+        tables = {name: total[f"tally.{name}"] for name in _KEYS if f"tally.{name}" in total}
+        for name, table in tables.items():
+            self.add({name: np.column_stack([np.argwhere(table), table[table != 0]]).astype(float)})
+        return self
 
     def scores(self) -> dict[str, Any]:
         """Return the scores by name, or `{}` without samples."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import RoleInteractionError
@@ -61,7 +62,7 @@ class SummedMerging(Merging):
                 self.leave_out(client, this)  # in the sum, it would only seem to hide the others
                 return False
             wanted = fields_of(self._step.like(self._updates.layout_of(this.sent)))
-            this.answers[client] = {"receipt": checked_receipt(given.get("update"), wanted)}
+            this.answers[client] = {**given, "update": checked_receipt(given.get("update"), wanted)}
         except (ValueError, RoleInteractionError) as error:
             this.first_error = this.first_error or error
             self._fail(client, str(error), this)
@@ -70,7 +71,8 @@ class SummedMerging(Merging):
         return True
 
     def complete(self, this: Round) -> bool:
-        receipts = {client: answer["receipt"] for client, answer in this.answers.items()}
+        answers = {client: dict(answer) for client, answer in this.answers.items()}
+        receipts = {client: answer.pop("update") for client, answer in answers.items()}
         if not receipts:
             return True
         this.answers.clear()
@@ -89,7 +91,8 @@ class SummedMerging(Merging):
         self._record(total, this)
         this.update_nbytes += total.received_nbytes
         if total.values["weight"] > 0:
-            self._merge(total, this)
+            means = self._merge(total, this)
+            this.answers.update({client: answers[client] | means for client in total.clients})
         else:
             for client in total.clients:
                 self.leave_out(client, this)
@@ -101,8 +104,8 @@ class SummedMerging(Merging):
         for client, reason in outcome.failed.items():
             self._fail(client, reason, this)
 
-    def _merge(self, total: Total, this: Round) -> None:
-        """Give the mean to the aggregator. For the algorithm, each client has answered with the means."""
+    def _merge(self, total: Total, this: Round) -> dict[str, Any]:
+        """Give the mean to the aggregator. Return the means that stand for each client's own numbers."""
         merged, others = self.entries.split(self._step.mean(total.values, self._updates.layout_of(this.sent)))
         self._neighbours.add_mean(total.clients, merged)
         this.votes.add(others)
@@ -110,7 +113,6 @@ class SummedMerging(Merging):
         count, weight = len(total.clients), float(total.values["weight"])
         samples = float(total.values.get(SAMPLES, count))
         metrics = {name: mean for name, (mean, _) in means_of(total.values).items()}
-        answer = {"data_size": samples / count, "weight": weight / count, "metrics": metrics}
-        this.answers.update(dict.fromkeys(total.clients, answer))
         if SAMPLES in total.values:
             this.training = {f"train_{name}": value for name, value in {**metrics, SAMPLES: samples}.items()}
+        return {"data_size": samples / count, "weight": weight / count, "metrics": metrics}

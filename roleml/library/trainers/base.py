@@ -113,7 +113,7 @@ class BaseModelMaintainer(Role):
         self.require_public()
         with self.lock:
             metrics = self._test(self.dataset_test)[0]
-        self.test_completed.emit(args=metrics)
+        self._report_test(metrics)
         return metrics
 
     @Task(expand=True)
@@ -140,8 +140,11 @@ class BaseModelMaintainer(Role):
             metrics, size = self._test(data)
             if scores:
                 answer["tally"] = Tally(scores).count(self.model(), data()).to_message()
-        self.test_completed.emit(args=metrics)
+        self._report_test(metrics)
         return {"data_size": size, "metrics": metrics if size else {}, **answer}
+
+    def _report_test(self, metrics: dict[str, Any]) -> None:
+        self.test_completed.emit(args=metrics)
 
     @cached_property
     def _tests(self) -> Passes:

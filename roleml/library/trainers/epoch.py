@@ -6,7 +6,6 @@ import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from contextvars import ContextVar
 from functools import cached_property
 from typing import Any, cast
 
@@ -26,25 +25,20 @@ from roleml.library.federated.algorithm import (
     make_algorithm,
     name_of,
 )
-from roleml.library.federated.evaluation import as_number, failed_loss
 from roleml.library.models.arrays import named
 from roleml.library.models.entries import Entries
-from roleml.library.secure.means import metric_terms
-from roleml.library.secure.messages import Receipt
-from roleml.library.secure.role import KEYS, Held, Summand
-from roleml.library.trainers.base import BaseModelMaintainer
+from roleml.library.secure.role import Held
 from roleml.library.trainers.memory import Memory
 from roleml.library.trainers.planner import FixedTrainingPlanner, TrainingPlanner
 from roleml.library.trainers.seeding import seeded_training
+from roleml.library.trainers.summing import SummingTrainer, for_sum
 from roleml.library.updates.sender import Sender
 from roleml.shared.importing import as_class
 
 __all__ = ["EpochTrainer", "FixedTrainingPlanner", "TrainingPlanner"]
 
-_within_sum = ContextVar("within_sum", default=False)
 
-
-class EpochTrainer(BaseModelMaintainer, Summand):
+class EpochTrainer(SummingTrainer):
     """A trainer that trains `model` on `dataset`, epoch by epoch, with the hyperparameters of `planner`.
 
     A subclass may override `train` or `train2`. Coordinators get the answer of either.
@@ -133,7 +127,7 @@ class EpochTrainer(BaseModelMaintainer, Summand):
     def _data_size(self, caller: RoleInstanceID) -> int:
         """Return the number of samples for a server, or 1 if it is unknown."""
         if type(self).get_data_size is not EpochTrainer.get_data_size:
-            with self._for_sum():
+            with for_sum():
                 return self.get_data_size(caller, {}, {})  # type: ignore[call-arg]  # as a handler
         if (size := self._count_samples()) is not None:
             return size
@@ -226,48 +220,22 @@ class EpochTrainer(BaseModelMaintainer, Summand):
                 self.require(
                     told is None, f"'secure-sum' cannot hide the state of {algorithm.spec['type']!r}"
                 )
-                return {"update": self._hold_update(caller, trained, update, local.metrics), "data_size": 1}
+                samples = 1 if self.private else self._data_size(caller)
+                receipt = self._hold_update(caller, trained, update, samples, local.metrics)
+                return {"update": receipt, "data_size": 1, **self._schema()}
             packed = self.updates.pack(trained, update)
             answer = {"update": packed, **({"algorithm": spec["type"]} if spec else {})}
             if self.private:
                 return {**answer, "data_size": 1}
             if self.updates.metrics:
                 self.metrics.log(self.current_epoch + 1, **self.updates.metrics)
-            answer |= {"data_size": self._data_size(caller), "metrics": local.metrics}
-            if self.dataset.implemented and isinstance(data := self.dataset(), Batches):
-                answer["schema"] = data.dataset.schema.digest
+            answer |= {"data_size": self._data_size(caller), "metrics": local.metrics, **self._schema()}
             return answer if told is None else {**answer, "state": told}
 
-    def _prepare(self, caller: RoleInstanceID, steps: Sequence[Mapping[str, Any]] | None) -> None:
-        self.require(
-            not self.has_keys or any(step["name"] == "secure-sum" for step in steps or ()),
-            f"{self.id} has signing keys ({KEYS}), so it sends no single updates; add secure-sum to the "
-            f"option 'updates' of {caller}",
-        )
-        self.updates.prepare(caller, steps)
-
-    def _hold_update(
-        self, caller: RoleInstanceID, trained: Any, update: Any, metrics: Mapping[str, Any]
-    ) -> Receipt:
-        """Keep the update, the number of samples and the metrics for a secure sum."""
-        self.require(update is not None, "'secure-sum' needs the server's model in the payload 'update'")
-        pipeline, samples = self.updates.pipeline, 1 if self.private else self._data_size(caller)
-        assert pipeline.secure is not None
-        terms = pipeline.terms(trained, update, self, samples)
-        if not self.private:
-            if failed_loss({"loss": as_number(metrics.get("loss"))}):
-                raise ValueError("the loss of its training is not finite")
-            terms |= metric_terms(samples, metrics)
-        return self.hold(caller, terms, bits=pipeline.secure.bits, threshold=pipeline.secure.threshold)
-
-    @contextmanager
-    def _for_sum(self) -> Iterator[None]:
-        """Let this role call its own handlers, which a subclass may override, for the terms of a sum."""
-        token = _within_sum.set(True)
-        try:
-            yield
-        finally:
-            _within_sum.reset(token)
+    def _schema(self) -> dict[str, str]:
+        """Return the digest of the data's classes and columns, which all clients must have in common."""
+        data = self.dataset() if self.dataset.implemented and not self.private else None
+        return {"schema": data.dataset.schema.digest} if isinstance(data, Batches) else {}
 
     def _held(self) -> Held:
         return self.round_memory()
@@ -300,11 +268,6 @@ class EpochTrainer(BaseModelMaintainer, Summand):
     @property
     def private(self) -> bool:
         return self.updates.private
-
-    def require_public(self) -> None:
-        super().require_public()
-        summed = (self.updates.summed or self.has_keys) and not _within_sum.get()
-        self.require(not summed, f"{self.id} protects its data, and reveals values only in secure sums")
 
     @property
     def _algorithm(self) -> Algorithm:

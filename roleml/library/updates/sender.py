@@ -48,6 +48,11 @@ class Sender:
         """True if this role reveals its values only in secure sums."""
         return bool(self.pipeline.secure) or any(spec.cls.stage == Stage.SUM for spec in self.required)
 
+    @property
+    def threshold(self) -> int:
+        """The least number of clients in a secure sum that this role requires."""
+        return next((spec.arguments["threshold"] for spec in self.required if spec.name == "secure-sum"), 2)
+
     def prepare(self, caller: RoleInstanceID, request: Sequence[Mapping[str, Any]] | None) -> None:
         """Use the steps that a caller asks for.
 

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,7 +11,8 @@ from tests.actors import Actors
 
 
 @pytest.fixture
-def actors() -> Iterator[Actors]:
+def actors(monkeypatch: pytest.MonkeyPatch) -> Iterator[Actors]:
+    monkeypatch.setattr("roleml.library.federated.answers.MAYBE_BUSY_S", math.inf)  # a lost client is dead
     yield (actors := Actors())
     actors.stop()
 

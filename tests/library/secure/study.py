@@ -45,6 +45,9 @@ class Model:
         self.params = self.params | {name: self.get_params()[name] + each for name, each in changes.items()}
         return {"loss": self.loss}
 
+    def scores(self, x: Any) -> Any:
+        return x
+
     def test(self, dataset: Any) -> dict[str, float]:
         return {"accuracy": self.accuracy}
 

@@ -15,15 +15,18 @@ from dp_accounting import get_epsilon_gaussian
 import roleml.essentials as rml
 from roleml.checks.files import check_file
 from roleml.core.context import Context
+from roleml.core.logs import logged_warnings
 from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCollectiveAggregator
+from roleml.library.federated.scores import Tally
 from roleml.library.mergers.numpy import ArrayDictAverager
 from roleml.library.mergers.robust import CoordinateMedian
 from roleml.library.trainers.memory import Memory
 from roleml.library.updates import noise
 from roleml.library.updates.pipeline import Pipeline
+from roleml.library.updates.step import Cohort
 from tests.actors import Actors, Probe
 from tests.imports import ROOT
-from tests.library.secure.study import SIZE, Study
+from tests.library.secure.study import SIZE, Model, Study
 
 CLIP = ["delta", {"clip": {"norm": 2.0}}]
 
@@ -33,7 +36,6 @@ CLIP = ["delta", {"clip": {"norm": 2.0}}]
 def test_the_sum_is_exact_if_a_third_of_50_clients_is_killed(
     phase: str, actors: Actors, others: Actors, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("roleml.library.federated.answers.MAYBE_BUSY_S", math.inf)
     study = Study(actors, members=range(50))
     for trainer in study.trainers[:17]:
         trainer.dies_in = phase
@@ -108,7 +110,55 @@ def test_the_record_has_the_samples_and_the_mean_loss_of_valid_clients(actors: A
     assert 3 * 6 * SIZE < record["update_bytes"] < 3 * 7 * SIZE
 
 
+@pytest.mark.parametrize("scores", [["f1", "confusion", "auc"], ["recall", "auc"], ["mae", "rmse", "r2"]])
+def test_metrics_and_scores_of_the_clients_are_those_of_a_plain_run(
+    scores: list[str], actors: Actors, others: Actors, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def batches(model: Model) -> list[Any]:
+        random = np.random.default_rng(model.samples)
+        x = random.random((model.samples // 100, 3))
+        if "f1" in scores:  # some clients lack a class
+            return [(x, (x + random.random(x.shape))[:, : 2 + model.samples % 2].argmax(axis=1))]
+        return [(x, x > random.random(x.shape) if "recall" in scores else x + random.random(x.shape))]
+
+    def evaluation(where: Actors, updates: list[str]) -> Any:
+        study = Study(where, updates, range(5), empty=[0], evaluate_every=1, scores=scores)
+        study.models[1].accuracy = math.nan
+        study.run()
+        return study.probe.next_args()["evaluation"]
+
+    count = Tally.count
+    monkeypatch.setattr(Tally, "count", lambda tally, model, _: count(tally, model, batches(model)))
+    secure, plain = evaluation(actors, ["secure-sum"]), evaluation(others, [])
+    assert secure.keys() == {f"clients.{name}" for name in ("accuracy", "accuracy.count", *scores)}
+    for name, value in secure.items():
+        np.testing.assert_allclose(value, plain[name], rtol=1e-3 if "auc" in name else 1e-12)
+
+
+def test_a_metric_of_only_one_client_is_not_recorded(actors: Actors) -> None:
+    study = Study(actors, members=range(2), evaluate_every=1)
+    study.models[0].accuracy = math.nan
+    study.run()
+    assert math.isnan(study.probe.next_args()["evaluation"]["clients.accuracy"])
+
+
+@pytest.mark.extra
+def test_a_torch_model_keeps_its_types_and_gets_mean_statistics(actors: Actors) -> None:
+    import torch
+
+    actors.start("client", {"probe": (probe := Probe())})
+    known = {**torch.nn.BatchNorm1d(2).state_dict(), "mask": torch.tensor([0, -math.inf])}
+    pipeline = Pipeline(["secure-sum"])
+    pipeline.end(Cohort(probe, 2, 2, 2, 1))
+    pipeline.request({"running_mean": "statistics", "running_var": "statistics", "mask": "other"})
+    a, b = (pipeline.terms({name: known[name] + by for name in known}, known, probe, 1) for by in (1, 3))
+    assert pipeline.secure is not None
+    mean = pipeline.secure.mean({name: a[name] + b[name] for name in a}, pipeline.layout_of(known))
+    torch.testing.assert_close(mean, {name: known[name] + 2 for name in known}, rtol=0, atol=0)
+
+
 def test_a_run_without_keys_says_so_once(actors: Actors, caplog: pytest.LogCaptureFixture) -> None:
+    logged_warnings.clear()
     Study(actors).run(2)
     assert caplog.text.count("secure-sum has no signing keys") == 1
 
@@ -173,11 +223,12 @@ def test_a_simulation_can_put_a_held_update_away() -> None:
         ("clients: 1", "error 'clients' allows 1"),
         ("enough: 1", "error 'enough' allows 1"),
         ("sampling: poisson", "error may select too few"),
+        ("{metric: clients.accuracy.worst, evaluate_every: 1}", "error use the mean of the clients"),
         ("late_weight: 0.5", "error 'late_weight' needs single updates"),
         ("algorithm: scaffold", "error needs a state of each client"),
         ("merger: median", "error CoordinateMedian needs single updates"),
         ("merger: trimmed-mean", "error TrimmedMean needs single updates"),
-        ("merger: {class: krum, constructor_args: {f: 1}}", "error Krum needs single updates"),
+        ("merger: roleml.library.mergers.robust.Krum", "error Krum needs single updates"),
     ],
 )
 def test_check_refuses_what_does_not_fit(change: str, found: str, tmp_path: Path) -> None:

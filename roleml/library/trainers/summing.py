@@ -1,0 +1,81 @@
+"""The part of a trainer that reveals its update, its metrics and its size only in secure sums."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.channels import Task
+from roleml.core.role.types import Args, Payloads
+from roleml.library.federated.evaluation import as_number, checked_test, failed_loss
+from roleml.library.federated.scores import Tally
+from roleml.library.secure.means import metric_terms
+from roleml.library.secure.messages import Receipt
+from roleml.library.secure.role import KEYS, Summand
+from roleml.library.trainers.base import BaseModelMaintainer
+from roleml.library.updates.sender import Sender
+
+__all__ = ["SummingTrainer", "for_sum"]
+
+_within_sum = ContextVar("within_sum", default=False)
+
+
+@contextmanager
+def for_sum() -> Iterator[None]:
+    """Let a trainer call its own handlers, which a subclass may override, for the terms of a sum."""
+    token = _within_sum.set(True)
+    try:
+        yield
+    finally:
+        _within_sum.reset(token)
+
+
+class SummingTrainer(BaseModelMaintainer, Summand):
+    """A trainer that can take part in `secure-sum`. With signing keys, it insists on this step."""
+
+    updates: Sender
+
+    def require_public(self) -> None:
+        super().require_public()
+        summed = (self.updates.summed or self.has_keys) and not _within_sum.get()
+        self.require(not summed, f"{self.id} protects its data, and reveals values only in secure sums")
+
+    @Task()
+    def evaluate_for_sum(self, caller: RoleInstanceID, args: Args, payloads: Payloads) -> dict[str, Any]:
+        """Test a model like `evaluate`, but return only the `part`, and a `receipt` if there are samples."""
+        with self.lock, for_sum():
+            answer = self.evaluate(caller, args, payloads)  # type: ignore[arg-type]  # as a handler
+            samples, metrics = checked_test(answer)
+            tally = Tally(args.get("scores", ()))
+            tally.add(answer.get("tally", {}))
+            terms = metric_terms(samples, metrics) | tally.to_terms()
+            receipt = self.hold(caller, terms, threshold=self.updates.threshold) if samples else None
+        return {"part": answer.get("part"), "receipt": receipt}
+
+    def _report_test(self, metrics: dict[str, Any]) -> None:
+        super()._report_test({} if _within_sum.get() else metrics)
+
+    def _prepare(self, caller: RoleInstanceID, steps: Sequence[Mapping[str, Any]] | None) -> None:
+        self.require(
+            not self.has_keys or any(step["name"] == "secure-sum" for step in steps or ()),
+            f"{self.id} has signing keys ({KEYS}), so it sends no single updates; add secure-sum to the "
+            f"option 'updates' of {caller}",
+        )
+        self.updates.prepare(caller, steps)
+
+    def _hold_update(
+        self, caller: RoleInstanceID, trained: Any, update: Any, samples: float, metrics: Mapping[str, Any]
+    ) -> Receipt:
+        """Keep the update, the number of samples and the metrics for a secure sum."""
+        self.require(update is not None, "'secure-sum' needs the server's model in the payload 'update'")
+        pipeline = self.updates.pipeline
+        assert pipeline.secure is not None
+        terms = pipeline.terms(trained, update, self, samples)
+        if not self.private:
+            if failed_loss({"loss": as_number(metrics.get("loss"))}):
+                raise ValueError("the loss of its training is not finite")
+            terms |= metric_terms(samples, metrics)
+        return self.hold(caller, terms, bits=pipeline.secure.bits, threshold=self.updates.threshold)
