@@ -44,9 +44,7 @@ class BaseModelMaintainer(Role):
     dataset_test: Element[Any] = Element(
         IterableDataset, default_constructor=DatasetViewFactory, optional=True
     )
-    dataset_validation: Element[Any] = Element(
-        IterableDataset, default_constructor=DatasetViewFactory, optional=True
-    )
+    dataset_validation: Element[Any] = Element(IterableDataset, optional=True)
 
     test_completed = Event()
 
