@@ -450,6 +450,8 @@ class FLCoordinator(Role):
             done = {*this.answers, *this.empty, *this.failed}
             busy = self._answers.missing | self._late.missing
             without = {*done, *busy, *(() if self._waits else self._clients.away())}
+            if self.updates.secure and len(self._clients.all() - without - this.lost) >= this.cohort.wanted:
+                without |= this.lost  # a sum that begins again prefers others, even to those that are back
             probability = this.cohort.probability
             options: dict[str, Any] = {"without": sorted(without)}
             if probability is None:

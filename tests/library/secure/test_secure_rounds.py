@@ -48,6 +48,15 @@ def test_the_sum_is_exact_if_a_third_of_50_clients_is_killed(
     assert secure["w"].tobytes() == Study(others, [], range(first, 50)).run()["w"].tobytes()
 
 
+@pytest.mark.on_double
+@pytest.mark.usefixtures("keys")
+def test_a_sum_on_rabbitmq_continues_without_a_killed_client(broker_url: str, actors: Actors) -> None:
+    actors.broker = broker_url
+    study = Study(actors, min_clients=4)
+    study.trainers[0].dies_in = "mask"
+    assert np.array_equal(study.run()["w"], study.mean("change", slice(1, 4)))
+
+
 @pytest.mark.parametrize(
     "steps",
     [
