@@ -183,7 +183,7 @@ class EpochTrainer(SummingTrainer):
         """
         nothing: dict[str, Any] = {"update": None, "data_size": 0, "metrics": {}}
         with self.lock:
-            self._prepare(caller, updates)  # a protected client does not tell that it has no samples
+            self._accept_steps(caller, updates)  # a protected client does not tell that it has no samples
             if count_samples(self.dataset()) == 0 and not self.private:
                 return nothing
         answer = self._take_part(caller, num_epochs, algorithm, updates, update, state, options)
@@ -202,7 +202,7 @@ class EpochTrainer(SummingTrainer):
         with self.lock:
             algorithm, model = self._use(spec), self.model()
             algorithm.require_hooks(type(model))
-            self._prepare(caller, steps)
+            self._accept_steps(caller, steps)
             self.round_memory().updates = self.updates.pipeline
             # a server that sends these parameters will do so again
             self.replaced_params = frozenset() if update is None else self._receive(caller, update)
@@ -222,17 +222,21 @@ class EpochTrainer(SummingTrainer):
                 )
                 samples = 1 if self.private else self._data_size(caller)
                 receipt = self._hold_update(caller, trained, update, samples, local.metrics)
-                return {"update": receipt, "data_size": 1, **self._schema()}
+                return {"update": receipt, "data_size": 1, **self._schema_digest()}
             packed = self.updates.pack(trained, update)
             answer = {"update": packed, **({"algorithm": spec["type"]} if spec else {})}
             if self.private:
                 return {**answer, "data_size": 1}
             if self.updates.metrics:
                 self.metrics.log(self.current_epoch + 1, **self.updates.metrics)
-            answer |= {"data_size": self._data_size(caller), "metrics": local.metrics, **self._schema()}
+            answer |= {
+                "data_size": self._data_size(caller),
+                "metrics": local.metrics,
+                **self._schema_digest(),
+            }
             return answer if told is None else {**answer, "state": told}
 
-    def _schema(self) -> dict[str, str]:
+    def _schema_digest(self) -> dict[str, str]:
         """Return the digest of the data's classes and columns, which all clients must have in common."""
         data = self.dataset() if self.dataset.implemented and not self.private else None
         return {"schema": data.dataset.schema.digest} if isinstance(data, Batches) else {}
@@ -330,7 +334,7 @@ def _train2_by_train(self: EpochTrainer, caller: RoleInstanceID, args: Args, pay
             f"{self.id} has a 'train' of its own, which cannot use the option {name!r} of {caller}; remove "
             "that option, or override 'train2' instead",
         )
-    self._prepare(caller, None)
+    self._accept_steps(caller, None)
     options = {**args, **payloads}
     update = options.pop("update", None)
     if self.dataset.implemented and count_samples(self.dataset()) == 0 and not self._data_size(caller):

@@ -58,7 +58,7 @@ class SummingTrainer(BaseModelMaintainer, Summand):
     def _report_test(self, metrics: dict[str, Any]) -> None:
         super()._report_test({} if _within_sum.get() else metrics)
 
-    def _prepare(self, caller: RoleInstanceID, steps: Sequence[Mapping[str, Any]] | None) -> None:
+    def _accept_steps(self, caller: RoleInstanceID, steps: Sequence[Mapping[str, Any]] | None) -> None:
         self.require(
             not self.has_keys or any(step["name"] == "secure-sum" for step in steps or ()),
             f"{self.id} has signing keys ({KEYS}), so it sends no single updates; add secure-sum to the "
