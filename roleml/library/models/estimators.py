@@ -1,0 +1,176 @@
+"""An estimator of scikit-learn as a model: a linear model or a perceptron that can go on training."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+import numpy as np
+from sklearn.base import BaseEstimator, clone, is_classifier
+
+from roleml.core.role.helpers import check_cancelled
+from roleml.shared.importing import as_definition
+
+__all__ = ["EstimatorModel", "load_weights", "weights_of"]
+
+_SUITABLE = "use LogisticRegression, SGDClassifier, SGDRegressor, MLPClassifier or MLPRegressor"
+
+
+def weights_of(estimator: Any) -> dict[str, Any]:
+    """Return copies of the weights of a fitted estimator. Raises TypeError if a mean of them is useless."""
+    options, name = estimator.get_params(), type(estimator).__name__
+    if hasattr(estimator, "coefs_"):
+        layers = {"coefs_": estimator.coefs_, "intercepts_": estimator.intercepts_}
+        return {f"{kind}{i}": np.array(each) for kind, some in layers.items() for i, each in enumerate(some)}
+    if not hasattr(estimator, "coef_") or "warm_start" not in options:
+        raise TypeError(f"{name} cannot go on training from a mean of weights; {_SUITABLE}")
+    if options.get("solver") == "liblinear" or options.get("average"):
+        option = "average" if options.get("average") else "solver"
+        raise TypeError(f"{name} ignores the server's weights with {option}={options[option]!r}; remove it")
+    return {"coef_": np.array(estimator.coef_), "intercept_": np.array(estimator.intercept_, ndmin=1)}
+
+
+def load_weights(estimator: Any, weights: Mapping[str, Any]) -> None:
+    """Copy weights, as `weights_of` returns them, into a fitted estimator."""
+    if hasattr(estimator, "coefs_"):
+        for kind in ("coefs_", "intercepts_"):
+            for i, array in enumerate(getattr(estimator, kind)):
+                array[...] = weights[f"{kind}{i}"]
+        return
+    for name in ("coef_", "intercept_"):
+        own = np.asarray(getattr(estimator, name))
+        setattr(estimator, name, np.array(weights[name], dtype=own.dtype, order="C").reshape(own.shape))
+
+
+class EstimatorModel:
+    """A model that calls `partial_fit` of an estimator for each batch, or else `fit` with `warm_start`."""
+
+    def __init__(
+        self,
+        estimator: Any,
+        features: int,
+        arguments: Mapping[str, Any] | None = None,
+        task: str = "classification",
+        outputs: int = 1,
+        scale: Sequence[Sequence[float]] | None = None,
+        fit: Any = None,
+        seed: int = 0,
+    ) -> None:
+        """
+        Args:
+            estimator: an estimator, which is copied, or a class or function that is called with `arguments`.
+            features: the number of values in a sample.
+            task: `classification`, `regression` or `multilabel`.
+            outputs: the number of classes, or of numbers to predict.
+            scale: the means and deviations of the numbers to predict. A perceptron learns standardised ones.
+            fit: a function that gets the estimator and the batches, and trains for one epoch.
+            seed: the estimator's `random_state`, unless it has one.
+
+        Raises:
+            TypeError: the estimator cannot go on training, or is for another task.
+        """
+        given = as_definition(estimator)
+        given = given if isinstance(given, BaseEstimator) else given(**(arguments or {}))
+        self._task, self._outputs, self._fit = task, outputs, as_definition(fit)
+        self._blank = self._fitted(clone(given), features, seed)
+        standardises = hasattr(self._blank, "coefs_") and getattr(given, "loss", "") != "poisson"
+        self._mean, self._deviation = np.array(scale if scale and standardises else (0.0, 1.0))
+        if hasattr(given, "n_features_in_"):  # its training continues
+            load_weights(self._blank, weights_of(given))
+            self._mean, self._deviation = 0.0, 1.0
+        self.estimator = copy.deepcopy(self._blank)
+
+    def _fitted(self, estimator: Any, features: int, seed: int) -> Any:
+        """Fit an estimator to zeros, since scikit-learn makes the weights with the first data."""
+        options, name = estimator.get_params(), type(estimator).__name__
+        if "warm_start" not in options:
+            raise TypeError(f"{name} cannot go on training from a mean of weights; {_SUITABLE}")
+        if is_classifier(estimator) == (self._task == "regression"):
+            raise TypeError(f"{name} is not for the task {self._task}; change the model, or the option 'task'")
+        if options.get("random_state", 0) is None:
+            estimator.set_params(random_state=seed % 2**32)
+        size = options["batch_size"] if isinstance(options.get("batch_size"), int) else 2
+        y: Any = np.tile(np.arange(self._outputs), size)
+        if self._task != "classification":
+            y = np.ones((len(y), self._outputs) if self._outputs > 1 else len(y))
+        x = np.zeros((len(y), features))
+        if hasattr(estimator, "partial_fit"):
+            estimator.partial_fit(x, y, **({"classes": range(self._outputs)} if is_classifier(estimator) else {}))
+        else:
+            estimator.set_params(warm_start=True).fit(x, y)
+        if "coef_" in (weights := weights_of(estimator)):
+            load_weights(estimator, {name: np.zeros_like(each) for name, each in weights.items()})
+        return estimator
+
+    def get_params(self) -> dict[str, Any]:
+        return weights_of(self.estimator)
+
+    def set_params(self, params: Mapping[str, Any]) -> None:
+        """Continue with other weights. The optimiser begins anew, except for its count of steps."""
+        self.load_state_dict({"params": params, "steps": getattr(self.estimator, "t_", None)})
+
+    def state_dict(self) -> dict[str, Any]:
+        return {"params": self.get_params(), "steps": getattr(self.estimator, "t_", None)}
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        self.estimator = copy.deepcopy(self._blank)
+        load_weights(self.estimator, state_dict["params"])
+        if state_dict["steps"] is not None:
+            self.estimator.t_ = state_dict["steps"]
+
+    def train(self, data: Iterable[tuple[Any, Any]], **_: Any) -> dict[str, float]:
+        if self._fit is not None:
+            result = self._fit(self.estimator, [(_flat(x), y) for x, y in data])
+            return dict(result) if isinstance(result, Mapping) else {}
+        scaled = self._task == "regression"
+        batches = ((_flat(x), (y - self._mean) / self._deviation if scaled else y) for x, y in data)
+        if hasattr(self.estimator, "partial_fit"):
+            for x, y in batches:
+                check_cancelled()
+                self.estimator.partial_fit(x, y)
+        elif every := list(batches):
+            x, y = map(np.concatenate, zip(*every, strict=True))
+            # `fit` would drop the classes that this client lacks, so each gets a sample without weight
+            absent = np.setdiff1d(np.arange(0 if scaled else self._outputs), y)
+            weights = np.concatenate([np.ones(len(y)), np.zeros(len(absent))])
+            if len(absent):
+                x, y = np.pad(x, ((0, len(absent)), (0, 0))), np.concatenate([y, absent])
+            self.estimator.fit(x, y, sample_weight=weights)
+        return {}
+
+    def test(self, data: Iterable[tuple[Any, Any]]) -> dict[str, float]:
+        """Return the `accuracy` of classes, and the `loss`: the cross entropy, or the mean squared error."""
+        found = [(self.scores(x), y) for x, y in data]
+        if not found:
+            return {}
+        scores, y = map(np.concatenate, zip(*found, strict=True))
+        if self._task == "regression":
+            return {"loss": float(np.mean((scores.reshape(y.shape) - y) ** 2))}
+        if self._task == "multilabel":
+            right, correct = np.where(y, scores, 1 - scores), (scores > 0.5) == y
+        else:
+            right, correct = scores[np.arange(len(y)), y], scores.argmax(axis=1) == y
+        return {"accuracy": float(correct.mean()), "loss": float(-np.log(right.clip(1e-15)).mean())}
+
+    def scores(self, x: Any) -> Any:
+        """Return the predicted numbers, or the probabilities. Without these, return a softmax of margins."""
+        if self._task == "regression":
+            return self.estimator.predict(_flat(x)) * self._deviation + self._mean
+        if hasattr(self.estimator, "predict_proba"):
+            return self.estimator.predict_proba(_flat(x))
+        margins = self.estimator.decision_function(_flat(x))
+        margins = np.column_stack([np.zeros(len(margins)), margins]) if margins.ndim == 1 else margins
+        return np.exp(margins - np.logaddexp.reduce(margins, axis=1, keepdims=True))
+
+    def unwrapped(self) -> Any:
+        """Return a copy of the estimator that predicts in the real unit."""
+        estimator = copy.deepcopy(self.estimator)
+        if hasattr(estimator, "coefs_"):
+            estimator.coefs_[-1] *= self._deviation
+            estimator.intercepts_[-1] = estimator.intercepts_[-1] * self._deviation + self._mean
+        return estimator
+
+
+def _flat(x: Any) -> Any:
+    return np.asarray(x, dtype=np.float64).reshape(len(x), -1)

@@ -1,0 +1,211 @@
+"""A pretrained model of Hugging Face for texts, of which only adapters are trained and sent.
+
+Hu et al., "LoRA: Low-Rank Adaptation of Large Language Models", ICLR 2022 (arXiv:2106.09685).
+"""
+
+from __future__ import annotations
+
+import copy
+import math
+import threading
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+from weakref import WeakValueDictionary
+
+import peft
+import torch
+import transformers
+from torch import nn
+from torch.optim import Optimizer
+
+from roleml.core.role.helpers import check_cancelled
+from roleml.library.models.torch.base import SimpleTorchModel
+from roleml.library.models.torch.wrapped import make_optimizer
+from roleml.shared.importing import Named, as_definition
+
+__all__ = ["PretrainedModel"]
+
+LOSSES: dict[str, type[nn.Module]] = {"regression": nn.MSELoss, "multilabel": nn.BCEWithLogitsLoss}
+
+
+@dataclass
+class _Base:
+    """A pretrained model, whose frozen weights all models of a process share."""
+
+    module: Any
+    tokenizer: Any
+    #: the layers that the files lack, such as a last one for new classes
+    new: Sequence[str] = ()
+    #: a tokenizer cannot serve two threads at once
+    lock: threading.Lock = field(default_factory=threading.Lock)
+
+
+_bases: WeakValueDictionary[Any, _Base] = WeakValueDictionary()
+_loading = threading.Lock()
+
+
+class PretrainedModel(SimpleTorchModel):
+    """A model that classifies or continues texts. Batches are `(texts, labels)`."""
+
+    def build_model(  # type: ignore[override]  # the options of this model
+        self,
+        name: str | None = None,
+        module: Any = None,
+        task: str = "text",
+        outputs: int = 1,
+        rank: int = 8,
+        layers: Sequence[str] | str | None = None,
+        max_tokens: int = 256,
+        dtype: str = "float32",
+        optimizer: Any = "adamw",
+        lr: float | None = None,
+    ) -> tuple[nn.Module, Optimizer, nn.Module]:
+        """
+        Args:
+            name: a name on the Hugging Face Hub, or a folder.
+            module: instead of a name, a model of transformers or peft, or a function that makes one.
+            task: `text` to continue texts, or `classification`, `multilabel` or `regression`.
+            outputs: the number of classes, or of numbers to predict.
+            rank: the rank of the adapters, unless `module` has its own.
+            layers: the names of the layers that get adapters, or `all-linear`. By default, peft chooses.
+            max_tokens: longer texts are cut off.
+            dtype: the type of the frozen weights, such as `bfloat16`.
+            optimizer: see `make_optimizer`.
+        """
+        self.skip_frozen, self._task = True, task
+        key = (name, id(module.value) if isinstance(module, Named) else module, task, outputs, dtype, self.device)
+        with _loading, torch.random.fork_rng(devices=[]), _quiet():
+            torch.default_generator.manual_seed(0)  # the same for the first model as for later ones
+            self._base = _bases[key] = _bases.get(key) or _load(name, module, task, outputs, dtype)
+        self._max_tokens = min(max_tokens, self._base.tokenizer.model_max_length)
+        frozen = {id(each): each for each in self._base.module.parameters() if not each.requires_grad}
+        made = copy.deepcopy(self._base.module, frozen)
+        if not hasattr(made, "peft_config"):
+            adapters = peft.LoraConfig(
+                task_type="CAUSAL_LM" if task == "text" else "SEQ_CLS",
+                r=rank,
+                lora_alpha=2 * rank,
+                target_modules=layers if isinstance(layers, str | None) else list(layers),
+                modules_to_save=list(self._base.new) or None,
+                fan_in_fan_out=any(isinstance(each, transformers.Conv1D) for each in made.modules()),
+            )
+            try:
+                made = peft.get_peft_model(made, adapters)
+            except ValueError as error:
+                raise ValueError(f"cannot add adapters: {error}; try 'model_args: {{layers: all-linear}}'") from error
+        return made, make_optimizer(made, optimizer, lr), LOSSES.get(task, nn.CrossEntropyLoss)()
+
+    def train(self, data: Iterable[Any], **options: Any) -> dict[str, float]:
+        """Make one step for each batch. Return the mean `loss` of all labels, or of all tokens."""
+        self.module.train()
+        total, count = 0.0, 0
+        with self.adjusted(**options):
+            for outputs, labels in self._outputs(data):
+                loss = self.criterion(outputs, labels)
+                self.optimizer.zero_grad()
+                loss.backward()
+                self.optimizer.step()
+                total, count = total + loss.item() * len(labels), count + len(labels)
+        return {"loss": total / count} if count else {}
+
+    def test(self, data: Iterable[Any]) -> dict[str, float]:
+        """Return the mean `loss`, with the `accuracy` of classes or the `perplexity` of a language model."""
+        self.module.eval()
+        total, correct, count = 0.0, 0, 0
+        with torch.no_grad():
+            for outputs, labels in self._outputs(data):
+                total, count = total + self.criterion(outputs, labels).item() * len(labels), count + len(labels)
+                if self._task == "classification":
+                    correct += int((outputs.argmax(dim=1) == labels).sum())
+        if not count:
+            return {}
+        loss = total / count
+        if self._task == "text":
+            return {"loss": loss, "perplexity": math.inf if loss > 700 else math.exp(loss)}
+        return {**({"accuracy": correct / count} if self._task == "classification" else {}), "loss": loss}
+
+    def scores(self, texts: Iterable[str]) -> Any:
+        """Return the probabilities of the classes, or the predicted numbers."""
+        with torch.no_grad():
+            outputs = self.module.eval()(**self._tokens(texts)).logits.float().cpu()
+        if self._task == "regression":
+            return outputs.numpy()
+        return (outputs.sigmoid() if self._task == "multilabel" else outputs.softmax(dim=1)).numpy()
+
+    def unwrapped(self) -> nn.Module:
+        """Return the model of peft. It is a copy, since merging its adapters changes the shared weights."""
+        return copy.deepcopy(self.module).eval()
+
+    def saved_parts(self) -> Mapping[str, Any]:
+        return {}
+
+    def _tensors_by_name(self) -> dict[str, torch.Tensor]:
+        # an idle model must not free the shared weights
+        return self._params_of(self._module, keep_vars=True)
+
+    def _tokens(self, texts: Iterable[str]) -> Any:
+        tokenizer = self._base.tokenizer
+        end = (tokenizer.eos_token or "") if self._task == "text" else ""  # teaches the model to stop
+        options = {"padding": True, "truncation": True, "max_length": self._max_tokens, "return_tensors": "pt"}
+        with self._base.lock:
+            return tokenizer([f"{text}{end}" for text in texts], **options).to(self.device)
+
+    def _outputs(self, data: Iterable[Any]) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+        """Yield the outputs and labels of each batch. The labels of a language model are the next tokens."""
+        for texts, y in data:
+            check_cancelled()
+            tokens = self._tokens(texts)
+            outputs, labels = self.module(**tokens).logits.float(), torch.as_tensor(y, device=self.device)
+            if self._task == "text":
+                real = tokens["attention_mask"][:, 1:].bool()
+                outputs, labels = outputs[:, :-1][real], tokens["input_ids"][:, 1:][real]
+            elif self._task in LOSSES:
+                labels = labels.float().reshape(outputs.shape)
+            if len(labels):
+                yield outputs, labels
+
+
+def _load(name: str | None, given: Any, task: str, outputs: int, dtype: str) -> _Base:
+    new: list[str] = []
+    module: Any
+    if given is not None:
+        given = as_definition(given)
+        module = copy.deepcopy(given) if isinstance(given, nn.Module) else given()
+        name = name or getattr(module, "name_or_path", None)
+    if not name:
+        raise ValueError("the data are texts, and the model has no tokenizer; use a model of Hugging Face")
+    try:
+        if given is None:
+            cls: Any = transformers.AutoModelForCausalLM
+            head = {}
+            if task != "text":
+                cls = transformers.AutoModelForSequenceClassification
+                head = {"num_labels": outputs, "ignore_mismatched_sizes": True}
+            module, found = cls.from_pretrained(name, dtype=dtype, output_loading_info=True, **head)
+            new = sorted({key.rpartition(".")[0] for key in found["missing_keys"]})
+        tokenizer: Any = transformers.AutoTokenizer.from_pretrained(name, padding_side="right")
+    except OSError as error:
+        raise ValueError(f"cannot load {name!r} from a folder or from Hugging Face: {error}") from error
+    if task == "text" and type(module.config) in transformers.MODEL_FOR_MASKED_LM_MAPPING:
+        raise ValueError(f"{name} cannot continue texts; use a language model, or name the labels as 'target'")
+    if tokenizer.pad_token is None:
+        tokenizer.pad_token = tokenizer.eos_token
+    module.config.pad_token_id = tokenizer.pad_token_id
+    if not hasattr(module, "peft_config"):
+        module.requires_grad_(False)
+    # peft trains the whole `classifier` anyway
+    return _Base(module, tokenizer, [layer for layer in new if not layer.startswith("classifier.")])
+
+
+@contextmanager
+def _quiet() -> Iterator[None]:
+    """Hide the report of transformers that the last layer is new, which is intended."""
+    logs: Any = transformers.logging
+    before = logs.get_verbosity()
+    logs.set_verbosity_error()
+    try:
+        yield
+    finally:
+        logs.set_verbosity(before)

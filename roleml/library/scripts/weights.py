@@ -1,0 +1,124 @@
+"""The weights of the model in a script, as NumPy arrays, so that the server needs no framework."""
+
+from __future__ import annotations
+
+import sys
+import zlib
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+
+from roleml.library.models.arrays import as_array, is_tensor
+from roleml.library.models.bases import Kind
+
+__all__ = ["ArrayWeights", "weights_in"]
+
+#: the entry with a checksum of an estimator's classes
+CLASSES = "classes_"
+
+
+class ArrayWeights:
+    """Access to a model that is a dict of arrays. Subclasses are for frameworks."""
+
+    def __init__(self, model: Any) -> None:
+        self.model = model
+
+    def exist(self) -> bool:
+        """Tell whether the model has weights before it has seen data."""
+        return True
+
+    def forget(self) -> None:
+        """Replace the weights that the first data have made by ones that reveal nothing."""
+
+    def kinds(self) -> Mapping[str, Kind]:
+        """Return the kinds of those entries whose type does not tell it."""
+        return {}
+
+    def batches(self, batches: Any) -> Any:
+        """Return batches of arrays in the form that the model reads."""
+        return batches
+
+    def read(self) -> dict[str, Any]:
+        return {name: as_array(value) for name, value in self.model.items()}
+
+    def load(self, arrays: Mapping[str, Any]) -> None:
+        self.model.update(arrays)
+
+
+class _ModuleWeights(ArrayWeights):
+    def kinds(self) -> Mapping[str, Kind]:
+        from roleml.library.models.torch.kinds import module_kinds
+
+        kinds = module_kinds(self.model)
+        return {name: kinds[name] for name in self._tensors()}
+
+    def batches(self, batches: Any) -> Any:
+        from roleml.library.models.torch.wrapped import TensorBatches
+
+        return TensorBatches(batches)
+
+    def read(self) -> dict[str, Any]:
+        return {name: as_array(value) for name, value in self._tensors().items()}
+
+    def load(self, arrays: Mapping[str, Any]) -> None:
+        import torch
+
+        self.model.load_state_dict({name: torch.tensor(each) for name, each in arrays.items()}, strict=False)
+
+    def _tensors(self) -> dict[str, Any]:
+        """Return the entries that travel. The frozen weights below adapters are the same everywhere."""
+        from torch import nn
+
+        state = self.model.state_dict(keep_vars=True)
+        if any(map(nn.parameter.is_lazy, state.values())):
+            raise ValueError("the model has lazy layers without a shape; call it with a batch before the loop")
+        adapted = [each for each in self.model.modules() if hasattr(each, "peft_config")]
+        frozen = {id(each) for module in adapted for each in module.parameters() if not each.requires_grad}
+        return {name: each for name, each in state.items() if is_tensor(each) and id(each) not in frozen}
+
+
+class _EstimatorWeights(ArrayWeights):
+    def exist(self) -> bool:
+        return hasattr(self.model, "n_features_in_")
+
+    def forget(self) -> None:
+        draw, arrays = np.random.default_rng(0), self.read()
+        for name in sorted(arrays.keys() - {CLASSES}):
+            shape = arrays[name].shape
+            limit = np.sqrt(6 / sum(shape)) if name.startswith("coefs_") else 0.0  # as in scikit-learn
+            arrays[name] = draw.uniform(-limit, limit, shape)
+        self.load(arrays)
+
+    def read(self) -> dict[str, Any]:
+        from roleml.library.models.estimators import weights_of
+
+        classes = repr(np.asarray(getattr(self.model, CLASSES, [])).tolist())
+        return {**weights_of(self.model), CLASSES: np.array([zlib.crc32(classes.encode())])}
+
+    def load(self, arrays: Mapping[str, Any]) -> None:
+        from roleml.library.models.estimators import load_weights
+
+        if CLASSES in arrays and arrays[CLASSES] != self.read()[CLASSES]:
+            raise ValueError(
+                f"this client has the classes {self.model.classes_.tolist()}, and the server's model has others; "
+                "train with partial_fit(x, y, classes=...), and name all of them"
+            )
+        load_weights(self.model, arrays)
+        # otherwise `fit` would begin anew; a perceptron's `partial_fit` then needs all classes in each batch
+        if not hasattr(self.model, "coefs_") or self.model.n_iter_ > 1 or self.model.max_iter == 1:
+            self.model.set_params(warm_start=True)
+
+
+def weights_in(model: Any) -> ArrayWeights:
+    """Return access to the weights of a model. Raises TypeError if its kind is unknown."""
+    if "torch" in sys.modules and isinstance(model, sys.modules["torch"].nn.Module):
+        return _ModuleWeights(model)
+    if "sklearn.base" in sys.modules and isinstance(model, sys.modules["sklearn.base"].BaseEstimator):
+        return _EstimatorWeights(model)
+    if isinstance(model, dict):
+        return ArrayWeights(model)
+    raise TypeError(
+        f"the model is a {type(model).__qualname__}; pass a torch module, a scikit-learn estimator, or a dict "
+        "of arrays"
+    )
