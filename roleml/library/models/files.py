@@ -1,0 +1,62 @@
+"""The file with the parameters of a run's model. Only the format safetensors needs torch."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import IO, Any
+
+import numpy as np
+
+from roleml.library.models.arrays import as_array, as_like, named
+from roleml.shared.importing import as_definition
+
+__all__ = ["load_params", "model_file", "restoring", "write_arrays"]
+
+
+def write_arrays(model: Any, file: IO[bytes]) -> None:
+    """Write the parameters of any model as NumPy's `.npz`."""
+    params = model.get_params()
+    entries = named(params) if isinstance(params, Mapping | list | tuple) else {"0": params}
+    np.savez(file, allow_pickle=False, **{name: as_array(value) for name, value in entries.items()})
+
+
+def model_file(place: str | os.PathLike[str]) -> Path:
+    """Return a file, or the model in the folder of a run. Raises FileNotFoundError if there is none."""
+    for file in (Path(place), Path(place, "model.safetensors"), Path(place, "model.npz")):
+        if file.is_file():
+            return file
+    raise FileNotFoundError(f"there is no saved model in {place}; name the folder of a run")
+
+
+def load_params(model: Any, file: str | os.PathLike[str]) -> None:
+    """Load saved parameters into a model. Raises ValueError if they belong to another model."""
+    if Path(file).suffix == ".npz":
+        with np.load(file) as arrays:
+            saved = dict(arrays)
+    else:
+        from safetensors.torch import load_file
+
+        saved = load_file(file)
+    params = model.get_params()
+    own = named(params) if isinstance(params, Mapping | list | tuple) else {"0": params}
+    for name, value in saved.items() if own else ():
+        if name not in own or np.shape(own[name]) != np.shape(value):
+            raise ValueError(f"{file} is of another model: this one has no {name!r} of shape {tuple(value.shape)}")
+        saved[name] = as_like(as_array(value), own[name])
+    if isinstance(params, Mapping):
+        model.set_params({**params, **saved})
+    else:
+        model.set_params(list(saved.values()) if isinstance(params, list | tuple) else saved["0"])
+
+
+def restoring(model: Any, file: str) -> Callable[..., Any]:
+    """Return a constructor of a model that begins with saved parameters."""
+
+    def construct(**arguments: Any) -> Any:
+        made = as_definition(model)(**arguments)
+        load_params(made, file)
+        return made
+
+    return construct

@@ -1,0 +1,186 @@
+"""Expansion of the short form to actors, roles, elements and relationships."""
+
+from __future__ import annotations
+
+import copy
+import os
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from roleml.core.builders.errors import ConfigError, Problems, places_in_code
+from roleml.core.builders.value_types import without_empty
+from roleml.library.federated.algorithm import make_algorithm
+from roleml.library.federated.evaluation import CLIENTS
+from roleml.library.models.files import model_file
+from roleml.library.short_form.changes import changed
+from roleml.library.short_form.methods import Method, method_of, steps_of, takes_optimizer
+from roleml.library.short_form.models import model_of
+from roleml.library.short_form.options import FEDERATED, TRAINING, is_short
+from roleml.library.short_form.plan import Plan
+from roleml.library.updates.pipeline import Pipeline
+from roleml.shared.importing import as_definition, importing_from
+
+if TYPE_CHECKING:
+    from roleml.shared.yaml_files import Marks
+
+__all__ = ["complete", "planning"]
+
+Config = dict[str, Any]
+
+_FILES = "roleml.library.models.files"
+
+
+def complete(config: Any, folder: Path, marks: Marks | None = None, *, schema: Config | None = None) -> Any:
+    """Return the template that a configuration with `federated` stands for, or any other as it is.
+
+    Its other keys change single parts of the result. `folder` and `schema` are those of `Plan`.
+
+    Raises:
+        ConfigError: an option is invalid, or does not fit the data or the model.
+    """
+    if not is_short(config):
+        return config
+    with planning(config, folder, marks, schema=schema) as plan:
+        template = {
+            "profiles": [{"name": "client", "count": plan.clients}, {"name": "server"}],
+            "roles": _roles(plan),
+            "relationship_rules": {
+                "server": {"client": "client.*/trainer"},
+                "conductor": {"coordinator": "server"},
+            },
+            "experiment": _experiment(plan),
+        }
+        return changed(template, {key: value for key, value in config.items() if key != FEDERATED})
+
+
+@contextmanager
+def planning(
+    config: Mapping[str, Any], folder: Path, marks: Marks | None = None, *, schema: Config | None = None
+) -> Iterator[Plan]:
+    """Provide the plan of a short form. Its errors become a ConfigError, at the option that they name."""
+    problems = Problems(marks)
+    TRAINING.check(config[FEDERATED], (FEDERATED,), problems)
+    problems.raise_if_any()
+    try:
+        with importing_from([folder]):
+            yield Plan(config[FEDERATED], folder, schema)
+    except ConfigError:
+        raise
+    except (ValueError, TypeError, OSError, ImportError, AttributeError, NameError, SyntaxError) as error:
+        named = re.match(r"'(\w+)'", text := str(error))
+        own = [place for place, _ in places_in_code(error) if "site-packages" not in place]
+        if isinstance(error, ModuleNotFoundError) and error.name in ("peft", "transformers"):
+            text = "a pretrained model needs peft and transformers; install RoleML with the extra 'lora'"
+        path = (FEDERATED, named[1]) if named and named[1] in config[FEDERATED] else (FEDERATED,)
+        problems.add(path, f"{text} (at {own[-1]})" if own else text, cause=error)
+        problems.raise_if_any()
+
+
+def _roles(plan: Plan) -> Config:
+    options, method = plan.options, method_of(plan)
+    if options.script:
+        plan.refuse({"epochs", "lr", "optimizer", "fit"}, "with 'script', which trains in its own way")
+    else:
+        plan.refuse({"script_args"}, "without 'script'")
+    if options.fit and not takes_optimizer(plan):
+        plan.refuse({"lr", "optimizer"}, "unless 'fit' has the parameter 'optimizer'")
+    model = None if options.script and options.model is None else model_of(plan)
+    trainer = _script(plan) if options.script else _trainer(plan, copy.deepcopy(model))
+    return {
+        "client.*": {"trainer": trainer | ({"options": {"algorithms": [method.own]}} if method.own else {})},
+        "server": {
+            "client-selector": "random-selector",
+            "configurator": {"class": "configurator", "options": {"num_epochs": options.epochs}},
+            "aggregator": method.aggregator,
+            "coordinator": _coordinator(plan, method, model),
+        },
+    }
+
+
+def _trainer(plan: Plan, model: Config | None) -> Config:
+    elements = {"model": model, "dataset": plan.dataset("train", of_clients=True)}
+    for part in filter(plan.has, ("validation", "test")):
+        elements[f"dataset_{part}"] = plan.dataset(part, of_clients=True)
+    return {"class": "epoch", "callers": "server", "impl": elements}
+
+
+def _script(plan: Plan) -> Config:
+    options = plan.options
+    arguments = {"script": plan.located(options.script), "arguments": options.script_args}
+    if plan.share:  # real devices have their own file
+        if not os.path.isfile(arguments["script"]):
+            raise FileNotFoundError(f"'script' is {options.script}, and there is no such file")
+        arguments |= {**plan.share, "clients": plan.clients}
+    if options.data is not None:
+        arguments["data"] = plan.reading
+    return {"class": "script", "callers": "server", "impl": {"model": {"constructor_args": without_empty(arguments)}}}
+
+
+def _coordinator(plan: Plan, method: Method, model: Config | None) -> Config:
+    options, steps = plan.options, steps_of(plan)
+    if (options.per_round or 1) > (1 if isinstance(options.per_round, float) else plan.clients):
+        raise ValueError(
+            f"'per_round' is {options.per_round}; write a number up to the {plan.clients} clients, or a share "
+            "such as 0.1"
+        )
+    own = {"rounds": options.rounds, "clients": options.per_round or 1.0, "algorithm": method.algorithm}
+    elements = {"model": _saved(plan, model or {"class": "roleml.library.scripts.roles.Weights"})}
+    if model is None:
+        plan.refuse({"scores", "loss", "model_args", "device"}, "without 'model'")
+        plan.refuse({"metric", "patience"}, "without 'model' and 'data', with which the server tests")
+    else:
+        own |= _choice(plan, method, Pipeline(steps), as_definition(model["class"]))
+        parts = {"dataset_validation": "validation", "dataset": "test"} if plan.data is not None else {}
+        elements |= {name: plan.dataset(part, of_clients=False) for name, part in parts.items() if plan.has(part)}
+    return {
+        "class": "script-coordinator" if options.script else "coordinator",
+        "callers": [],
+        "options": without_empty({**own, "updates": steps or None}),
+        "impl": elements,
+    }
+
+
+def _choice(plan: Plan, method: Method, updates: Pipeline, model: type) -> Config:
+    """Return the coordinator's options that say who tests the model, and which round is the best."""
+    options, algorithm = plan.options, make_algorithm(method.algorithm)
+    may_ask = not (updates.private or options.script) and (plan.has("validation") or plan.has("test"))
+    # only the clients have a personal model
+    at_clients = plan.data is None or algorithm.partial or algorithm.spec["type"] == "ditto"
+    metric: str | None = options.metric or ("accuracy" if plan.schema.task == "classification" else "loss")
+    if not plan.has("validation") or (plan.data is None and not may_ask):
+        plan.refuse({"metric", "patience"}, "without a validation part to choose the model")
+        metric = None
+    elif at_clients and may_ask:
+        metric = f"{CLIENTS}{str(metric).removeprefix(CLIENTS)}"
+    usual = {"regression": ["mae", "rmse", "r2"], "multilabel": ["f1"]} if hasattr(model, "scores") else {}
+    return {
+        "metric": metric,
+        "patience": options.patience,
+        "scores": usual.get(plan.schema.task) if options.scores is None else list(options.scores),
+        "evaluate_every": 1 if str(metric).startswith(CLIENTS) else None,
+        "test_at_clients": may_ask or None,
+    }
+
+
+def _saved(plan: Plan, model: Config) -> Config:
+    """Return the server's model, which is saved in the folder of the run."""
+    is_torch = hasattr(as_definition(model["class"]), "build_model")
+    writer, suffix = ("safetensors", "safetensors") if is_torch else (f"{_FILES}.write_arrays", "npz")
+    if plan.options.start_from is not None:
+        options = {"model": model["class"], "file": str(model_file(plan.located(plan.options.start_from)))}
+        model = {**model, "constructor": {"type": f"{_FILES}.restoring", "options": options}}
+    return {**model, "serializer": writer, "serializer_destination": f"$run/model.{suffix}"}
+
+
+def _experiment(plan: Plan) -> Config:
+    options = plan.options
+    section = {"commands": ["call coordinator run"]}
+    section |= {key: plan.given[key] for key in ("seed", "workers", "track") if key in plan.given}
+    if options.checkpoint is None:
+        if options.resume:
+            raise ValueError("'resume' needs the 'checkpoint' of the run; without one, use 'start_from'")
+        return section
+    return {**section, "actor": {"checkpoint": os.path.abspath(options.checkpoint), "resume": options.resume}}

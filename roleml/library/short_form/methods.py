@@ -1,0 +1,93 @@
+"""Algorithms, privacy and smaller updates by name."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from roleml.library.federated.algorithm import ALGORITHMS, make_algorithm
+from roleml.library.mergers.server import OPTIMIZERS, make_optimizer
+from roleml.library.short_form.plan import Plan
+from roleml.library.updates.pipeline import STEPS, read_steps
+from roleml.library.updates.step import Stage
+from roleml.shared.importing import as_definition
+from roleml.shared.suggestions import did_you_mean
+
+__all__ = ["UPDATES", "Method", "method_of", "steps_of", "takes_optimizer"]
+
+UPDATES: dict[str, list[Any]] = {
+    "small": [{"top-k": {"share": 0.1}}, "int8"],
+    "tiny": [{"top-k": {"share": 0.01}}, "int8"],
+}
+"""The names that stand for several steps."""
+#: mergers that can be named as the algorithm
+ROBUST = ("median", "trimmed-mean")
+
+
+class Method(NamedTuple):
+    """The parts of a configuration that an algorithm decides."""
+
+    aggregator: dict[str, Any]
+    #: the coordinator's option
+    algorithm: Any = "fedavg"
+    #: the algorithm that the clients have to allow, if it is the user's own
+    own: str | None = None
+
+
+def method_of(plan: Plan) -> Method:
+    """Return the meaning of the option `algorithm`. Raises ValueError or TypeError if it has none."""
+    spec = plan.options.algorithm
+    name, options = (spec.get("type"), spec.get("options")) if isinstance(spec, Mapping) else (spec, None)
+    if not isinstance(name, str) or (isinstance(spec, Mapping) and spec.keys() - {"type", "options"}):
+        raise TypeError(f"'algorithm' is {spec!r}; write a name, or {{type: fedprox, options: {{mu: 0.1}}}}")
+    name = name if "." in name else name.lower()
+    spec = {"type": name, "options": options} if options else name
+    mean = {"class": "weighted-aggregator", "impl": {"merger": "weighted-average"}}
+    if name in OPTIMIZERS:
+        make_optimizer(spec)
+        return Method({**mean, "options": {"optimizer": spec}})
+    if name in ROBUST:
+        merger = {"class": name, "constructor_args": options} if options else name
+        return Method({"class": "aggregator", "impl": {"merger": merger}})
+    if name not in ALGORITHMS and "." not in name:
+        hint = did_you_mean(name, [*ALGORITHMS, *OPTIMIZERS, *ROBUST], list_all_up_to=20)
+        raise ValueError(f"'algorithm' is {name!r}, which is unknown{hint}")
+    if name not in ALGORITHMS and not isinstance(as_definition(name), type):
+        raise TypeError("'algorithm' is one object, and each client needs its own; write {type: Mine, options: ...}")
+    if make_algorithm(spec).needs_hooks:
+        changes = f"'algorithm' is {name}, which changes each step of the optimiser"
+        if plan.options.script:
+            raise ValueError(f"{changes}, and a script makes these itself; use fedavg or fedadam")
+        if plan.options.fit and not takes_optimizer(plan):
+            raise ValueError(f"{changes}; give 'fit' the parameter 'optimizer', and train with it")
+    return Method(mean, spec, None if name in ALGORITHMS else name)
+
+
+def takes_optimizer(plan: Plan) -> bool:
+    """Tell whether the user's function `fit` trains with the optimiser of the options."""
+    return "optimizer" in inspect.signature(as_definition(plan.options.fit)).parameters
+
+
+def steps_of(plan: Plan) -> list[Any]:
+    """Return the steps for `updates`, `clip` and `epsilon`, in their order."""
+    options, steps = plan.options, []
+    for step in options.updates if isinstance(options.updates, list) else [options.updates]:
+        if isinstance(step, str) and step not in {*UPDATES, *STEPS} and "." not in step:
+            hint = did_you_mean(step, [*UPDATES, *STEPS], list_all_up_to=20)
+            raise ValueError(f"'updates' has {step!r}, which is unknown{hint}")
+        if step is not None:
+            steps += UPDATES.get(step, [step]) if isinstance(step, str) else [step]
+    if options.clip or (options.epsilon and Stage.CLIP not in map(_stage, steps)):
+        steps.append({"clip": {"norm": options.clip or 1.0}})
+    if options.epsilon:
+        steps.append({"noise": {"epsilon": options.epsilon, "delta": options.delta}})
+    else:
+        plan.refuse({"delta"}, "without 'epsilon'")
+    if steps and Stage.CHANGE not in map(_stage, steps):
+        steps.append("delta")
+    return sorted(steps, key=_stage)
+
+
+def _stage(step: Any) -> Stage:
+    return read_steps([step])[0].cls.stage

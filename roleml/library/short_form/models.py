@@ -1,0 +1,158 @@
+"""The element for the model that a user names, with the arguments that follow from the data."""
+
+from __future__ import annotations
+
+import inspect
+import math
+import os
+import sys
+from collections.abc import Mapping
+from typing import Any
+
+from roleml.core.actor import rng_state
+from roleml.library.models.bases import TrainableModel
+from roleml.library.short_form.plan import Plan
+from roleml.names import SHORT_NAMES
+from roleml.shared.importing import Named, as_definition
+from roleml.shared.suggestions import did_you_mean
+
+__all__ = ["made", "model_of"]
+
+Config = dict[str, Any]
+
+#: options that are passed to a torch model under their own names
+_OF_TORCH = ("loss", "optimizer", "lr", "fit", "device")
+#: losses of differences, which work on standardised numbers too
+_OF_DIFFERENCES = (None, "mse", "mae", "huber")
+
+
+def model_of(plan: Plan) -> Config:
+    """Return the configuration of the element `model`. Raises ValueError or TypeError if nothing fits."""
+    name = plan.options.model
+    if name is None:
+        raise ValueError("'model' is missing; name a class such as my_app.CNN, or try 'mlp'")
+    if not isinstance(name, str):
+        raise TypeError(f"'model' is {name!r}; name a class, and write its arguments as 'model_args'")
+    if not isinstance(name, Named) and name not in SHORT_NAMES:
+        if name.endswith(".py"):
+            raise ValueError(f"'model' is the file {name}; name a class in it, or pass it as 'script'")
+        if "/" in name or os.path.isdir(plan.located(name)):
+            return _pretrained(plan, name=plan.located(name))
+        if "." not in name:
+            raise ValueError(
+                f"'model' is {name!r}; write a dotted name such as my_app.CNN, or 'owner/name' of Hugging Face"
+                f"{did_you_mean(name, ['mlp', 'lenet5'], list_all_up_to=0)}"
+            )
+    given = as_definition(name)
+    if isinstance(given, type) and issubclass(given, TrainableModel):
+        return _own(plan, given)
+    if _has_texts(plan) and not hasattr(given, "get_params"):
+        return _pretrained(plan, module=name)
+    arguments: Config = {}
+    if callable(given) and not _is(given, "torch.nn", "Module"):
+        arguments = _arguments(plan, given)
+        example = made({"class": given, "constructor_args": arguments})
+    else:
+        plan.refuse({"model_args"}, "on a model that is already made")
+        example = given
+    more = {"arguments": arguments} if arguments else {}
+    if _is(example, "torch.nn", "Module"):
+        return _module(plan, example, more)
+    if _is(example, "sklearn.base", "BaseEstimator"):
+        return _estimator(plan, more)
+    raise TypeError(
+        f"'model' is a {type(example).__qualname__}; use a torch module, a scikit-learn estimator, or a class "
+        "with train, test, get_params and set_params"
+    )
+
+
+def made(element: Mapping[str, Any]) -> Any:
+    """Make the object of an element, without a change to the random generators."""
+    make = as_definition(element.get("class") or element["constructor"])
+    with rng_state.seeded("model"):
+        return make(**(element.get("constructor_args") or {}))
+
+
+def _module(plan: Plan, example: Any, more: Config) -> Config:
+    arguments = {"module": plan.options.model, **more, "shape": list(plan.schema.shape), **_task(plan)}
+    if plan.data is not None and next(iter(plan.data.batches("train")))[0].dtype.kind in "iu":
+        arguments["dtype"] = "int64"
+    if not all(each.requires_grad for each in example.parameters()):
+        arguments |= {"skip_frozen": True, "seed": max(plan.options.seed, 0)}  # equal frozen weights
+    return {"class": "torch-module", "constructor_args": arguments | _scale(plan) | _passed(plan)}
+
+
+def _estimator(plan: Plan, more: Config) -> Config:
+    plan.refuse(set(_OF_TORCH) - {"fit"}, "on an estimator, which has its own arguments")
+    _refuse_texts(plan)
+    arguments = {"estimator": plan.options.model, **more, "features": math.prod(plan.schema.shape)}
+    return {"class": "estimator", "constructor_args": arguments | _task(plan) | _scale(plan) | _passed(plan)}
+
+
+def _pretrained(plan: Plan, **source: Any) -> Config:
+    if not _has_texts(plan):
+        raise ValueError(
+            f"'model' is {plan.options.model}, and a pretrained model by name needs texts; name their column "
+            "as 'text'. For images, load the model yourself, and pass the object"
+        )
+    plan.refuse({"loss", "fit"}, "on a pretrained model for texts")
+    arguments = {**source, **_task(plan), **_passed(plan), **(plan.options.model_args or {})}
+    return {"class": "pretrained", "constructor_args": arguments}
+
+
+def _own(plan: Plan, cls: type) -> Config:
+    """Configure a class that has the methods of RoleML's models."""
+    name, parameters = plan.options.model, inspect.signature(cls).parameters
+    plan.refuse(_OF_TORCH - parameters.keys(), f"on {name}, which has no such argument")
+    if name in SHORT_NAMES:
+        _refuse_texts(plan)
+        if plan.schema.task != "classification":
+            raise ValueError(
+                f"'model' is {name}, which predicts one class, and the task is {plan.schema.task}; try "
+                f"sklearn.neural_network.MLP{'Regressor' if plan.schema.task == 'regression' else 'Classifier'}"
+            )
+    return {"class": name, "constructor_args": _arguments(plan, cls) | _passed(plan)}
+
+
+def _arguments(plan: Plan, make: Any) -> Config:
+    """Return `model_args`, and the sizes of the data for parameters with the usual names."""
+    shape = plan.schema.shape
+    sizes = dict.fromkeys(("classes", "num_classes", "n_classes", "outputs", "out_features"), plan.schema.outputs)
+    if len(shape) == 3:
+        sizes |= dict.fromkeys(("channels", "in_channels", "num_channels"), shape[0])
+    sizes |= dict.fromkeys(("inputs", "in_features", "n_features"), math.prod(shape))
+    signature = inspect.signature(make)
+    found = {name: size for name, size in sizes.items() if name in signature.parameters}
+    found |= plan.options.model_args or {}
+    try:
+        signature.bind(**found)
+    except TypeError as error:
+        raise TypeError(f"'model_args' do not fit the model: {error}") from None
+    return found
+
+
+def _task(plan: Plan) -> Config:
+    return {"task": plan.schema.task, "outputs": plan.schema.outputs}
+
+
+def _scale(plan: Plan) -> Config:
+    if plan.schema.task != "regression" or plan.options.fit or plan.options.loss not in _OF_DIFFERENCES:
+        return {}
+    return {"scale": [list(plan.schema.target_mean), [each or 1.0 for each in plan.schema.target_std]]}
+
+
+def _passed(plan: Plan) -> Config:
+    return {name: plan.given[name] for name in _OF_TORCH if name in plan.given}
+
+
+def _has_texts(plan: Plan) -> bool:
+    return not plan.schema.shape
+
+
+def _refuse_texts(plan: Plan) -> None:
+    if _has_texts(plan):
+        raise ValueError("'model' needs numbers, and the data are texts; use a pretrained model of Hugging Face")
+
+
+def _is(value: Any, module: str, cls: str) -> bool:
+    return module in sys.modules and isinstance(value, getattr(sys.modules[module], cls))

@@ -1,0 +1,99 @@
+"""The options of `federated.train`, of the section `federated`, and of `roleml train`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, fields, replace
+from typing import Annotated, Any
+
+from roleml.core.builders.value_types import Field, Integer, Number, Record
+from roleml.library.data.options import DataOptions
+
+__all__ = ["DATA_KEYS", "FEDERATED", "TRAINING", "Training", "is_short"]
+
+#: the name of the section
+FEDERATED = "federated"
+_POSITIVE = Number("a number", 0, above=True)
+
+
+@dataclass(frozen=True)
+class Training(DataOptions):
+    """A federated training. It also has all options of its data."""
+
+    model: Annotated[
+        Any,
+        "a torch module or scikit-learn estimator, its class or dotted name; a pretrained model, as its name "
+        "at Hugging Face or its folder; or 'mlp'",
+    ] = None
+    data: Annotated[
+        Any, "a folder or file, 'digits', 'mnist', an object, or a list or function with each client's data"
+    ] = None
+    model_args: Annotated[
+        Mapping[str, Any] | None,
+        "arguments of the model's class; for a pretrained model: rank, layers, max_tokens, dtype",
+    ] = None
+    start_from: Annotated[str | None, "the folder of an earlier run, whose model is trained further"] = None
+
+    rounds: Annotated[int, Field(Integer(1), "the number of rounds")] = 10
+    per_round: Annotated[
+        int | float | None,
+        Field(_POSITIVE, "the number of clients in a round, or a share such as 0.1; by default all"),
+    ] = None
+    epochs: Annotated[int, Field(Integer(1), "the passes of a client over its data in a round")] = 1
+    loss: Annotated[
+        Any, "cross-entropy, nll, binary, mse, mae, huber, or your own; by default that of the task"
+    ] = None
+    optimizer: Annotated[
+        Any,
+        "sgd, adam, adamw, a class, or {type: sgd, options: {momentum: 0.9}}; by default sgd, and adamw for "
+        "a pretrained model",
+    ] = None
+    lr: Annotated[
+        float | None, Field(_POSITIVE, "the learning rate; by default 0.05 for sgd, and else the optimiser's")
+    ] = None
+    fit: Annotated[Any, "your function for one epoch: fit(model, batches), or with a third 'optimizer'"] = None
+    script: Annotated[str | None, "a Python file with a loop over federated.rounds; each client runs it"] = None
+    script_args: Annotated[Sequence[Any] | None, "the command line of the script"] = None
+
+    algorithm: Annotated[
+        Any,
+        "fedavg, fedprox, scaffold, fednova, fedbn, ditto, fedadam, fedyogi, fedadagrad, fedavgm, median, "
+        "trimmed-mean, a subclass of Algorithm, or {type: fedprox, options: {mu: 0.1}}",
+    ] = "fedavg"
+    updates: Annotated[Any, "small, tiny, a step for updates such as int8, or a list of them"] = None
+    epsilon: Annotated[float | None, Field(_POSITIVE, "the budget of differential privacy for the run")] = None
+    delta: Annotated[float, Field(_POSITIVE, "the probability that 'epsilon' does not hold")] = 1e-5
+    clip: Annotated[
+        float | None, Field(_POSITIVE, "the largest norm of an update; with 'epsilon', 1 by default")
+    ] = None
+
+    metric: Annotated[
+        str | None, "the metric that chooses the model, such as f1; by default accuracy or loss"
+    ] = None
+    scores: Annotated[Sequence[str] | None, "further metrics to report, such as f1 and auc"] = None
+    patience: Annotated[int | None, Field(Integer(1), "stop after this many rounds without a better model")] = None
+
+    device: Annotated[str | None, "the torch device, such as cuda or auto"] = None
+    workers: Annotated[int, Field(Integer(1), "the number of processes that share the clients")] = 1
+    track: Annotated[str | None, "mlflow, tensorboard or wandb, which then gets a copy of the run"] = None
+    checkpoint: Annotated[str | None, "a folder for the state after each round, to resume the run"] = None
+    resume: Annotated[bool, "continue from 'checkpoint'"] = False
+
+
+#: the options that are passed to the data; the simulation gives them the seed
+DATA_KEYS = tuple(each.name for each in fields(DataOptions) if each.name != "seed")
+
+
+def _record() -> Record:
+    record = Record.of(Training, FEDERATED, "a federated training")
+    seed = replace(record.fields["seed"], description="the seed of all random numbers of the run")
+    own = {name: each for name, each in record.fields.items() if name in Training.__annotations__}
+    return replace(record, fields={**own, "seed": seed, **{name: record.fields[name] for name in DATA_KEYS}})
+
+
+TRAINING = _record()
+
+
+def is_short(config: Any) -> bool:
+    """Tell whether a configuration has the short form."""
+    return isinstance(config, Mapping) and FEDERATED in config

@@ -1,0 +1,108 @@
+"""The options of a training, together with the facts of its data."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from roleml.core.builders.value_types import without_empty
+from roleml.library.data.data import Data, read
+from roleml.library.data.schema import Schema
+from roleml.library.short_form.options import DATA_KEYS, Training
+from roleml.shared.importing import Named, load_definition
+
+__all__ = ["Plan"]
+
+#: the number of clients if neither the options nor the data say it
+CLIENTS = 10
+#: the options that divide data among simulated clients
+DIVISION = ("by", "clients", "alpha", "classes_per_client", "sizes", "division")
+
+
+class Plan:
+    """A section `federated`, with its data read.
+
+    Args:
+        folder: the folder of the configuration. Relative paths start there, or else at the current folder.
+        schema: the schema of the data on real devices. With it, nothing is read or divided, and the server
+            has no data.
+    """
+
+    def __init__(self, section: Mapping[str, Any], folder: Path, schema: Mapping[str, Any] | None = None) -> None:
+        self.given = without_empty(section)
+        """The options that the user has written."""
+        self.options = Training(**self.given)
+        self.folder = folder
+        self._schema = schema
+        if self.options.data is None and self.options.script is None:
+            raise ValueError("'data' is missing; name a folder or a file, or try 'digits'")
+        if self.options.data is None:
+            self.refuse(set(DATA_KEYS) - {"clients"}, "without 'data'")
+
+    def refuse(self, names: Any, reason: str) -> None:
+        """Raise ValueError if one of these options is given."""
+        for name in sorted(self.given.keys() & names):
+            raise ValueError(f"{name!r} has no effect {reason}; remove it")
+
+    def located(self, value: Any) -> Any:
+        """Return the absolute path of a file or folder that exists, or else the value as it is."""
+        if type(value) is list:
+            return [self.located(each) for each in value]
+        if type(value) is dict:
+            return {key: self.located(each) for key, each in value.items()}
+        places = [base / os.path.expanduser(value) for base in (self.folder, Path())] if type(value) is str else []
+        return next((os.path.abspath(place) for place in places if os.path.exists(place)), value)
+
+    @cached_property
+    def reading(self) -> dict[str, Any]:
+        """The `source` of the data, and the options to read them."""
+        found = {"source": self.options.data, **{key: self.given[key] for key in DATA_KEYS if key in self.given}}
+        if self._schema is not None:
+            return {**{key: each for key, each in found.items() if key not in DIVISION}, "schema": dict(self._schema)}
+        found |= {key: self.located(found[key]) for key in ("source", "test", "validation") if key in found}
+        if "clients" not in found and isinstance(self.options.sizes, list):
+            found["clients"] = len(self.options.sizes)
+        undivided = {key: each for key, each in found.items() if key not in DIVISION[1:]}
+        if "clients" not in found and not self._read(undivided).clients:
+            found["clients"] = CLIENTS
+        return found
+
+    @cached_property
+    def data(self) -> Data | None:
+        """The data, unless only the clients have them."""
+        return None if self.options.data is None or self._schema is not None else self._read(self.reading)
+
+    def _read(self, reading: Mapping[str, Any]) -> Data:
+        return read(**reading, seed=max(self.options.seed, 0))
+
+    @cached_property
+    def schema(self) -> Schema:
+        if self._schema is not None:
+            return Schema.from_dict(self._schema)
+        if self.data is None:
+            raise ValueError("'model' is for tests at the server, which need 'data'; add them, or remove it")
+        return self.data.schema
+
+    @property
+    def clients(self) -> int:
+        return len(self.data.clients) if self.data is not None else self.options.clients or 2
+
+    @property
+    def share(self) -> dict[str, Any]:
+        """The argument that tells each simulated client its number."""
+        return {} if self._schema is not None else {"client": f"$c[0-{self.clients - 1}]"}
+
+    def has(self, part: str) -> bool:
+        """Tell whether the data have a `validation` or `test` part."""
+        if self.data is None:
+            return self._schema is not None and getattr(self.options, part) != 0
+        return self.data.size(part) > 0
+
+    def dataset(self, part: str, *, of_clients: bool) -> dict[str, Any]:
+        """Return the configuration of an element with a part of the data: all of it, or a client's share."""
+        arguments = {**self.reading, "part": part, **(self.share if of_clients else {})}
+        return {"constructor": "data", "constructor_args": arguments}
