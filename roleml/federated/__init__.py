@@ -1,0 +1,7 @@
+"""Federated learning in a few lines: `train` for a model and data, and `rounds` for a training script."""
+
+from roleml.federated.training import Trained, train
+from roleml.library.federated.algorithm import Algorithm
+from roleml.library.scripts.loop import client, rounds
+
+__all__ = ["Algorithm", "Trained", "client", "rounds", "train"]

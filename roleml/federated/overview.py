@@ -1,0 +1,199 @@
+"""The lines before a training, which say what was understood, and those after it, with the result."""
+
+from __future__ import annotations
+
+import math
+import os
+import shlex
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from roleml.checks.files import check_config
+from roleml.core.builders.errors import ConfigError
+from roleml.library.federated.evaluation import CLIENTS
+from roleml.library.models.arrays import leaves
+from roleml.library.models.entries import Entries
+from roleml.library.models.files import load_params, model_file
+from roleml.library.models.parameters import size_of
+from roleml.library.short_form.expansion import planning
+from roleml.library.short_form.methods import takes_optimizer
+from roleml.library.short_form.models import made
+from roleml.library.short_form.options import FEDERATED
+from roleml.library.updates.pipeline import read_steps
+from roleml.runs.folder import PAGE
+from roleml.shared.named import UNSAVED
+from roleml.shared.printable import printable
+from roleml.shared.units import counted, size
+from roleml.simulation import Experiment, Outcome
+
+__all__ = ["Overview", "rounds_of"]
+
+Line = tuple[str, str]
+
+
+class Overview:
+    """An experiment in the short form, after its check.
+
+    Raises:
+        ConfigError: options do not fit each other, the data or the model.
+    """
+
+    def __init__(self, experiment: Experiment) -> None:
+        assert experiment.short is not None
+        folder, marks = experiment.path.parent, experiment.marks
+        self._coordinator = experiment.config["roles"]["server"]["coordinator"]
+        self._options: Mapping[str, Any] = self._coordinator.get("options", {})
+        self.before: dict[str, Any] = {}
+        """The metrics of a pretrained model on the test part, before the training."""
+        findings = check_config(experiment.config, marks, folder, short=experiment.short).findings
+        if findings.errors:
+            raise ConfigError(*findings.errors)
+        self._warnings = [each.text for each in findings.warnings]
+        self._changed = list(experiment.short.get("roles") or ())
+        section = {**experiment.short[FEDERATED], "seed": experiment.seed}
+        with planning({FEDERATED: section}, folder, marks) as self.plan:
+            element = self._coordinator["impl"]["model"]
+            self.model = made(element)
+            """A model like that of the server."""
+            start, data = self.plan.options.start_from, self.plan.data
+            if start is not None:
+                load_params(self.model, model_file(self.plan.located(start)))
+            if data is not None and data.schema.task == "text" and data.size("test") and self.plan.options.model:
+                self.before = self.model.test(data.batches("test"))
+            self.understood = _table(self._understood(element))
+            """The data, the clients, the model and the rounds, as a text."""
+
+    def _understood(self, element: Mapping[str, Any]) -> Iterator[Line]:
+        plan, options = self.plan, self.plan.options
+        (_, first), *others = plan.data.describe() if plan.data else [("", f"{plan.clients}, with their own data")]
+        yield ("clients" if plan.data is None else options.data if type(options.data) is str else "data"), first
+        yield from others
+        if options.script:
+            yield options.script, "runs in a process for each client"
+        if options.model:
+            yield _name(options.model), ", ".join(self._of_model(element))
+        selected, metric = self._options.get("clients"), self._options.get("metric")
+        who = f"{selected:.0%} of the" if isinstance(selected, float) else selected
+        parts = [
+            f"{'up to ' if options.patience else ''}{self._options.get('rounds')} of {_name(options.algorithm)}",
+            f"each with {'all' if who == '100% of the' else who} clients"
+            + ("" if options.script else f" for {counted(options.epochs, 'epoch')}"),
+        ]
+        yield "rounds", ", ".join(parts) + (f"; {metric} chooses the model" if metric else "")
+        if steps := self._options.get("updates"):
+            yield "updates", ", ".join(map(str, read_steps(steps)))
+        if options.epsilon and plan.clients < 100:
+            yield "note", "the noise hides a whole client; with fewer than 100 of them, models learn little"
+        if self._changed:
+            yield "note", f"'roles' changes {' and '.join(self._changed)}; 'roleml show' prints the result"
+        yield from (("warning", text) for text in self._warnings)
+
+    def _of_model(self, element: Mapping[str, Any]) -> Iterator[str]:
+        options, params = self.plan.options, self.model.get_params()
+        trained = Entries.of(self.model).trained(params) if isinstance(params, Mapping) else params
+        number = sum(math.prod(getattr(each, "shape", ())) for each in leaves(trained))
+        if getattr(self.model, "skip_frozen", False):
+            total = sum(each.numel() for each in self.model.module.parameters())
+            yield f"{number:,} of {total:,} parameters are trained and sent ({size(size_of(params))})"
+        else:
+            yield f"{number:,} parameters"
+        if options.script:
+            return
+        if options.fit:
+            yield f"trained by {_name(options.fit)}"
+        optimizer: Any = getattr(self.model, "optimizer", None)
+        if hasattr(optimizer, "defaults") and (not options.fit or takes_optimizer(self.plan)):
+            yield f"{type(optimizer).__name__} with lr {optimizer.defaults.get('lr')}"
+        yield f"batches of {options.batch_size}"
+        if (loss := getattr(self.model, "criterion", None)) is not None:
+            standardised = "scale" in (element.get("constructor_args") or {})
+            loss = loss.loss if standardised else loss
+            yield getattr(loss, "__name__", type(loss).__name__) + " of standardised targets" * standardised
+
+    def summary(self, outcome: Outcome, command: str | None = None) -> str:
+        """Return the result, its cost, and the next steps. `command` repeats the run; in Python it is None."""
+        return _table([*self._results(outcome), *self._next_steps(outcome, command)])
+
+    def _results(self, outcome: Outcome) -> Iterator[Line]:
+        result = outcome.result if isinstance(outcome.result, Mapping) else {}
+        chosen = f"the model of round {result['round'] + 1}" if "round" in result else "the last model"
+        if self.before:
+            yield "before", f"{_numbers(self.before, '')} on the test part"
+        parts = {
+            "test_": "on the test part",
+            f"{CLIENTS}test_": "on the clients' test parts",
+            "val_": "on the validation part",
+            f"{CLIENTS}val_": "on the clients' validation parts",
+            "": "on the test part",  # without a validation part, names have no prefix
+            CLIENTS: "as the scripts have reported" if self.plan.options.script else "on the clients' test parts",
+        }
+        found = ((_numbers(result, prefix), where) for prefix, where in parts.items())
+        numbers, where = next((each for each in found if each[0]), ("not", "tested"))
+        yield "result", f"{numbers} {where}, with {chosen}"
+        spread = [name.removesuffix(".best") for name in result if name.endswith(".best")]
+        main = _bare(self._options.get("metric") or "accuracy")
+        if name := max(spread, key=lambda name: ("test_" in name, _bare(name) == main), default=None):
+            ends = ", ".join(f"{end} {_number(result[f'{name}.{end}'])}" for end in ("best", "median", "worst"))
+            yield "clients", f"{_bare(name)} on their own data: {ends}"
+        if "epsilon" in result:
+            yield "privacy", f"epsilon {result['epsilon']:.3g} is spent"
+        yield "cost", f"{size(outcome.bytes_sent)} sent, {outcome.seconds:.1f} s"
+        yield from (("warning", text) for text in outcome.warnings[:5])
+
+    def _next_steps(self, outcome: Outcome, command: str | None) -> Iterator[Line]:
+        assert outcome.run is not None
+        folder, options = os.path.relpath(outcome.run.folder), self.plan.options
+        folder = str(outcome.run.folder) if folder.startswith(os.pardir) else folder
+        yield "report", os.path.join(folder, PAGE)
+        saved = str(self._coordinator["impl"]["model"].get("serializer_destination"))
+        yield "model", (saved := saved.replace("$run", folder))
+        more = {"resume": True, "rounds": 2 * options.rounds} if options.checkpoint else {"start_from": saved}
+        if not options.epsilon:  # more rounds would exceed the budget
+            yield "continue", _with_options(command, more)
+        yield "compare", f"roleml compare {shlex.quote(os.path.dirname(folder) or folder)}"
+
+
+def rounds_of(outcome: Outcome) -> list[dict[str, Any]]:
+    """Return a row for each round, with its number from 1 and the coordinator's numbers."""
+    rows = (row for row in outcome.metrics if row["role"] == "coordinator" and "seconds" in row)
+    return [
+        {"round": row["step"]}
+        | {name: each for name, each in row.items() if isinstance(each, int | float) and name not in ("time", "step")}
+        for row in rows
+    ]
+
+
+def _with_options(command: str | None, options: Mapping[str, Any]) -> str:
+    if command is None:
+        return "the same call with " + ", ".join(f"{name}={value!r}" for name, value in options.items())
+    words = []
+    for name, value in options.items():
+        if value is True or command.startswith("roleml train"):
+            words += [f"--{name.replace('_', '-')}", *([] if value is True else [str(value)])]
+        else:
+            words += ["--set", f"{name}={value}"]
+    return f"{command} {shlex.join(words)}"
+
+
+def _name(value: Any) -> str:
+    return str(value["type"] if isinstance(value, Mapping) else value).removeprefix(UNSAVED).partition("#")[0]
+
+
+def _bare(metric: str) -> str:
+    return metric.removeprefix(CLIENTS).removeprefix("test_").removeprefix("val_")
+
+
+def _numbers(metrics: Mapping[str, Any], prefix: str) -> str:
+    own = {name.removeprefix(prefix): value for name, value in metrics.items() if name.startswith(prefix)}
+    shown = (name for name, value in own.items() if isinstance(value, float) and "." not in name)
+    return ", ".join(f"{name} {_number(own[name])}" for name in shown if name != "epsilon")
+
+
+def _number(value: float) -> str:
+    return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.3f}" if abs(value) >= 0.01 else f"{value:.3g}"
+
+
+def _table(lines: Iterable[Line]) -> str:
+    rows = [(os.path.basename(label.rstrip("/")) if len(label) > 20 else label, text) for label, text in lines]
+    width = max(len(label) for label, _ in rows)
+    return "\n".join(printable(f"{label:{width}}  {text}") for label, text in rows)

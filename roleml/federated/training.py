@@ -1,0 +1,141 @@
+"""`federated.train`: a simulation of the short form, called from Python."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import sys
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from roleml.federated.overview import Overview, rounds_of
+from roleml.library.models.files import load_params, model_file
+from roleml.library.recorder.progress import PlainDisplay
+from roleml.library.short_form.options import FEDERATED, TRAINING
+from roleml.runs.report.page import write
+from roleml.shared.named import as_named, as_plain
+from roleml.simulation import Experiment, Outcome, run
+from roleml.simulation.notebook import in_notebook
+from roleml.simulation.recorded_runs import begin_run
+
+__all__ = ["Trained", "experiment_of", "train"]
+
+#: the options whose values may be samples
+_SOURCES = ("data", "test", "validation")
+
+
+class Trained:
+    """A complete training. `runs.compare` and `start_from` accept it like the path of its folder."""
+
+    def __init__(self, overview: Overview, outcome: Outcome) -> None:
+        assert outcome.run is not None
+        self.folder: Path = outcome.run.folder
+        """The folder with the settings, the metrics, the report and the model."""
+        self.metrics = rounds_of(outcome)
+        """A row for each round that this call has trained, as for `pandas.DataFrame`."""
+        self.result: dict[str, Any] = dict(outcome.result or {})
+        """The metrics of the chosen model, such as `test_accuracy`."""
+        self.before = overview.before
+        """The metrics of a language model on the test part, before the training."""
+        self.data = overview.plan.data
+        """The data, with their `schema`. `data.encode` converts new samples for the model."""
+        self._summary, self._model = overview.summary(outcome), overview.model
+        load_params(self._model, model_file(self.folder))
+
+    @cached_property
+    def model(self) -> Any:
+        """The best model, of the kind that was given. Of scripts, it is a dict of arrays."""
+        return self._model.unwrapped() if hasattr(self._model, "unwrapped") else self._model
+
+    def predict(self, samples: Any) -> list[Any]:
+        """Return the names of the classes, or the numbers, for new rows, image files, arrays or texts."""
+        if self.data is None or self.data.schema.task == "text" or not hasattr(self._model, "scores"):
+            raise TypeError("this run predicts neither classes nor numbers; use its 'model'")
+        schema, step = self.data.schema, self.data.options.batch_size
+        x = samples if isinstance(samples, list) and not schema.shape else self.data.encode(samples)
+        rows = [row for start in range(0, len(x), step) for row in self._model.scores(x[start : start + step])]
+        if schema.task == "regression":
+            return [row.squeeze().tolist() for row in rows]
+        if schema.task == "multilabel":
+            return [[name for name, p in zip(schema.classes, row, strict=True) if p > 0.5] for row in rows]
+        return [schema.classes[row.argmax()] for row in rows]
+
+    def __fspath__(self) -> str:
+        return str(self.folder)
+
+    def __str__(self) -> str:
+        return self._summary
+
+    def __repr__(self) -> str:
+        return f"<Trained in {self.folder}>"
+
+
+def train(
+    model: Any = None,
+    data: Any = None,
+    *,
+    output: str | os.PathLike[str] | None = None,
+    quiet: bool = False,
+    **options: Any,
+) -> Trained:
+    """Train a model with simulated clients, and return the run. The given model is not changed.
+
+    Raises:
+        ConfigError: an option is invalid, or does not fit the others, the data or the model. Nothing has run.
+        HandlerError: the training failed. The error has the lines of your code, and the run has a report.
+
+    Args:
+        output: the folder of the run; by default a new one in `runs/`.
+        quiet: print only warnings.
+    """
+    experiment = experiment_of(model=model, data=data, **options)
+    overview = Overview(experiment)
+    if not quiet:
+        print(overview.understood, flush=True)
+    display = (lambda _: None) if quiet else None if in_notebook() else PlainDisplay(sys.stdout)
+    record = begin_run(experiment, None if output is None else Path(output))
+    if record.earlier is not None and not quiet:
+        print(f"the earlier run in {output} has moved to {record.earlier}")
+    try:
+        outcome = run(experiment.quieter() if display else experiment, record=record, on_progress=display)
+    finally:
+        write(record.folder)
+    trained = Trained(overview, outcome)
+    if not quiet:
+        print(trained)
+    return trained
+
+
+def experiment_of(**options: Any) -> Experiment:
+    """Return the experiment for some options, as if a file in the current folder had them."""
+    section = {
+        name: as_named(value) if name in _SOURCES and not _is_plain(value) else as_plain(value)
+        for name, value in options.items()
+        if value is not None
+    }
+    names = (Path(each).stem for each in (section.get("data"), section.get("script")) if type(each) is str)
+    return Experiment(Path(f"{next(names, '') or 'train'}.yaml").absolute(), {FEDERATED: section})
+
+
+def _is_plain(source: Any) -> bool:
+    """Tell whether a source is a share or has only paths. Samples must not get into the settings of a run."""
+    if type(source) in (list, dict):
+        parts = source.values() if type(source) is dict else source
+        return all(isinstance(each, str | os.PathLike) and os.path.exists(each) for each in parts)
+    return isinstance(source, str | os.PathLike | int | float)
+
+
+def _document_options() -> None:
+    """Show the options in `help(train)`, and to the completion of notebooks."""
+    signature = inspect.signature(train)
+    parameters = list(signature.parameters.values())[:-1]
+    for name, field in TRAINING.fields.items():
+        if name not in signature.parameters:
+            parameters.append(inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=field.default))
+    vars(train)["__signature__"] = signature.replace(parameters=parameters)
+    lines = (f"    {name}: {field.description}." for name, field in TRAINING.fields.items())
+    train.__doc__ = "\n".join([inspect.getdoc(train) or "", *lines])
+
+
+_document_options()

@@ -1,0 +1,101 @@
+"""Python objects in configurations, which otherwise consist of plain data."""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import os
+import pickle
+import re
+import sys
+import uuid
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+__all__ = ["UNSAVED", "Named", "as_plain", "as_named", "with_objects"]
+
+#: the beginning of the names of objects that cannot be imported
+UNSAVED = "<python>."
+
+
+class Named(str):
+    """A dotted name that carries its object. Files get only the name; copies and workers get both."""
+
+    value: Any
+    #: differs from that of an earlier name of the object, which may have been changed since
+    token: str
+
+    def __new__(cls, name: str, value: Any) -> Named:
+        self = super().__new__(cls, name)
+        self.value, self.token = value, uuid.uuid4().hex
+        return self
+
+    def __deepcopy__(self, _: Any) -> Named:
+        return self
+
+    def __reduce_ex__(self, _: Any) -> tuple[Any, ...]:
+        try:
+            from cloudpickle import dumps  # also sends the classes of a notebook or a script
+        except ModuleNotFoundError:
+            if self.startswith(UNSAVED):
+                raise pickle.PicklingError(f"sending {self} needs cloudpickle; install the extra 'pickle'") from None
+            dumps = pickle.dumps
+        if "pickled" not in vars(self):  # a simulation tries this for each client
+            vars(self)["pickled"] = dumps(self.value)
+        return _unpickled, (str(self), vars(self)["pickled"])
+
+
+def _unpickled(name: str, pickled: bytes) -> Named:
+    return Named(name, pickle.loads(pickled))
+
+
+def as_named(value: Any) -> Named:
+    """Name an object. The name of data or of an instance has a checksum, so that runs can be told apart."""
+    if inspect.isclass(value) or inspect.isfunction(value):
+        module, name = value.__module__, value.__name__
+        importable = module != "__main__" and getattr(sys.modules.get(module), name, None) is value
+        return Named(f"{module}.{name}" if importable else f"{UNSAVED}{name}", value)
+    digest = hashlib.sha256()
+    for part in _content(value):
+        digest.update(part)
+    return Named(f"{UNSAVED}{type(value).__name__}#{digest.hexdigest()[:8]}", value)
+
+
+def as_plain(value: Any) -> Any:
+    """Return a value of an option as a configuration has it, with a `Named` for each object in it."""
+    if isinstance(value, os.PathLike):
+        return os.fspath(value)
+    if type(value).__module__ == "numpy" and hasattr(value, "tolist"):
+        return value.tolist()
+    if type(value) in (list, tuple, range):
+        return [as_plain(each) for each in value]
+    if type(value) is dict:
+        return {key: as_plain(each) for key, each in value.items()}
+    return value if isinstance(value, str | int | float | None) else as_named(value)
+
+
+def with_objects(value: Any) -> Any:
+    """Return a value with the object of each `Named` in it. Other lists and dicts stay the same objects."""
+    if isinstance(value, Named):
+        return value.value
+    if type(value) not in (list, dict):
+        return value
+    items = value if type(value) is dict else dict(enumerate(value))
+    found = {key: with_objects(each) for key, each in items.items()}
+    if all(found[key] is each for key, each in items.items()):
+        return value
+    return found if type(value) is dict else list(found.values())
+
+
+def _content(value: Any) -> Iterator[bytes]:
+    """Yield what identifies an object in any process: the numbers of arrays, and else its description."""
+    if isinstance(value, Mapping | list | tuple):
+        for each in value.items() if isinstance(value, Mapping) else value:
+            yield from _content(each)
+    elif hasattr(value, "__array__") and not isinstance(value, type):
+        array = (value.detach().cpu().float() if hasattr(type(value), "detach") else value).__array__()
+        some = array[:: max(1, len(array) // 1000)] if array.ndim else array
+        yield f"{array.shape}{some.tolist() if array.dtype.hasobject else ''}".encode(errors="replace")
+        yield b"" if array.dtype.hasobject else some.tobytes()
+    else:
+        yield re.sub(r" at 0x[0-9a-fA-F]+", "", repr(value)).encode(errors="replace")
