@@ -9,18 +9,10 @@ from __future__ import annotations
 import ast
 import random
 import sysconfig
-import threading
-from functools import lru_cache
+from functools import cache
 from pathlib import Path
-from typing import Any
 
-from lora import minilm
-from transformers import AutoTokenizer
-
-from roleml.library.data.batches import labelled_batches
-from roleml.library.data.views import DatasetView
-
-__all__ = ["SUBJECTS", "docstrings", "read", "tokens"]
+__all__ = ["SUBJECTS", "labelled", "of_one_subject", "read"]
 
 SUBJECTS = {
     "concurrency": "asyncio concurrent multiprocessing threading",
@@ -31,12 +23,10 @@ SUBJECTS = {
     "numbers": "_pydatetime _pydecimal calendar datetime fractions random statistics",
 }
 
-#: Only the first client in a process reads the data, and the others wait for it.
-reading = threading.Lock()
 
-
+@cache
 def read(modules: str) -> list[str]:
-    """Return the first paragraphs of all docstrings in modules of the standard library."""
+    """Return the first paragraphs of all docstrings in modules of the standard library, shuffled."""
     library, found = Path(sysconfig.get_path("stdlib")), set()
     for name in modules.split():
         for file in [*library.glob(f"{name}.py"), *library.glob(f"{name}/**/*.py")]:
@@ -44,22 +34,16 @@ def read(modules: str) -> list[str]:
                 if isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
                     paragraph, _, _ = (ast.get_docstring(node) or "").partition("\n\n")
                     found.add(" ".join(paragraph.split()))
-    return sorted(text for text in found if text.count(" ") >= 4)
+    texts = sorted(text for text in found if text.count(" ") >= 4)
+    return random.Random(0).sample(texts, len(texts))
 
 
-@lru_cache(maxsize=1)
-def tokens(encoder: str, texts: int, length: int) -> tuple[Any, list[int]]:
-    """Return `texts` tokenised texts of each subject, with the shape `(n, length)`, and their labels."""
-    draw = random.Random(0)
-    chosen = [draw.sample(read(modules), texts) for modules in SUBJECTS.values()]
-    tokenizer = AutoTokenizer.from_pretrained(encoder)
-    options = {"padding": "max_length", "truncation": True, "max_length": length, "return_tensors": "np"}
-    labels = [label for label, some in enumerate(chosen) for _ in some]
-    return tokenizer([text for some in chosen for text in some], **options)["input_ids"], labels
+def labelled(client: int) -> tuple[list[str], list[str]]:
+    """Return a client's 25 texts of each subject, and their subjects."""
+    own = {subject: read(modules)[25 * client :][:25] for subject, modules in SUBJECTS.items()}
+    return [text for texts in own.values() for text in texts], [subject for subject in own for _ in own[subject]]
 
 
-def docstrings(encoder: str | None = None, texts: int = 100, length: int = 16, **which: Any) -> DatasetView:
-    """Return the docstrings in batches. `which` are the arguments of `labelled_batches`."""
-    with reading:
-        x, y = tokens(encoder or minilm(), texts, length)
-    return labelled_batches(x, y, **which)
+def of_one_subject(client: int) -> list[str]:
+    """Return 40 texts of the subject that only this client has."""
+    return read(list(SUBJECTS.values())[client])[:40]

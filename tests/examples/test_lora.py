@@ -1,9 +1,11 @@
-"""The fine-tuning example with a tiny encoder, since the real one is a large package."""
+"""Fine-tuning and its examples, with tiny models in folders instead of those of Hugging Face."""
 
 from __future__ import annotations
 
 import importlib
+import re
 from pathlib import Path
+from typing import Any
 
 import pytest
 import torch
@@ -11,47 +13,98 @@ from safetensors.torch import load_file
 from tokenizers import Tokenizer, models, pre_tokenizers
 
 from examples.table import HERE
-from roleml.simulation import Experiment, run
+from roleml import federated
+from roleml.cli.main import main
+from roleml.core.builders.errors import ConfigError
 
-CONFIG = HERE / "lora" / "config.yaml"
+TEXTS = ["gzip lzma os", "email http", "pdb bdb doctest pydoc"]
 
 
 @pytest.fixture(autouse=True)
 def tiny(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Replace the encoder by one that knows a few module names, and the texts by these names."""
-    # This takes seconds, and each pytest process imports this file.
-    from transformers import BertConfig, BertModel, PreTrainedTokenizerFast
+    """Save models that know a few module names, and replace the texts by these names."""
+    import transformers  # this takes seconds, and each pytest process imports this file
 
     monkeypatch.syspath_prepend(str(HERE / "lora"))
     monkeypatch.chdir(tmp_path)
     docstrings = importlib.import_module("docstrings")
-    vocabulary = ["[PAD]", "[UNK]", *" ".join(docstrings.SUBJECTS.values()).split()]
-    tokenizer = Tokenizer(models.WordLevel({word: i for i, word in enumerate(vocabulary)}, "[UNK]"))
-    tokenizer.pre_tokenizer = pre_tokenizers.WhitespaceSplit()
-    options = {"pad_token": "[PAD]", "unk_token": "[UNK]"}
-    PreTrainedTokenizerFast(tokenizer_object=tokenizer, **options).save_pretrained("encoder")
+    monkeypatch.setattr(docstrings, "read", lambda modules: [modules] * 200)
+    vocabulary = ["[END]", "[UNK]", *" ".join(docstrings.SUBJECTS.values()).split()]
+    words = Tokenizer(models.WordLevel({word: i for i, word in enumerate(vocabulary)}, "[UNK]"))
+    words.pre_tokenizer = pre_tokenizers.WhitespaceSplit()
+    tokenizer = transformers.PreTrainedTokenizerFast(tokenizer_object=words, eos_token="[END]")
     sizes = {"hidden_size": 16, "intermediate_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2}
-    BertModel(BertConfig(vocab_size=len(vocabulary), **sizes)).save_pretrained("encoder")
-    monkeypatch.setattr(docstrings, "read", lambda modules: modules.split() * 100)
-    for module in (docstrings, importlib.import_module("lora")):
-        monkeypatch.setattr(module, "minilm", lambda: str(tmp_path / "encoder"))
+    sizes |= {"vocab_size": len(vocabulary), "initializer_range": 0.3}
+    with torch.random.fork_rng():
+        torch.manual_seed(0)
+        transformers.BertModel(transformers.BertConfig(**sizes)).save_pretrained("encoder")
+        transformers.LlamaForCausalLM(transformers.LlamaConfig(**sizes)).save_pretrained("decoder")
+    for folder in ("encoder", "decoder"):
+        tokenizer.save_pretrained(folder)
 
 
-def test_only_adapters_and_the_last_layer_are_sent_and_saved() -> None:
-    threads = torch.get_num_threads()
-    try:
-        experiment = Experiment.load(CONFIG).quieter()
-        outcome = run(experiment.changed(commands=["call coordinator run num_rounds=1"]))
-    finally:
-        torch.set_num_threads(threads)
-    assert 0 < outcome.result["accuracy"] < 1
-    saved = load_file("runs/lora.safetensors")
-    assert {"head.weight", "head.bias"} < set(saved)
-    assert all("lora_" in name or name.startswith("head.") for name in saved)
+def simulate(name: str, model: str, capsys: Any) -> str:
+    settings = ["--set", f"model={model}", "--set", "rounds=2", "--set", "lr=0.02"]
+    assert main(["simulate", str(HERE / "lora" / name), *settings, "-o", "run"]) == 0
+    return capsys.readouterr().out
 
-    model = importlib.import_module("lora").Adapted(skip_frozen=True)
-    before = {name: value.clone() for name, value in model.module.state_dict().items()}
-    model.set_params(saved)
-    assert {
-        name for name, value in model.module.state_dict().items() if not value.equal(before[name])
-    } <= set(saved)
+
+def test_only_adapters_and_the_last_layer_are_sent_and_saved(capsys: Any) -> None:
+    said = simulate("config.yaml", "encoder", capsys)
+    assert float(re.findall(r"result +accuracy ([\d.]+)", said)[0]) > 0.8
+    saved = load_file("run/model.safetensors")
+    assert {"lora_" in name for name in saved} == {True, False}
+    assert all("lora_" in name or ".classifier." in name for name in saved)
+
+
+def test_the_language_example_shows_a_lower_loss_after_than_before(capsys: Any) -> None:
+    said = simulate("config-language.yaml", "decoder", capsys)
+    before, after = map(float, re.findall(r"(?:before|result) +loss ([\d.]+)", said))
+    assert after < before - 0.5
+    assert all("lora_" in name for name in load_file("run/model.safetensors"))
+
+
+def test_the_losses_are_those_of_transformers_before_and_with_the_saved_adapters() -> None:
+    from peft import PeftModel
+    from transformers import AutoModelForCausalLM, AutoTokenizer
+
+    for number, text in enumerate(TEXTS):
+        Path("notes").mkdir(exist_ok=True)
+        Path(f"notes/{number}.txt").write_text(f"{text}\n" * 10)
+    run = federated.train("decoder", "notes", rounds=2, lr=0.02)
+    run.model.save_pretrained("adapters")
+    tokenizer = AutoTokenizer.from_pretrained("decoder", pad_token="[END]")
+    tokens = tokenizer([f"{text}[END]" for text in run.data.arrays("test")[0]], padding=True, return_tensors="pt")
+    labels = tokens.input_ids.masked_fill(tokens.attention_mask == 0, -100)
+    model = AutoModelForCausalLM.from_pretrained("decoder")
+    assert model(**tokens, labels=labels).loss.item() == pytest.approx(run.before["loss"], rel=1e-5)
+    model = PeftModel.from_pretrained(model, "adapters")
+    assert model(**tokens, labels=labels).loss.item() == pytest.approx(run.result["test_loss"], rel=1e-5)
+
+
+def test_a_model_with_adapters_of_its_own_predicts_the_names_of_classes() -> None:
+    from peft import LoraConfig, get_peft_model
+    from transformers import AutoModelForSequenceClassification
+
+    base = AutoModelForSequenceClassification.from_pretrained("encoder", num_labels=3)
+    model = get_peft_model(base, LoraConfig(task_type="SEQ_CLS", r=2))
+    data = TEXTS * 30, ["files", "internet", "debugging"] * 30
+    run = federated.train(model, data, clients=2, rounds=4, lr=0.05, batch_size=8)
+    assert run.predict(TEXTS) == ["files", "internet", "debugging"]
+    assert run.model.peft_config["default"].r == 2
+
+
+def test_clients_share_the_frozen_weights_and_an_idle_one_leaves_them() -> None:
+    from roleml.library.models.torch.pretrained import PretrainedModel
+
+    first, second = PretrainedModel(name="decoder"), PretrainedModel(name="decoder")
+    for one, other in zip(first.module.parameters(), second.module.parameters(), strict=True):
+        assert (one is other) != one.requires_grad
+    before = second.test([(TEXTS, [0, 0, 0])])
+    first.free()
+    assert second.test([(TEXTS, [0, 0, 0])]) == before
+
+
+def test_an_encoder_is_refused_as_a_language_model() -> None:
+    with pytest.raises(ConfigError, match="encoder cannot continue texts"):
+        federated.train("encoder", TEXTS * 10, clients=2)

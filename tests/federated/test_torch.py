@@ -1,0 +1,143 @@
+"""A torch module and data in one call."""
+
+from __future__ import annotations
+
+import copy
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import pytest
+import torch
+from PIL import Image
+from torch import nn
+from torch.utils.data import TensorDataset
+
+from roleml import federated
+from roleml.cli.main import main
+from roleml.core.builders.errors import ConfigError
+from roleml.shared.importing import importing_from, load_definition
+
+X = np.random.default_rng(0).normal(size=(300, 4)).astype(np.float32)
+Y = X[:, :3].argmax(axis=1)
+APP = """
+from torch import nn
+
+class CNN(nn.Sequential):
+    def __init__(self, classes):
+        super().__init__(nn.LazyConv2d(4, 8, stride=8), nn.ReLU(), nn.Flatten(), nn.LazyLinear(classes))
+"""
+
+
+def train(model: Any = nn.Linear, data: Any = (X, Y), **options: Any) -> federated.Trained:
+    return federated.train(model, data, **{"clients": 3, "rounds": 3, **options})
+
+
+def test_the_call_the_file_the_command_and_the_shown_file_train_the_same_model(capsys: Any) -> None:
+    for name, colour in (("cat", (200, 0)), ("dog", (0, 200))):
+        Path("photos", name).mkdir(parents=True)
+        for number in range(50):
+            Image.new("RGB", (40, 30), (*colour, number)).save(f"photos/{name}/{number}.png")
+    Path("my_app.py").write_text(APP)
+    with importing_from(["."]):
+        run = federated.train(load_definition("my_app.CNN"), "photos", clients=10, rounds=5)
+    said = capsys.readouterr().out.splitlines()
+    assert said[0] == "photos      100 images of 2 classes (cat, dog): 70 to train, 10 to choose the model, 20 to test it"
+    assert "clients     10, with 7 images each" in said
+    assert "my_app.CNN  902 parameters, SGD with lr 0.05, batches of 32, CrossEntropyLoss" in said
+    assert pd.DataFrame(run.metrics)["round"].tolist() == [1, 2, 3, 4, 5]
+    assert (type(run.model).__name__, run.model.training) == ("CNN", False)
+    assert run.predict(["photos/dog/1.png", "photos/cat/1.png"]) == ["dog", "cat"]
+
+    Path("short.yaml").write_text("federated: {model: my_app.CNN, data: photos, clients: 10, rounds: 5}")
+    assert main(["show", "short.yaml"]) == 0
+    Path("long.yaml").write_text(capsys.readouterr().out)
+    assert "federated:" not in Path("long.yaml").read_text()
+    command = "train photos --model my_app.CNN --clients 10 --rounds 5"
+    for line in ("simulate short.yaml", "simulate long.yaml", command):
+        assert main([*line.split(), "-o", "again"]) == 0
+        assert Path("again/model.safetensors").read_bytes() == (run.folder / "model.safetensors").read_bytes()
+
+
+def test_a_round_of_whole_batches_is_one_step_on_all_data_and_leaves_the_given_module() -> None:
+    module = nn.Linear(4, 3)
+    run = train(module, rounds=1, lr=0.5, batch_size=300, sizes=[1, 2, 5])
+    x, y = map(torch.as_tensor, run.data.arrays("train"))
+    nn.functional.cross_entropy(module(x), y).backward()
+    torch.testing.assert_close(run.model.weight, module.weight - 0.5 * module.weight.grad)
+
+
+@pytest.mark.parametrize(
+    ("data", "options"),
+    [
+        (TensorDataset(torch.tensor(X), torch.tensor(Y)), {}),
+        (pd.DataFrame(X, columns=list("abcd")).assign(kind=Y), {"target": "kind"}),
+        ([(X[:100], Y[:100]), (X[100:], Y[100:])], {"clients": None}),
+        (lambda client: (X[client::3], Y[client::3]), {}),
+        ((X, Y), {"alpha": 0.5}),
+        ((X, Y), {"classes_per_client": 2}),
+        ((X[:200], Y[:200]), {"test": (X[200:], Y[200:])}),
+        ((X, Y), {"optimizer": {"type": torch.optim.SGD, "options": {"momentum": 0.5}}}),
+        ((X, Y), {"loss": nn.functional.cross_entropy, "optimizer": "adam"}),
+        *(((X, Y), {"algorithm": name}) for name in ("scaffold", "FedProx", "ditto", "fedavgm", "median")),
+    ],
+)
+def test_what_people_bring_is_learnt(data: Any, options: dict[str, Any]) -> None:
+    assert train(data=data, lr=0.5, batch_size=8, **options).result["test_accuracy"] > 0.8
+
+
+def test_prices_are_predicted_in_their_unit() -> None:
+    prices = 300_000.5 + 50_000 * X[:, 0]
+    run = train(data=(X, prices), batch_size=4, rounds=5)
+    assert run.result["test_r2"] > 0.999
+    assert run.model(torch.tensor(X[:3]))[:, 0].tolist() == pytest.approx(prices[:3], rel=0.01)
+    assert run.predict(X[:3]) == pytest.approx(prices[:3], rel=0.01)
+
+
+def test_a_loop_of_ones_own_gives_the_weights_of_the_usual_one() -> None:
+    def loop(model: nn.Module, batches: Any) -> Any:
+        optimizer = torch.optim.SGD(model.parameters(), lr=0.3)
+        assert (len(batches), len(batches.dataset)) == (3, 70)
+        for x, y in batches:
+            optimizer.zero_grad()
+            (loss := nn.functional.cross_entropy(model(x), y)).backward()
+            optimizer.step()
+        return loss
+
+    torch.testing.assert_close(train(fit=loop).model.weight, train(lr=0.3).model.weight)
+
+
+def test_frozen_layers_stay_at_home_and_are_the_same_everywhere() -> None:
+    run = train(lambda: nn.Sequential(nn.Linear(4, 50).requires_grad_(False), nn.Linear(50, 3)), lr=0.3)
+    assert run.metrics[0]["update_bytes"] == 3 * 153 * 4
+    x, y = map(torch.as_tensor, run.data.arrays("test"))
+    loss = nn.functional.cross_entropy(run.model(x), y).item()
+    assert [run.result["test_loss"], run.result["clients.test_loss"]] == pytest.approx([loss, loss], rel=1e-5)
+
+
+def test_fedbn_is_judged_by_the_clients() -> None:
+    run = train(nn.Sequential(nn.BatchNorm1d(4), nn.Linear(4, 3)), algorithm="fedbn", lr=0.3, batch_size=16)
+    assert f"accuracy {run.result['clients.test_accuracy']:.3f}" in str(run)
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"model": nn.Linear(5, 3)}, r"cannot read samples of the shape \(4,\)"),
+        ({"model": nn.Linear(4, 10)}, "has 10 outputs, and the data have 3 classes"),
+        ({"model": nn.Conv1d}, "'model_args' do not fit the model: missing"),
+        ({"algorithm": "scaffold", "epsilon": 8}, "sends more than the noise hides"),
+        ({"algorithm": "scaffold", "fit": lambda model, batches: 0}, "give 'fit' the parameter 'optimizer'"),
+        ({"algorithm": "fedbn"}, "has no batch normalisation"),
+        ({"lr": 0.1, "fit": lambda model, batches: 0}, "'lr' has no effect"),
+        ({"optimizer": "adm"}, "did you mean 'adam'"),
+        ({"optimizer": torch.optim.SGD(nn.Linear(1, 1).parameters())}, "each client needs its own"),
+        ({"metric": "acuracy"}, "did you mean 'accuracy'"),
+        ({"data": (X, X[:, 0]), "metric": "accuracy"}, "'metric' is accuracy"),
+    ],
+)
+def test_what_does_not_fit_is_refused_before_the_run(options: dict[str, Any], text: str) -> None:
+    with pytest.raises(ConfigError, match=text):
+        train(**options)
+    assert not Path("runs").exists()

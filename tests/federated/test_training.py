@@ -1,0 +1,207 @@
+"""The short form, with models that need no torch."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import re
+import shlex
+from dataclasses import fields
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from sklearn.ensemble import RandomForestClassifier
+from sklearn.linear_model import LogisticRegression, SGDClassifier, SGDRegressor
+from sklearn.neural_network import MLPClassifier, MLPRegressor
+from sklearn.svm import SVC
+
+from roleml import federated, runs
+from roleml.cli.main import main, parser
+from roleml.core.builders.errors import ConfigError
+from roleml.library.data.data import read
+from roleml.library.short_form.expansion import complete
+from roleml.library.short_form.options import Training
+from roleml.shared.usage import CommandError
+from roleml.simulation import Experiment, run
+
+X = np.random.default_rng(0).normal(size=(300, 4))
+Y = X[:, :3].argmax(axis=1)
+SHORT = "federated: {model: mlp, data: digits, clients: 3, rounds: 1, batch_size: 200}\n"
+
+
+def train(model: Any = "mlp", data: Any = (X, Y), **options: Any) -> federated.Trained:
+    return federated.train(model, data, **{"clients": 3, "rounds": 3, **options})
+
+
+def load(text: str) -> Experiment:
+    Path("short.yaml").write_text(text)
+    return Experiment.load("short.yaml")
+
+
+def losses(trained: federated.Trained) -> list[float]:
+    return [row["val_loss"] for row in trained.metrics]
+
+
+def test_each_option_is_an_argument_and_a_flag() -> None:
+    names = {each.name for each in fields(Training)}
+    assert inspect.signature(federated.train).parameters.keys() == names | {"output", "quiet"}
+    line = "train t.csv --target no --lr 1e-3 --ignore id,2020 --no-shuffle --model-args '{hidden: [4]}'"
+    flags = vars(parser().parse_args(shlex.split(line)))
+    assert names - flags.keys() == {"data"}
+    given = {name: flags[name] for name in names if flags.get(name) is not None}
+    assert given == {"target": "no", "lr": 0.001, "ignore": ["id", "2020"], "shuffle": False, "model_args": {"hidden": [4]}}
+
+
+def test_the_summary_has_the_results_of_the_returned_model(capsys: Any) -> None:
+    trained = train(SGDClassifier, alpha=1.0)
+    said, result = capsys.readouterr().out, trained.model.score(*trained.data.arrays("test"))
+    worst, median, best = sorted(trained.model.score(*trained.data.arrays("test", i)) for i in range(3))
+    assert f"result    accuracy {result:.3f}, loss" in said
+    assert f"best {best:.3f}, median {median:.3f}, worst {worst:.3f}" in said
+    assert Path(re.findall(r"report +(.*)", said)[0]).is_file()
+    chosen = trained.model.score(*trained.data.arrays("validation"))
+    assert chosen == max(row["val_accuracy"] for row in trained.metrics)
+
+
+@pytest.mark.parametrize("line", ["simulate short.yaml", "train digits --model mlp --rounds 1 --clients 2"])
+@pytest.mark.parametrize("more", [[], ["--checkpoint", "state"]])
+def test_the_suggested_commands_continue_and_compare(line: str, more: list[str], capsys: Any) -> None:
+    load(SHORT)
+    assert main([*line.split(), *more, "-o", "runs/a"]) == 0
+    first = capsys.readouterr().out
+    for label in ("continue", "compare"):
+        assert main(shlex.split(re.findall(rf"{label} +roleml (.*)", first)[0])) == 0
+    before, after = re.findall(r"result .* loss ([\d.]+)", first + capsys.readouterr().out)
+    assert float(after) < float(before)
+
+
+def test_a_column_names_the_clients_of_a_table() -> None:
+    rows = [f"{'ABCD'[i % 4]},{a:.3f},{b:.3f},{'ill' if a > b else 'well'}" for i, (a, b, *_) in enumerate(X)]
+    Path("visits.csv").write_text("\n".join(["patient,a,b,state", *rows]))
+    trained = federated.train(LogisticRegression(), Path("visits.csv"), target="state", by="patient", rounds=2)
+    assert trained.result["clients.test_accuracy.count"] == 4
+    assert trained.predict([{"a": 2, "b": 0}, {"a": 0, "b": 2}]) == ["ill", "well"]
+
+
+@pytest.mark.parametrize(
+    ("model", "y", "options"),
+    [
+        (LogisticRegression, Y, {"classes_per_client": 2}),
+        (MLPClassifier(learning_rate_init=0.03), Y, {}),
+        (MLPClassifier(learning_rate_init=0.03), X[:, :2] > 0, {}),
+        (SGDRegressor(eta0=0.1), 3e5 + 5e4 * X[:, 0], {}),
+        (MLPRegressor(learning_rate_init=0.01), 3e5 + 5e4 * X[:, 0], {"epochs": 3}),
+    ],
+)
+def test_estimators_come_back_trained(model: Any, y: Any, options: dict[str, Any]) -> None:
+    assert train(model, (X, y), **options).model.score(X, y) > 0.85
+    assert not hasattr(model, "n_features_in_")
+
+
+@pytest.mark.parametrize("workers", [1, pytest.param(2, marks=[pytest.mark.slow, pytest.mark.extra])])
+def test_an_algorithm_of_ones_own_runs_at_the_clients(workers: int) -> None:
+    class Mine(federated.Algorithm):
+        def train(self, local: Any, state: Any) -> Any:
+            return {name: value + 1 for name, value in local.params().items()}, None
+
+    trained = train(SGDClassifier(), algorithm=Mine, validation=0, workers=workers)
+    assert trained.model.coef_.tolist() == [[3.0] * 4] * 3
+    assert "with the last model" in str(trained)
+
+
+def test_small_updates_are_small_and_runs_can_be_compared() -> None:
+    usual, small = train(), train(updates="small")
+    assert small.metrics[0]["update_bytes"] < usual.metrics[0]["update_bytes"] / 8
+    assert len(runs.compare(usual, small).rows()) == 2
+
+
+def test_epsilon_is_spent_and_no_client_tells_its_result() -> None:
+    trained = train(epsilon=8, updates="int8")
+    assert 7.9 < trained.result["epsilon"] <= 8
+    assert not [name for name in trained.result if name.startswith("clients.")]
+
+
+def test_the_seed_decides_the_run_and_a_resumed_run_equals_a_whole_one() -> None:
+    whole = losses(train(rounds=4, seed=1))
+    assert losses(train(rounds=2, seed=1, checkpoint="state")) == whole[:2] != losses(train(rounds=2))
+    assert losses(train(rounds=4, seed=1, checkpoint="state", resume=True)) == whole[2:]
+    with pytest.raises(CommandError, match="source"):
+        train(data=(X + 1, Y), rounds=5, seed=1, checkpoint="state", resume=True)
+
+
+def test_data_that_were_changed_in_place_are_read_again() -> None:
+    labels = Y.copy()
+    train(data=(X, labels), rounds=1)
+    labels %= 2
+    assert train(data=(X, labels), rounds=1).data.schema.classes == ["0", "1"]
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"round": 3}, "did you mean 'rounds'"),
+        ({"rounds": 0}, "at least 1"),
+        ({"model": None}, "'model' is missing"),
+        ({"data": "nowhere"}, "there is no folder or file"),
+        ({"model": "train.py"}, "pass it as 'script'"),
+        ({"model": SVC}, "cannot go on training"),
+        ({"model": RandomForestClassifier(2)}, "cannot go on training"),
+        ({"model": SGDRegressor}, "not for the task classification"),
+        ({"model": SGDClassifier, "lr": 0.1}, "'lr' has no effect"),
+        ({"algorithm": "scafold"}, "did you mean 'scaffold'"),
+        ({"algorithm": "scaffold"}, "cannot train"),
+        ({"algorithm": "median", "epsilon": 8}, "noise protects clients in a mean"),
+        ({"updates": "smal"}, "did you mean 'small'"),
+        ({"updates": ["small", "int4"]}, "same purpose"),
+        ({"per_round": 4}, "up to the 3 clients"),
+        ({"patience": 2, "validation": 0}, "'patience' has no effect"),
+        ({"resume": True}, "needs the 'checkpoint'"),
+    ],
+)
+def test_mistakes_are_refused_before_the_run(options: dict[str, Any], text: str) -> None:
+    with pytest.raises(ConfigError, match=text):
+        train(**options)
+    assert not Path("runs").exists()
+
+
+@pytest.mark.parametrize("line", ["algorithm: scaffold", "per_round: 11", "epoch: 2"])
+def test_check_points_at_the_line_of_the_short_form(line: str, capsys: Any) -> None:
+    Path("short.yaml").write_text(f"federated:\n  model: mlp\n  data: digits\n  {line}\n")
+    assert main(["check", "short.yaml", "--json"]) == 1
+    assert [each["line"] for each in json.loads(capsys.readouterr().out)] == [4]
+
+
+def test_keys_under_roles_change_single_parts() -> None:
+    changes = """roles:
+      client2: {trainer: {impl: {model: {constructor_args: {lr: 0.01}}}}}
+      server: {coordinator: {options: {deadline_s: 60}}, aggregator: {class: aggregator, impl: {merger: median}}}
+    """
+    expected = load(SHORT).run_spec()["roles"]
+    expected["client2"]["trainer"]["impl"]["model"]["constructor_args"]["lr"] = 0.01
+    expected["server"]["coordinator"]["options"]["deadline_s"] = 60
+    expected["server"]["aggregator"] = {"class": "aggregator", "impl": {"merger": "median"}}
+    assert load(SHORT + changes).run_spec()["roles"] == expected
+
+
+def test_settings_change_the_short_form_first() -> None:
+    experiment = load(SHORT).changed(seed=4).changed(settings={"deadline_s": 9, "clients": 5})
+    assert (len(experiment.actor_names), experiment.seed) == (6, 4)
+    assert experiment.config["roles"]["server"]["coordinator"]["options"]["deadline_s"] == 9
+
+
+@pytest.mark.slow
+def test_a_sweep_varies_options_of_the_short_form() -> None:
+    load(SHORT)
+    assert main(["sweep", "short.yaml", "--set", "clients=2,4", "-o", "sweep"]) == 0
+    results = [json.loads(file.read_text())["result"] for file in Path("sweep").rglob("run.json")]
+    assert sorted(each["clients.test_accuracy.count"] for each in results) == [2, 4]
+
+
+def test_with_a_schema_only_the_clients_read_data() -> None:
+    short = {"federated": {"model": "mlp", "data": "own.npz", "alpha": 0.1, "rounds": 2}}
+    config = complete(short, Path.cwd(), schema=read((X, Y)).schema.to_dict())
+    assert list(config["roles"]["server"]["coordinator"]["impl"]) == ["model"]
+    np.savez("own.npz", x=X, y=Y)
+    assert run(Experiment(Path("a.yaml").absolute(), config).quieter()).result["clients.test_accuracy"] > 0.8
