@@ -57,7 +57,7 @@ EXAMPLES = [
     Example("split/config.yaml", "start --num_rounds 1"),
     Example("moving/config.yaml", "start --num_rounds 4 --move_after 0"),
 ]
-#: This needs a pre-trained model, which `make examples` installs. The test uses a small one instead.
+#: This needs a pre-trained model, which is downloaded from Hugging Face. The test uses a tiny one.
 FINE_TUNING = Example("lora/config.yaml", "call coordinator run num_rounds=1", accuracy=0.65)
 
 
@@ -82,6 +82,11 @@ def rabbitmq(url: str | None) -> Iterator[str]:
         yield node.url()
 
 
+def accuracy_of(outcome: dict[str, Any]) -> float:
+    result = outcome["result"]
+    return float(result["test_accuracy"] if "test_accuracy" in result else result["accuracy"])
+
+
 def row(example: Example, broker: str, outcome: dict[str, Any]) -> list[str]:
     result = outcome["result"]
     return [
@@ -91,7 +96,7 @@ def row(example: Example, broker: str, outcome: dict[str, Any]) -> list[str]:
         str(outcome["actors"]),
         # some results have the number of rounds, others only the round of the best model
         str(result["rounds"] if "rounds" in result else result["round"] + 1),
-        f"{result['accuracy']:.4f}",
+        f"{accuracy_of(outcome):.4f}",
         f"{outcome['seconds']:.1f}",
         f"{outcome['bytes_sent'] / 1e6:.1f}",
     ]
@@ -132,7 +137,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 print(f"{example.name}, {broker} ...", file=sys.stderr, flush=True)
                 outcome = run(example, *how)
                 rows.append(row(example, broker, outcome))
-                if outcome["result"]["accuracy"] < example.accuracy:
+                if accuracy_of(outcome) < example.accuracy:
                     low.append(f"below an accuracy of {example.accuracy}: {example.name} on {broker}")
     print(table(rows))
     if low:

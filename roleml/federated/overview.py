@@ -6,6 +6,10 @@ import math
 import os
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
+from pathlib import Path
+from roleml.library.federated.algorithm import make_algorithm
+from roleml.shared.suggestions import did_you_mean
 from typing import Any
 
 from roleml.checks.files import check_config
@@ -32,13 +36,13 @@ Line = tuple[str, str]
 
 
 class Overview:
-    """An experiment in the short form, after its check.
+    """An experiment in the short form, after its check. `output` is the folder that the user has named.
 
     Raises:
         ConfigError: options do not fit each other, the data or the model.
     """
 
-    def __init__(self, experiment: Experiment) -> None:
+    def __init__(self, experiment: Experiment, output: Path | None = None) -> None:
         assert experiment.short is not None
         folder, marks = experiment.path.parent, experiment.marks
         self._coordinator = experiment.config["roles"]["server"]["coordinator"]
@@ -48,6 +52,7 @@ class Overview:
         findings = check_config(experiment.config, marks, folder, short=experiment.short).findings
         if findings.errors:
             raise ConfigError(*findings.errors)
+        self._output, self._resumable = output, "checkpoint" in experiment.actor
         self._warnings = [each.text for each in findings.warnings]
         self._changed = list(experiment.short.get("roles") or ())
         section = {**experiment.short[FEDERATED], "seed": experiment.seed}
@@ -57,11 +62,27 @@ class Overview:
             """A model like that of the server."""
             start, data = self.plan.options.start_from, self.plan.data
             if start is not None:
-                load_params(self.model, model_file(self.plan.located(start)))
+                file = model_file(self.plan.located(start))
+                if output is not None and file.parent.resolve() == output.resolve():
+                    raise ValueError("'start_from' is the run that this one would replace; use another output")
+                load_params(self.model, file)
+            if self.plan.options.model is not None:
+                self._try_model()
             if data is not None and data.schema.task == "text" and data.size("test") and self.plan.options.model:
                 self.before = self.model.test(data.batches("test"))
             self.understood = _table(self._understood(element))
             """The data, the clients, the model and the rounds, as a text."""
+
+    def _try_model(self) -> None:
+        """Raise ValueError for mistakes that only the model itself reveals."""
+        algorithm, data = make_algorithm(self._options.get("algorithm")), self.plan.data
+        algorithm.entries = Entries.of(self.model)
+        algorithm.travelling(self.model.get_params())
+        metric = self._options.get("metric")
+        if metric is not None and data is not None and not self._changed:
+            known = [*self.model.test(list(islice(data.batches("validation"), 1))), *SCORES]
+            if (name := _bare(metric).partition(".")[0]) not in known:
+                raise ValueError(f"'metric' is {metric}, which is not measured{did_you_mean(name, known)}")
 
     def _understood(self, element: Mapping[str, Any]) -> Iterator[Line]:
         plan, options = self.plan, self.plan.options
@@ -147,7 +168,9 @@ class Overview:
         yield "report", os.path.join(folder, PAGE)
         saved = str(self._coordinator["impl"]["model"].get("serializer_destination"))
         yield "model", (saved := saved.replace("$run", folder))
-        more = {"resume": True, "rounds": 2 * options.rounds} if options.checkpoint else {"start_from": saved}
+        more: dict[str, Any] = {"resume": True, "rounds": 2 * options.rounds}
+        if not self._resumable:
+            more = {"start_from": saved, **({"output": f"{folder}-more"} if self._output else {})}
         if not options.epsilon:  # more rounds would exceed the budget
             yield "continue", _with_options(command, more)
         yield "compare", f"roleml compare {shlex.quote(os.path.dirname(folder) or folder)}"
@@ -168,7 +191,7 @@ def _with_options(command: str | None, options: Mapping[str, Any]) -> str:
         return "the same call with " + ", ".join(f"{name}={value!r}" for name, value in options.items())
     words = []
     for name, value in options.items():
-        if value is True or command.startswith("roleml train"):
+        if name in ("resume", "output") or command.startswith("roleml train"):
             words += [f"--{name.replace('_', '-')}", *([] if value is True else [str(value)])]
         else:
             words += ["--set", f"{name}={value}"]

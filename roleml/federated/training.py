@@ -90,11 +90,12 @@ def train(
         quiet: print only warnings.
     """
     experiment = experiment_of(model=model, data=data, **options)
-    overview = Overview(experiment)
+    folder = None if output is None else Path(output)
+    overview = Overview(experiment, folder)
     if not quiet:
         print(overview.understood, flush=True)
     display = (lambda _: None) if quiet else None if in_notebook() else PlainDisplay(sys.stdout)
-    record = begin_run(experiment, None if output is None else Path(output))
+    record = begin_run(experiment, folder)
     if record.earlier is not None and not quiet:
         print(f"the earlier run in {output} has moved to {record.earlier}")
     try:
