@@ -17,6 +17,8 @@ SHORT_NAMES: dict[str, str] = {
     "coordinator": "roleml.library.federated.coordinator.FLCoordinator",
     "epoch": "roleml.library.trainers.epoch.EpochTrainer",
     "gradients": "roleml.library.trainers.gradient.GradientsTrainer",
+    "script": "roleml.library.scripts.roles.ScriptTrainer",
+    "script-coordinator": "roleml.library.scripts.roles.ScriptCoordinator",
     # mergers
     "average": "roleml.library.mergers.numpy.ArrayDictAverager",
     "weighted-average": "roleml.library.mergers.numpy.WeightedArrayDictAverager",
@@ -25,6 +27,9 @@ SHORT_NAMES: dict[str, str] = {
     # models
     "mlp": "roleml.library.models.sklearn.MLPClassifierModel",
     "lenet5": "roleml.library.models.zoo.lenet_5.LeNet5Model",
+    "torch-module": "roleml.library.models.torch.wrapped.ModuleModel",
+    "pretrained": "roleml.library.models.torch.pretrained.PretrainedModel",
+    "estimator": "roleml.library.models.estimators.EstimatorModel",
     "safetensors": "roleml.library.models.saving.write_safetensors",
     # data in batches
     "data": "roleml.library.data.data.batches",

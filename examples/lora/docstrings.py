@@ -41,7 +41,9 @@ def read(modules: str) -> list[str]:
 def labelled(client: int) -> tuple[list[str], list[str]]:
     """Return a client's 25 texts of each subject, and their subjects."""
     own = {subject: read(modules)[25 * client :][:25] for subject, modules in SUBJECTS.items()}
-    return [text for texts in own.values() for text in texts], [subject for subject in own for _ in own[subject]]
+    return [text for texts in own.values() for text in texts], [
+        subject for subject in own for _ in own[subject]
+    ]
 
 
 def of_one_subject(client: int) -> list[str]:

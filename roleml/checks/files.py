@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from roleml.checks.actors import ActorsCheck
 from roleml.checks.findings import Code, Findings
@@ -16,10 +17,14 @@ from roleml.checks.runs import RunCheck
 from roleml.core.builders.errors import ConfigError, Problem, require_mapping
 from roleml.core.builders.keys import ACTOR
 from roleml.library.conductor.types import RUN, TEMPLATE
+from roleml.library.short_form import options
 from roleml.shared.importing import importing_from
 from roleml.shared.usage import reading
 
-__all__ = ["check_file", "read", "read_or_refuse"]
+if TYPE_CHECKING:
+    from roleml.shared.yaml_files import Marks
+
+__all__ = ["check_config", "check_file", "read", "read_or_refuse"]
 
 FEDERATED = "roleml.library.federated.coordinator"
 PEERS = "roleml.library.peers.group"
@@ -47,7 +52,32 @@ def read(path: str | os.PathLike[str]) -> Check:
 
     config, marks = load_yaml_with_marks(path, log=False)
     require_mapping(config, marks)
-    with importing_from([*_configured_folders(config), Path(path).absolute().parent]):
+    check = _read(config, marks, Path(path).absolute().parent)
+    for key in marks.repeated:
+        check.findings.warnings.append(
+            Problem((), str(key), ConfigError, key.mark, code=Code.NO_EFFECT.value)
+        )
+    return check
+
+
+def _read(config: Mapping[str, Any], marks: Marks, folder: Path) -> Check:
+    if not options.is_short(config):
+        return check_config(config, marks, folder)
+    from roleml.library.short_form.expansion import complete  # needs NumPy
+
+    try:
+        return check_config(complete(config, folder, marks), marks, folder, short=config)
+    except ConfigError as error:
+        check = RunCheck(config, marks)
+        check.findings.errors.extend(error.problems)
+        return check
+
+
+def check_config(
+    config: Mapping[str, Any], marks: Marks | None, folder: Path, *, short: Mapping[str, Any] | None = None
+) -> Check:
+    """Check a complete configuration. With its `short` form, the findings point at the options of that."""
+    with importing_from([*_configured_folders(config), folder]):
         if _RUN_KEYS & set(config) or (
             "profiles" in config and not any("roles" in each for each in mappings(config["profiles"]))
         ):
@@ -56,11 +86,17 @@ def read(path: str | os.PathLike[str]) -> Check:
             check = ActorsCheck(config, marks)
         check.check()
         _check_library(check)
-    for key in marks.repeated:
-        check.findings.warnings.append(
-            Problem((), str(key), ConfigError, key.mark, code=Code.NO_EFFECT.value)
-        )
+    if short is not None:
+        for found in (check.findings.errors, check.findings.warnings):
+            found[:] = {str(one): one for one in (_in_short(each, short, marks) for each in found)}.values()
     return check
+
+
+def _in_short(problem: Problem, short: Mapping[str, Any], marks: Marks | None) -> Problem:
+    if marks is not None and problem.path in marks:
+        return problem
+    path = (options.FEDERATED, *(key for key in problem.path[-1:] if key in short[options.FEDERATED]))
+    return replace(problem, path=path, mark=marks and marks.key(path))
 
 
 def _check_library(check: Check) -> None:

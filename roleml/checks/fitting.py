@@ -64,7 +64,7 @@ class ActorView:
 class Check:
     """The base class of the checks for both kinds of files."""
 
-    def __init__(self, config: Mapping[str, Any], marks: Marks) -> None:
+    def __init__(self, config: Mapping[str, Any], marks: Marks | None) -> None:
         self.config = config
         self.marks = marks
         self.findings = Findings()
@@ -83,7 +83,7 @@ class Check:
         self.findings.warnings.append(self._problem(path, text, code, at_value=at_value))
 
     def _problem(self, path: KeyPath, text: str, code: Code, *, at_value: bool) -> Problem:
-        mark = self.marks.value(path) if at_value else self.marks.key(path)
+        mark = self.marks and (self.marks.value(path) if at_value else self.marks.key(path))
         return Problem(path, text, ConfigError, mark, code=code.value)
 
     def role(

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from roleml.cli.explain.pages import codes
+from roleml.cli.flags import Parser
 from roleml.shared.usage import CommandError
 
 __all__ = ["register", "run"]
@@ -57,6 +58,8 @@ def run(arguments: argparse.Namespace) -> int:
 
 def _actions(parser: argparse.ArgumentParser) -> Iterator[argparse.Action]:
     """Yield the arguments of a parser, including those of all its commands."""
+    if isinstance(parser, Parser):
+        parser.add_all_flags()
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             for command in action.choices.values():

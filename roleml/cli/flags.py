@@ -37,12 +37,14 @@ class Parser(argparse.ArgumentParser):
 
 
 def add_flags(parser: Any, fields: Mapping[str, Field], **types: Callable[[str], Any]) -> None:
-    """Add a flag for each option. A list is `a,b`, and nested values are YAML. `types` are other notations."""
+    """Add a flag for each option. A list is `a,b`, and nested values are YAML. `types` replace this."""
     from roleml.core.builders.value_types import Flag, Integer, ListOf, Number, Text
 
     for name, field in fields.items():
         flag, kind = f"--{name.replace('_', '-')}", field.kind
-        text = field.description.replace("%", "%%") + (f" (default: {field.default})" if field.default else "")
+        text = field.description.replace("%", "%%") + (
+            f" (default: {field.default})" if field.default else ""
+        )
         if isinstance(kind, Flag):
             parser.add_argument(flag, action=argparse.BooleanOptionalAction, help=text)
             continue

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import shlex
 import sys
 from contextlib import nullcontext, suppress
 from pathlib import Path
@@ -16,6 +17,7 @@ from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
+    from roleml.federated.overview import Overview
     from roleml.simulation import Experiment
 
 __all__ = ["carry_out", "register", "run"]
@@ -128,9 +130,10 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
     """Run an experiment, show its progress, report and result, and return the exit code."""
     from roleml.simulation.launching import begin, launch
 
-    folder = None
+    folder = overview = None
     with StopSignals() as signals:
         try:
+            overview = _introduce(experiment, arguments)
             own = begin(
                 experiment, arguments.output, device=arguments.device, processes=arguments.processes, say=_say
             )
@@ -155,14 +158,31 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
             write_report(folder)
             return interruption.exit_code
         except Exception as error:  # noqa: BLE001  # the program ends here; a traceback is in the log
-            code = tell("roleml simulate", error)
+            code = tell(f"roleml {arguments.command}", error)
             with suppress(OSError):  # such as the full disk that has ended the run
                 write_report(folder)
             return code
         signals.hold()
         write_report(folder)
-        print(outcome.to_json() if arguments.json else f"{Path(arguments.config)}: {outcome.summary()}")
+        if arguments.json:
+            print(outcome.to_json())
+        elif overview is not None:
+            print(overview.summary(outcome, shlex.join(["roleml", *arguments.words_given])))
+        else:
+            print(f"{Path(arguments.config)}: {outcome.summary()}")
     return 0
+
+
+def _introduce(experiment: Experiment, arguments: argparse.Namespace) -> Overview | None:
+    """Check an experiment in the short form, and print what was understood."""
+    if experiment.short is None:
+        return None
+    from roleml.federated.overview import Overview
+
+    overview = Overview(experiment, arguments.output)
+    if not arguments.quiet:
+        print(overview.understood, file=sys.stderr if arguments.json else sys.stdout, flush=True)
+    return overview
 
 
 def _say(text: str) -> None:

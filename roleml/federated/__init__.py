@@ -1,5 +1,7 @@
 """Federated learning in a few lines: `train` for a model and data, and `rounds` for a training script."""
 
+from __future__ import annotations
+
 from roleml.federated.training import Trained, train
 from roleml.library.federated.algorithm import Algorithm
 from roleml.library.scripts.loop import client, rounds

@@ -8,13 +8,13 @@ import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from pathlib import Path
-from roleml.library.federated.algorithm import make_algorithm
-from roleml.shared.suggestions import did_you_mean
 from typing import Any
 
 from roleml.checks.files import check_config
 from roleml.core.builders.errors import ConfigError
-from roleml.library.federated.evaluation import CLIENTS
+from roleml.library.federated.algorithm import make_algorithm
+from roleml.library.federated.evaluation import CLIENTS, plain_name
+from roleml.library.federated.scores import SCORES
 from roleml.library.models.arrays import leaves
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
@@ -27,6 +27,7 @@ from roleml.library.updates.pipeline import read_steps
 from roleml.runs.folder import PAGE
 from roleml.shared.named import UNSAVED
 from roleml.shared.printable import printable
+from roleml.shared.suggestions import did_you_mean
 from roleml.shared.units import counted, size
 from roleml.simulation import Experiment, Outcome
 
@@ -64,11 +65,18 @@ class Overview:
             if start is not None:
                 file = model_file(self.plan.located(start))
                 if output is not None and file.parent.resolve() == output.resolve():
-                    raise ValueError("'start_from' is the run that this one would replace; use another output")
+                    raise ValueError(
+                        "'start_from' is the run that this one would replace; use another output"
+                    )
                 load_params(self.model, file)
             if self.plan.options.model is not None:
                 self._try_model()
-            if data is not None and data.schema.task == "text" and data.size("test") and self.plan.options.model:
+            if (
+                data is not None
+                and data.schema.task == "text"
+                and data.size("test")
+                and self.plan.options.model
+            ):
                 self.before = self.model.test(data.batches("test"))
             self.understood = _table(self._understood(element))
             """The data, the clients, the model and the rounds, as a text."""
@@ -81,13 +89,18 @@ class Overview:
         metric = self._options.get("metric")
         if metric is not None and data is not None and not self._changed:
             known = [*self.model.test(list(islice(data.batches("validation"), 1))), *SCORES]
-            if (name := _bare(metric).partition(".")[0]) not in known:
+            if (name := plain_name(metric).partition(".")[0]) not in known:
                 raise ValueError(f"'metric' is {metric}, which is not measured{did_you_mean(name, known)}")
 
     def _understood(self, element: Mapping[str, Any]) -> Iterator[Line]:
         plan, options = self.plan, self.plan.options
-        (_, first), *others = plan.data.describe() if plan.data else [("", f"{plan.clients}, with their own data")]
-        yield ("clients" if plan.data is None else options.data if type(options.data) is str else "data"), first
+        (_, first), *others = (
+            plan.data.describe() if plan.data else [("", f"{plan.clients}, with their own data")]
+        )
+        yield (
+            ("clients" if plan.data is None else options.data if type(options.data) is str else "data"),
+            first,
+        )
         yield from others
         if options.script:
             yield options.script, "runs in a process for each client"
@@ -95,8 +108,9 @@ class Overview:
             yield _name(options.model), ", ".join(self._of_model(element))
         selected, metric = self._options.get("clients"), self._options.get("metric")
         who = f"{selected:.0%} of the" if isinstance(selected, float) else selected
+        limit = "up to " if options.patience else ""
         parts = [
-            f"{'up to ' if options.patience else ''}{self._options.get('rounds')} of {_name(options.algorithm)}",
+            f"{limit}{self._options.get('rounds')} of {_name(options.algorithm)}",
             f"each with {'all' if who == '100% of the' else who} clients"
             + ("" if options.script else f" for {counted(options.epochs, 'epoch')}"),
         ]
@@ -132,7 +146,7 @@ class Overview:
             yield getattr(loss, "__name__", type(loss).__name__) + " of standardised targets" * standardised
 
     def summary(self, outcome: Outcome, command: str | None = None) -> str:
-        """Return the result, its cost, and the next steps. `command` repeats the run; in Python it is None."""
+        """Return the result, its cost, and the next steps. `command` repeats the run; Python has none."""
         return _table([*self._results(outcome), *self._next_steps(outcome, command)])
 
     def _results(self, outcome: Outcome) -> Iterator[Line]:
@@ -146,16 +160,20 @@ class Overview:
             "val_": "on the validation part",
             f"{CLIENTS}val_": "on the clients' validation parts",
             "": "on the test part",  # without a validation part, names have no prefix
-            CLIENTS: "as the scripts have reported" if self.plan.options.script else "on the clients' test parts",
+            CLIENTS: "as the scripts have reported"
+            if self.plan.options.script
+            else "on the clients' test parts",
         }
         found = ((_numbers(result, prefix), where) for prefix, where in parts.items())
         numbers, where = next((each for each in found if each[0]), ("not", "tested"))
         yield "result", f"{numbers} {where}, with {chosen}"
         spread = [name.removesuffix(".best") for name in result if name.endswith(".best")]
-        main = _bare(self._options.get("metric") or "accuracy")
-        if name := max(spread, key=lambda name: ("test_" in name, _bare(name) == main), default=None):
-            ends = ", ".join(f"{end} {_number(result[f'{name}.{end}'])}" for end in ("best", "median", "worst"))
-            yield "clients", f"{_bare(name)} on their own data: {ends}"
+        main = plain_name(self._options.get("metric") or "accuracy")
+        if name := max(spread, key=lambda name: ("test_" in name, plain_name(name) == main), default=None):
+            ends = ", ".join(
+                f"{end} {_number(result[f'{name}.{end}'])}" for end in ("best", "median", "worst")
+            )
+            yield "clients", f"{plain_name(name)} on their own data: {ends}"
         if "epsilon" in result:
             yield "privacy", f"epsilon {result['epsilon']:.3g} is spent"
         yield "cost", f"{size(outcome.bytes_sent)} sent, {outcome.seconds:.1f} s"
@@ -181,7 +199,11 @@ def rounds_of(outcome: Outcome) -> list[dict[str, Any]]:
     rows = (row for row in outcome.metrics if row["role"] == "coordinator" and "seconds" in row)
     return [
         {"round": row["step"]}
-        | {name: each for name, each in row.items() if isinstance(each, int | float) and name not in ("time", "step")}
+        | {
+            name: each
+            for name, each in row.items()
+            if isinstance(each, int | float) and name not in ("time", "step")
+        }
         for row in rows
     ]
 
@@ -202,10 +224,6 @@ def _name(value: Any) -> str:
     return str(value["type"] if isinstance(value, Mapping) else value).removeprefix(UNSAVED).partition("#")[0]
 
 
-def _bare(metric: str) -> str:
-    return metric.removeprefix(CLIENTS).removeprefix("test_").removeprefix("val_")
-
-
 def _numbers(metrics: Mapping[str, Any], prefix: str) -> str:
     own = {name.removeprefix(prefix): value for name, value in metrics.items() if name.startswith(prefix)}
     shown = (name for name, value in own.items() if isinstance(value, float) and "." not in name)
@@ -217,6 +235,8 @@ def _number(value: float) -> str:
 
 
 def _table(lines: Iterable[Line]) -> str:
-    rows = [(os.path.basename(label.rstrip("/")) if len(label) > 20 else label, text) for label, text in lines]
+    rows = [
+        (os.path.basename(label.rstrip("/")) if len(label) > 20 else label, text) for label, text in lines
+    ]
     width = max(len(label) for label, _ in rows)
     return "\n".join(printable(f"{label:{width}}  {text}") for label, text in rows)

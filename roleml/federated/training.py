@@ -54,7 +54,9 @@ class Trained:
             raise TypeError("this run predicts neither classes nor numbers; use its 'model'")
         schema, step = self.data.schema, self.data.options.batch_size
         x = samples if isinstance(samples, list) and not schema.shape else self.data.encode(samples)
-        rows = [row for start in range(0, len(x), step) for row in self._model.scores(x[start : start + step])]
+        rows = [
+            row for start in range(0, len(x), step) for row in self._model.scores(x[start : start + step])
+        ]
         if schema.task == "regression":
             return [row.squeeze().tolist() for row in rows]
         if schema.task == "multilabel":
@@ -92,19 +94,22 @@ def train(
     experiment = experiment_of(model=model, data=data, **options)
     folder = None if output is None else Path(output)
     overview = Overview(experiment, folder)
-    if not quiet:
-        print(overview.understood, flush=True)
+
+    def say(text: object) -> None:
+        if not quiet:
+            print(text, flush=True)  # noqa: T201  # for people, unlike the log
+
+    say(overview.understood)
     display = (lambda _: None) if quiet else None if in_notebook() else PlainDisplay(sys.stdout)
     record = begin_run(experiment, folder)
-    if record.earlier is not None and not quiet:
-        print(f"the earlier run in {output} has moved to {record.earlier}")
+    if record.earlier is not None:
+        say(f"the earlier run in {output} has moved to {record.earlier}")
     try:
         outcome = run(experiment.quieter() if display else experiment, record=record, on_progress=display)
     finally:
         write(record.folder)
     trained = Trained(overview, outcome)
-    if not quiet:
-        print(trained)
+    say(trained)
     return trained
 
 

@@ -10,6 +10,7 @@ from typing import Any
 
 from roleml.names import SHORT_NAMES
 from roleml.shared.applications import hidden_file, importing_from, warn_if_hiding
+from roleml.shared.named import UNSAVED, Named
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.types import is_instance, is_subclass, is_type, type_name
 
@@ -40,6 +41,12 @@ def load_definition(name: str) -> Any:
         AttributeError: the module has no such attribute.
         Exception: any error of importing the module.
     """
+    if isinstance(name, Named):
+        return name.value
+    if name.startswith(UNSAVED):
+        raise ValueError(
+            f"{name} was an object of a Python program; run that program again, or name a module"
+        )
     module_name, _, attribute = SHORT_NAMES.get(name, name).rpartition(".")
     if not module_name or not attribute or not all(module_name.split(".")):
         raise ValueError(

@@ -12,7 +12,7 @@ import uuid
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-__all__ = ["UNSAVED", "Named", "as_plain", "as_named", "with_objects"]
+__all__ = ["UNSAVED", "Named", "as_named", "as_plain", "with_objects"]
 
 #: the beginning of the names of objects that cannot be imported
 UNSAVED = "<python>."
@@ -38,7 +38,9 @@ class Named(str):
             from cloudpickle import dumps  # also sends the classes of a notebook or a script
         except ModuleNotFoundError:
             if self.startswith(UNSAVED):
-                raise pickle.PicklingError(f"sending {self} needs cloudpickle; install the extra 'pickle'") from None
+                raise pickle.PicklingError(
+                    f"sending {self} needs cloudpickle; install the extra 'pickle'"
+                ) from None
             dumps = pickle.dumps
         if "pickled" not in vars(self):  # a simulation tries this for each client
             vars(self)["pickled"] = dumps(self.value)

@@ -26,6 +26,7 @@ import yaml
 from yaml import MappingNode, Node, ScalarNode, SequenceNode, YAMLError
 
 from roleml.shared.errors import RoleMLError
+from roleml.shared.named import Named
 from roleml.shared.suggestions import did_you_mean, nearest
 
 __all__ = [
@@ -42,6 +43,7 @@ __all__ = [
     "named_values",
     "save_yaml",
     "similar_file",
+    "yaml_text",
 ]
 
 logger = logging.getLogger("roleml.yml")
@@ -340,10 +342,16 @@ def save_yaml(filename: str | os.PathLike[str], obj: Any) -> None:
 
     Raises YAMLError for other objects. In that case, nothing is written.
     """
-    text = yaml.dump(obj, Dumper=_Dumper, sort_keys=False, allow_unicode=True)
+    Path(filename).write_text(yaml_text(obj), encoding="utf-8")
+
+
+def yaml_text(obj: Any, *, compact: bool = False) -> str:
+    """Return plain data as YAML. With `compact`, the innermost lists and mappings are written in one line."""
+    style: dict[str, Any] = {"default_flow_style": None, "width": 120} if compact else {}
+    text: str = yaml.dump(obj, Dumper=_Dumper, sort_keys=False, allow_unicode=True, **style)
     if "\x85" in text:  # PyYAML writes this character unescaped, but reads it as a line break
-        text = yaml.dump(obj, Dumper=_Dumper, sort_keys=False)
-    Path(filename).write_text(text, encoding="utf-8")
+        text = yaml.dump(obj, Dumper=_Dumper, sort_keys=False, **style)
+    return text
 
 
 class _Dumper(yaml.SafeDumper):
@@ -359,6 +367,7 @@ class _Constructor(yaml.SafeLoader):
         return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
 
+_Dumper.add_representer(Named, lambda dumper, name: dumper.represent_str(str(name)))
 _Constructor.add_constructor("tag:yaml.org,2002:str", _Constructor.construct_yaml_str)
 for _kind in (Loader, _Dumper):
     _kind.add_implicit_resolver(  # floats of YAML 1.1 need a dot, and a sign after the e

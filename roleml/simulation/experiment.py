@@ -25,6 +25,7 @@ from roleml.library.conductor.deployment import members_of
 from roleml.library.conductor.expansion import expand
 from roleml.library.conductor.helpers import one_by_one
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
+from roleml.library.short_form.options import FEDERATED, TRAINING, is_short
 from roleml.runs.settings import with_settings
 from roleml.simulation.devices import check_devices
 from roleml.simulation.keys import (
@@ -64,6 +65,8 @@ class Experiment:
     config: Mapping[str, Any]
     marks: Marks | None = field(default=None, repr=False, compare=False)
     """The positions of the configuration in its files."""
+    short: Mapping[str, Any] | None = field(default=None, repr=False, compare=False)
+    """The configuration with a section `federated`, if `config` is its complete form."""
 
     def __init__(
         self,
@@ -75,12 +78,17 @@ class Experiment:
         seed: int | None = None,
         devices: Mapping[str, Mapping[str, Any]] | None = None,
         actor: Mapping[str, Any] | None = None,
+        short: Mapping[str, Any] | None = None,
     ) -> None:
+        if is_short(config):
+            from roleml.library.short_form.expansion import complete  # needs NumPy
+
+            short, config = config, complete(config, path.parent, marks)
         if isinstance(config, Mapping):
             config = _with_section(
                 config, conductor=conductor, commands=commands, seed=seed, devices=devices, actor=actor
             )
-        vars(self).update(path=path, config=config, marks=marks)
+        vars(self).update(path=path, config=config, marks=marks, short=short)
         if configures_actors(config):
             check_list(config, self.marks)
         elif isinstance(config, Mapping) and config.get("fixed") is True:
@@ -191,7 +199,8 @@ class Experiment:
         """
         if devices is not None:
             check_devices(devices, device_marks)
-        config: Mapping[str, Any] = with_settings(self, settings or {})
+        changed = self._with_settings(settings or {})
+        config = changed.config
         if actor and not self.conducted:
             config = {**config, "profiles": [{**profile, **actor} for profile in config["profiles"]]}
         config = _with_section(
@@ -204,7 +213,18 @@ class Experiment:
             devices=devices,
             actor={**self.actor, **actor} if actor else None,
         )
-        return replace(self, config=config)
+        return replace(changed, config=config)
+
+    def _with_settings(self, settings: Mapping[str, Any]) -> Experiment:
+        """Change the options of the short form first. After other settings, that form no longer holds."""
+        changed, rest = self, dict(settings)
+        names = {name: name.removeprefix(f"{FEDERATED}.") for name in settings} if self.short else {}
+        own = {short: rest.pop(name) for name, short in names.items() if short in TRAINING.fields}
+        if own and self.short:
+            section = {key: value for key, value in self._section.items() if key not in own}
+            config = {**self.short, FEDERATED: {**self.short[FEDERATED], **own}, "experiment": section}
+            changed = replace(self, config=config)
+        return replace(changed, config=with_settings(changed, rest), short=None) if rest else changed
 
     def reseeded(self, number: int) -> Experiment:
         """Return an experiment in which each `seed` is higher by this number. A random one, -1, stays.
@@ -226,7 +246,7 @@ class Experiment:
     def without_actors(self) -> Experiment:
         """Return an experiment that only has the settings, and that can be sent to another process."""
         section = {key: value for key, value in self._section.items() if key not in ("conductor", "commands")}
-        return replace(self, config={"experiment": section}, marks=None)
+        return replace(self, config={"experiment": section}, marks=None, short=None)
 
     def with_defaults(self, **keys: Any) -> Experiment:
         """Return an experiment with these keys for every actor, unless it sets them itself."""

@@ -74,7 +74,9 @@ def test_the_losses_are_those_of_transformers_before_and_with_the_saved_adapters
     run = federated.train("decoder", "notes", rounds=2, lr=0.02)
     run.model.save_pretrained("adapters")
     tokenizer = AutoTokenizer.from_pretrained("decoder", pad_token="[END]")
-    tokens = tokenizer([f"{text}[END]" for text in run.data.arrays("test")[0]], padding=True, return_tensors="pt")
+    tokens = tokenizer(
+        [f"{text}[END]" for text in run.data.arrays("test")[0]], padding=True, return_tensors="pt"
+    )
     labels = tokens.input_ids.masked_fill(tokens.attention_mask == 0, -100)
     model = AutoModelForCausalLM.from_pretrained("decoder")
     assert model(**tokens, labels=labels).loss.item() == pytest.approx(run.before["loss"], rel=1e-5)

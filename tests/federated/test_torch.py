@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 from pathlib import Path
 from typing import Any
 
@@ -43,7 +42,10 @@ def test_the_call_the_file_the_command_and_the_shown_file_train_the_same_model(c
     with importing_from(["."]):
         run = federated.train(load_definition("my_app.CNN"), "photos", clients=10, rounds=5)
     said = capsys.readouterr().out.splitlines()
-    assert said[0] == "photos      100 images of 2 classes (cat, dog): 70 to train, 10 to choose the model, 20 to test it"
+    assert (
+        said[0] == "photos      100 images of 2 classes (cat, dog): 70 to train, "
+        "10 to choose the model, 20 to test it"
+    )
     assert "clients     10, with 7 images each" in said
     assert "my_app.CNN  902 parameters, SGD with lr 0.05, batches of 32, CrossEntropyLoss" in said
     assert pd.DataFrame(run.metrics)["round"].tolist() == [1, 2, 3, 4, 5]

@@ -51,7 +51,13 @@ def test_each_option_is_an_argument_and_a_flag() -> None:
     flags = vars(parser().parse_args(shlex.split(line)))
     assert names - flags.keys() == {"data"}
     given = {name: flags[name] for name in names if flags.get(name) is not None}
-    assert given == {"target": "no", "lr": 0.001, "ignore": ["id", "2020"], "shuffle": False, "model_args": {"hidden": [4]}}
+    assert given == {
+        "target": "no",
+        "lr": 0.001,
+        "ignore": ["id", "2020"],
+        "shuffle": False,
+        "model_args": {"hidden": [4]},
+    }
 
 
 def test_the_summary_has_the_results_of_the_returned_model(capsys: Any) -> None:
@@ -80,7 +86,9 @@ def test_the_suggested_commands_continue_and_compare(line: str, more: list[str],
 def test_a_column_names_the_clients_of_a_table() -> None:
     rows = [f"{'ABCD'[i % 4]},{a:.3f},{b:.3f},{'ill' if a > b else 'well'}" for i, (a, b, *_) in enumerate(X)]
     Path("visits.csv").write_text("\n".join(["patient,a,b,state", *rows]))
-    trained = federated.train(LogisticRegression(), Path("visits.csv"), target="state", by="patient", rounds=2)
+    trained = federated.train(
+        LogisticRegression(), Path("visits.csv"), target="state", by="patient", rounds=2
+    )
     assert trained.result["clients.test_accuracy.count"] == 4
     assert trained.predict([{"a": 2, "b": 0}, {"a": 0, "b": 2}]) == ["ill", "well"]
 
@@ -108,7 +116,7 @@ def test_an_algorithm_of_ones_own_runs_at_the_clients(workers: int) -> None:
 
     trained = train(SGDClassifier(), algorithm=Mine, validation=0, workers=workers)
     assert trained.model.coef_.tolist() == [[3.0] * 4] * 3
-    assert "with the last model" in str(trained)
+    assert "with the model of round 3" in str(trained)
 
 
 def test_small_updates_are_small_and_runs_can_be_compared() -> None:
@@ -121,6 +129,13 @@ def test_epsilon_is_spent_and_no_client_tells_its_result() -> None:
     trained = train(epsilon=8, updates="int8")
     assert 7.9 < trained.result["epsilon"] <= 8
     assert not [name for name in trained.result if name.startswith("clients.")]
+
+
+@pytest.mark.extra
+def test_a_secure_sum_has_the_same_result_but_not_that_of_single_clients() -> None:
+    usual, secure = train().result, train(updates="secure-sum").result
+    assert secure["clients.test_loss"] == pytest.approx(usual["clients.test_loss"], rel=1e-3)
+    assert "clients.test_loss.worst" in usual.keys() - secure.keys()
 
 
 def test_the_seed_decides_the_run_and_a_resumed_run_equals_a_whole_one() -> None:
@@ -176,7 +191,9 @@ def test_check_points_at_the_line_of_the_short_form(line: str, capsys: Any) -> N
 def test_keys_under_roles_change_single_parts() -> None:
     changes = """roles:
       client2: {trainer: {impl: {model: {constructor_args: {lr: 0.01}}}}}
-      server: {coordinator: {options: {deadline_s: 60}}, aggregator: {class: aggregator, impl: {merger: median}}}
+      server:
+        coordinator: {options: {deadline_s: 60}}
+        aggregator: {class: aggregator, impl: {merger: median}}
     """
     expected = load(SHORT).run_spec()["roles"]
     expected["client2"]["trainer"]["impl"]["model"]["constructor_args"]["lr"] = 0.01

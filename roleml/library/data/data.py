@@ -24,6 +24,7 @@ from roleml.library.data.sources import LEFT_OUT, Array, Source, blocks, some
 from roleml.library.data.tables.inputs import Encoder, inputs_of
 from roleml.library.data.tables.source import IMAGE_SUFFIXES, TableSource
 from roleml.library.data.targets import Targets
+from roleml.shared.named import Named, with_objects
 
 __all__ = ["Data", "batches", "read", "shared", "table"]
 
@@ -223,6 +224,8 @@ def table(
 
 
 def _read(source: Any, given: dict[str, Any], *, anew: bool) -> Data:
+    token = source.token if isinstance(source, Named) else None
+    source, given = with_objects(source), with_objects(given)
     if isinstance(source, Data):
         data, options = source, DataOptions.of({**vars(source.options), **given})
         for name in given.keys() - _BATCHING:
@@ -232,7 +235,7 @@ def _read(source: Any, given: dict[str, Any], *, anew: bool) -> Data:
         options = DataOptions.of(given)
         is_path = isinstance(source, str | os.PathLike)
         name = os.fspath(source) if is_path else "the data"
-        reading = [getattr(options, each) for each in _READING]
+        reading = [token, *(getattr(options, each) for each in _READING)]
         if not (is_path and os.path.exists(source)):  # a function is called for each client
             reading.append(options.clients)
         sources = [source, options.test, options.validation]

@@ -87,7 +87,9 @@ class EstimatorModel:
         if "warm_start" not in options:
             raise TypeError(f"{name} cannot go on training from a mean of weights; {_SUITABLE}")
         if is_classifier(estimator) == (self._task == "regression"):
-            raise TypeError(f"{name} is not for the task {self._task}; change the model, or the option 'task'")
+            raise TypeError(
+                f"{name} is not for the task {self._task}; change the model, or the option 'task'"
+            )
         if options.get("random_state", 0) is None:
             estimator.set_params(random_state=seed % 2**32)
         size = options["batch_size"] if isinstance(options.get("batch_size"), int) else 2
@@ -96,7 +98,9 @@ class EstimatorModel:
             y = np.ones((len(y), self._outputs) if self._outputs > 1 else len(y))
         x = np.zeros((len(y), features))
         if hasattr(estimator, "partial_fit"):
-            estimator.partial_fit(x, y, **({"classes": range(self._outputs)} if is_classifier(estimator) else {}))
+            estimator.partial_fit(
+                x, y, **({"classes": range(self._outputs)} if is_classifier(estimator) else {})
+            )
         else:
             estimator.set_params(warm_start=True).fit(x, y)
         if "coef_" in (weights := weights_of(estimator)):

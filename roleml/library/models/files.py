@@ -5,21 +5,14 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
 import numpy as np
 
 from roleml.library.models.arrays import as_array, as_like, named
 from roleml.shared.importing import as_definition
 
-__all__ = ["load_params", "model_file", "restoring", "write_arrays"]
-
-
-def write_arrays(model: Any, file: IO[bytes]) -> None:
-    """Write the parameters of any model as NumPy's `.npz`."""
-    params = model.get_params()
-    entries = named(params) if isinstance(params, Mapping | list | tuple) else {"0": params}
-    np.savez(file, allow_pickle=False, **{name: as_array(value) for name, value in entries.items()})
+__all__ = ["load_params", "model_file", "restoring"]
 
 
 def model_file(place: str | os.PathLike[str]) -> Path:
@@ -40,15 +33,17 @@ def load_params(model: Any, file: str | os.PathLike[str]) -> None:
 
         saved = load_file(file)
     params = model.get_params()
-    own = named(params) if isinstance(params, Mapping | list | tuple) else {"0": params}
+    own = named(params) if isinstance(params, Mapping | list | tuple) else {"params": params}
     for name, value in saved.items() if own else ():
         if name not in own or np.shape(own[name]) != np.shape(value):
-            raise ValueError(f"{file} is of another model: this one has no {name!r} of shape {tuple(value.shape)}")
+            raise ValueError(
+                f"{file} is of another model: this one has no {name!r} of shape {tuple(value.shape)}"
+            )
         saved[name] = as_like(as_array(value), own[name])
     if isinstance(params, Mapping):
         model.set_params({**params, **saved})
     else:
-        model.set_params(list(saved.values()) if isinstance(params, list | tuple) else saved["0"])
+        model.set_params(list(saved.values()) if isinstance(params, list | tuple) else saved["params"])
 
 
 def restoring(model: Any, file: str) -> Callable[..., Any]:

@@ -6,18 +6,20 @@ and with the value `steps` (the planned number of steps) the time left.
 
 from __future__ import annotations
 
+import sys
 import threading
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TextIO
 
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.context import RoleInstanceID
 from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK, PARTICIPANTS, STEPS, Entry, leading_role
+from roleml.shared.printable import printable
 
-__all__ = ["MOST_METRICS", "Member", "OnProgress", "Progress", "Step", "Tracker", "clock"]
+__all__ = ["MOST_METRICS", "Member", "OnProgress", "PlainDisplay", "Progress", "Step", "Tracker", "clock"]
 
 #: The number of metrics to show. Others are in the record.
 MOST_METRICS = 3
@@ -287,3 +289,26 @@ def _step(number: float, entries: Mapping[str, Entry]) -> Step:
     seconds = max(entry.seconds for entry in entries.values())
     actors = {member.actor_name for entry in entries.values() for member in entry.participants}
     return Step(number, means, seconds, sorted(actors, key=lambda name: (len(name), name)))
+
+
+#: The shortest time between two lines, and after a line, the time until a line without any news. Both are
+#: also a share of the time that the run has taken, so that a long run has a readable log.
+LEAST_S, LEAST_SHARE = 1.0, 0.02
+SILENCE_S, SILENCE_SHARE = 60.0, 0.1
+
+
+class PlainDisplay:
+    """A display that prints a line for each step, but not more than one per second."""
+
+    def __init__(self, stream: TextIO | None = None) -> None:
+        self._stream = stream
+        self._shown = ""
+        self._shown_s = 0.0
+
+    def __call__(self, progress: Progress) -> None:
+        since_s, news = progress.elapsed_s - self._shown_s, progress.position != self._shown
+        due = news and since_s >= max(LEAST_S, LEAST_SHARE * progress.elapsed_s)
+        silent = since_s >= max(SILENCE_S, SILENCE_SHARE * progress.elapsed_s)
+        if due or (news and progress.finished) or (silent and not progress.finished):
+            self._shown, self._shown_s = progress.position, progress.elapsed_s
+            print(printable(str(progress)), file=self._stream or sys.stderr, flush=True)

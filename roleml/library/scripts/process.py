@@ -40,6 +40,7 @@ class Script:
         arguments: its command line.
         client: the number of this client in a simulation, from 0, among `clients`.
         data: the `source` of this client's data, and options to read them.
+        seed: changes the division of the data.
     """
 
     def __init__(
@@ -49,9 +50,10 @@ class Script:
         client: int = 0,
         clients: int = 1,
         data: Mapping[str, Any] | None = None,
+        seed: int = 0,
     ) -> None:
         self._command = [os.path.abspath(script), *map(str, arguments)]
-        self._client, self._data = (client, clients), dict(data or {})
+        self._client, self._data = (client, clients), {**({"seed": seed} if seed else {}), **(data or {})}
         self._process: _Process | None = None
         self._first: tuple[dict[str, Any], Mapping[str, Kind]] | None = None
         self._params: Mapping[str, Any] = {}
@@ -67,7 +69,9 @@ class Script:
 
     def param_kinds(self) -> Mapping[str, Kind]:
         params, kinds = self.first()
-        return kinds or {name: "trained" if each.dtype.kind == "f" else "other" for name, each in params.items()}
+        return kinds or {
+            name: "trained" if each.dtype.kind == "f" else "other" for name, each in params.items()
+        }
 
     def get_params(self) -> Mapping[str, Any]:
         return self._params or self.first()[0]
@@ -93,7 +97,7 @@ class Script:
         if self.samples and all(np.array_equal(each, arrays[name]) for name, each in sent.items()):
             warn_once(
                 logger,
-                "a round of the script has not changed the model; train the object that federated.rounds got. "
+                "a round has not changed the model; train the object that federated.rounds got. "
                 "With Lightning, make a new Trainer in each round",
             )
         self._params = {name: as_like(each, given.get(name, each)) for name, each in arrays.items()}

@@ -91,7 +91,9 @@ class ScriptCoordinator(FLCoordinator):
                 first = answer.result()
                 model.params, model.kinds = model.params or first["params"], first["kinds"]
         result = super()._run(rounds, clients)
-        for answer in self._ask_for("finish", Message({}, {"update": self._merging.sent(model.get_params())})):
+        for answer in self._ask_for(
+            "finish", Message({}, {"update": self._merging.sent(model.get_params())})
+        ):
             try:
                 answer.result()
             except RoleInteractionError as error:

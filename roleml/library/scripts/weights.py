@@ -72,7 +72,9 @@ class _ModuleWeights(ArrayWeights):
 
         state = self.model.state_dict(keep_vars=True)
         if any(map(nn.parameter.is_lazy, state.values())):
-            raise ValueError("the model has lazy layers without a shape; call it with a batch before the loop")
+            raise ValueError(
+                "the model has lazy layers without a shape; call it with a batch before the loop"
+            )
         adapted = [each for each in self.model.modules() if hasattr(each, "peft_config")]
         frozen = {id(each) for module in adapted for each in module.parameters() if not each.requires_grad}
         return {name: each for name, each in state.items() if is_tensor(each) and id(each) not in frozen}
@@ -101,7 +103,7 @@ class _EstimatorWeights(ArrayWeights):
 
         if CLASSES in arrays and arrays[CLASSES] != self.read()[CLASSES]:
             raise ValueError(
-                f"this client has the classes {self.model.classes_.tolist()}, and the server's model has others; "
+                f"this client has the classes {self.model.classes_.tolist()}, and the server others; "
                 "train with partial_fit(x, y, classes=...), and name all of them"
             )
         load_weights(self.model, arrays)
@@ -119,6 +121,6 @@ def weights_in(model: Any) -> ArrayWeights:
     if isinstance(model, dict):
         return ArrayWeights(model)
     raise TypeError(
-        f"the model is a {type(model).__qualname__}; pass a torch module, a scikit-learn estimator, or a dict "
-        "of arrays"
+        f"the model is a {type(model).__qualname__}; pass a torch module, a scikit-learn estimator, or a "
+        "dict of arrays"
     )

@@ -54,7 +54,9 @@ def _merged(old: Any, new: Any, path: tuple[str, ...] = ()) -> Any:
     if is_element and any(new[key] != old.get(key) for key in _MAKERS & new.keys()):
         result = {key: value for key, value in old.items() if key not in {*_MAKERS, "constructor_args"}}
     for given, value in new.items():
-        key = next((each for each in result if str(each).replace("-", "_") == str(given).replace("-", "_")), given)
+        key = next(
+            (each for each in result if str(each).replace("-", "_") == str(given).replace("-", "_")), given
+        )
         if value is None:
             result.pop(key, None)
         else:

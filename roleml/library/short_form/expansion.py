@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any
 from roleml.core.builders.errors import ConfigError, Problems, places_in_code
 from roleml.core.builders.value_types import without_empty
 from roleml.library.federated.algorithm import make_algorithm
-from roleml.library.federated.evaluation import CLIENTS
+from roleml.library.federated.evaluation import CLIENTS, plain_name
+from roleml.library.federated.scores import SCORES
 from roleml.library.models.files import model_file
 from roleml.library.short_form.changes import changed
 from roleml.library.short_form.methods import Method, method_of, steps_of, takes_optimizer
@@ -30,7 +31,8 @@ __all__ = ["complete", "planning"]
 
 Config = dict[str, Any]
 
-_FILES = "roleml.library.models.files"
+_WRITE_NPZ = "roleml.library.recorder.model_file.write_npz"
+_RESTORING = "roleml.library.models.files.restoring"
 
 
 def complete(config: Any, folder: Path, marks: Marks | None = None, *, schema: Config | None = None) -> Any:
@@ -116,15 +118,19 @@ def _script(plan: Plan) -> Config:
         arguments |= {**plan.share, "clients": plan.clients}
     if options.data is not None:
         arguments["data"] = plan.reading
-    return {"class": "script", "callers": "server", "impl": {"model": {"constructor_args": without_empty(arguments)}}}
+    return {
+        "class": "script",
+        "callers": "server",
+        "impl": {"model": {"constructor_args": without_empty(arguments)}},
+    }
 
 
 def _coordinator(plan: Plan, method: Method, model: Config | None) -> Config:
     options, steps = plan.options, steps_of(plan)
     if (options.per_round or 1) > (1 if isinstance(options.per_round, float) else plan.clients):
         raise ValueError(
-            f"'per_round' is {options.per_round}; write a number up to the {plan.clients} clients, or a share "
-            "such as 0.1"
+            f"'per_round' is {options.per_round}; write a number up to the {plan.clients} clients, or a "
+            "share such as 0.1"
         )
     own = {"rounds": options.rounds, "clients": options.per_round or 1.0, "algorithm": method.algorithm}
     elements = {"model": _saved(plan, model or {"class": "roleml.library.scripts.roles.Weights"})}
@@ -134,7 +140,9 @@ def _coordinator(plan: Plan, method: Method, model: Config | None) -> Config:
     else:
         own |= _choice(plan, method, Pipeline(steps), as_definition(model["class"]))
         parts = {"dataset_validation": "validation", "dataset": "test"} if plan.data is not None else {}
-        elements |= {name: plan.dataset(part, of_clients=False) for name, part in parts.items() if plan.has(part)}
+        elements |= {
+            name: plan.dataset(part, of_clients=False) for name, part in parts.items() if plan.has(part)
+        }
     return {
         "class": "script-coordinator" if options.script else "coordinator",
         "callers": [],
@@ -156,10 +164,13 @@ def _choice(plan: Plan, method: Method, updates: Pipeline, model: type) -> Confi
     elif at_clients and may_ask:
         metric = f"{CLIENTS}{str(metric).removeprefix(CLIENTS)}"
     usual = {"regression": ["mae", "rmse", "r2"], "multilabel": ["f1"]} if hasattr(model, "scores") else {}
+    scores = list(usual.get(plan.schema.task, []) if options.scores is None else options.scores)
+    if metric and plain_name(metric) in set(SCORES) - set(scores) and hasattr(model, "scores"):
+        scores.append(plain_name(metric))
     return {
         "metric": metric,
         "patience": options.patience,
-        "scores": usual.get(plan.schema.task) if options.scores is None else list(options.scores),
+        "scores": scores or None,
         "evaluate_every": 1 if str(metric).startswith(CLIENTS) else None,
         "test_at_clients": may_ask or None,
     }
@@ -168,10 +179,10 @@ def _choice(plan: Plan, method: Method, updates: Pipeline, model: type) -> Confi
 def _saved(plan: Plan, model: Config) -> Config:
     """Return the server's model, which is saved in the folder of the run."""
     is_torch = hasattr(as_definition(model["class"]), "build_model")
-    writer, suffix = ("safetensors", "safetensors") if is_torch else (f"{_FILES}.write_arrays", "npz")
+    writer, suffix = ("safetensors", "safetensors") if is_torch else (_WRITE_NPZ, "npz")
     if plan.options.start_from is not None:
         options = {"model": model["class"], "file": str(model_file(plan.located(plan.options.start_from)))}
-        model = {**model, "constructor": {"type": f"{_FILES}.restoring", "options": options}}
+        model = {**model, "constructor": {"type": _RESTORING, "options": options}}
     return {**model, "serializer": writer, "serializer_destination": f"$run/model.{suffix}"}
 
 
@@ -183,4 +194,5 @@ def _experiment(plan: Plan) -> Config:
         if options.resume:
             raise ValueError("'resume' needs the 'checkpoint' of the run; without one, use 'start_from'")
         return section
-    return {**section, "actor": {"checkpoint": os.path.abspath(options.checkpoint), "resume": options.resume}}
+    actor = {"checkpoint": os.path.abspath(options.checkpoint), "resume": options.resume or None}
+    return {**section, "actor": without_empty(actor)}

@@ -54,7 +54,9 @@ def method_of(plan: Plan) -> Method:
         hint = did_you_mean(name, [*ALGORITHMS, *OPTIMIZERS, *ROBUST], list_all_up_to=20)
         raise ValueError(f"'algorithm' is {name!r}, which is unknown{hint}")
     if name not in ALGORITHMS and not isinstance(as_definition(name), type):
-        raise TypeError("'algorithm' is one object, and each client needs its own; write {type: Mine, options: ...}")
+        raise TypeError(
+            "'algorithm' is one object, and each client needs its own; write {type: Mine, options: ...}"
+        )
     if make_algorithm(spec).needs_hooks:
         changes = f"'algorithm' is {name}, which changes each step of the optimiser"
         if plan.options.script:

@@ -13,7 +13,8 @@ from roleml.core.actor import rng_state
 from roleml.library.models.bases import TrainableModel
 from roleml.library.short_form.plan import Plan
 from roleml.names import SHORT_NAMES
-from roleml.shared.importing import Named, as_definition
+from roleml.shared.importing import as_definition
+from roleml.shared.named import Named
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["made", "model_of"]
@@ -40,7 +41,7 @@ def model_of(plan: Plan) -> Config:
             return _pretrained(plan, name=plan.located(name))
         if "." not in name:
             raise ValueError(
-                f"'model' is {name!r}; write a dotted name such as my_app.CNN, or 'owner/name' of Hugging Face"
+                f"'model' is {name!r}; write a name such as my_app.CNN, or 'owner/name' of Hugging Face"
                 f"{did_you_mean(name, ['mlp', 'lenet5'], list_all_up_to=0)}"
             )
     given = as_definition(name)
@@ -61,7 +62,7 @@ def model_of(plan: Plan) -> Config:
     if _is(example, "sklearn.base", "BaseEstimator"):
         return _estimator(plan, more)
     raise TypeError(
-        f"'model' is a {type(example).__qualname__}; use a torch module, a scikit-learn estimator, or a class "
+        f"'model' is a {type(example).__qualname__}; use a torch module, an estimator, or a class "
         "with train, test, get_params and set_params"
     )
 
@@ -109,7 +110,7 @@ def _own(plan: Plan, cls: type) -> Config:
         if plan.schema.task != "classification":
             raise ValueError(
                 f"'model' is {name}, which predicts one class, and the task is {plan.schema.task}; try "
-                f"sklearn.neural_network.MLP{'Regressor' if plan.schema.task == 'regression' else 'Classifier'}"
+                "MLPRegressor or MLPClassifier of sklearn.neural_network"
             )
     return {"class": name, "constructor_args": _arguments(plan, cls) | _passed(plan)}
 
@@ -117,7 +118,9 @@ def _own(plan: Plan, cls: type) -> Config:
 def _arguments(plan: Plan, make: Any) -> Config:
     """Return `model_args`, and the sizes of the data for parameters with the usual names."""
     shape = plan.schema.shape
-    sizes = dict.fromkeys(("classes", "num_classes", "n_classes", "outputs", "out_features"), plan.schema.outputs)
+    sizes = dict.fromkeys(
+        ("classes", "num_classes", "n_classes", "outputs", "out_features"), plan.schema.outputs
+    )
     if len(shape) == 3:
         sizes |= dict.fromkeys(("channels", "in_channels", "num_channels"), shape[0])
     sizes |= dict.fromkeys(("inputs", "in_features", "n_features"), math.prod(shape))
@@ -142,7 +145,12 @@ def _scale(plan: Plan) -> Config:
 
 
 def _passed(plan: Plan) -> Config:
-    return {name: plan.given[name] for name in _OF_TORCH if name in plan.given}
+    found = {name: plan.given[name] for name in _OF_TORCH if name in plan.given}
+    if isinstance(spec := plan.options.optimizer, Mapping):
+        if spec.keys() != {"type", "options"}:
+            raise ValueError("'optimizer' has other keys than in {type: sgd, options: {momentum: 0.9}}")
+        found |= {"optimizer": spec["type"], "optimizer_args": spec["options"]}
+    return found
 
 
 def _has_texts(plan: Plan) -> bool:
@@ -151,7 +159,9 @@ def _has_texts(plan: Plan) -> bool:
 
 def _refuse_texts(plan: Plan) -> None:
     if _has_texts(plan):
-        raise ValueError("'model' needs numbers, and the data are texts; use a pretrained model of Hugging Face")
+        raise ValueError(
+            "'model' needs numbers, and the data are texts; use a pretrained model of Hugging Face"
+        )
 
 
 def _is(value: Any, module: str, cls: str) -> bool:

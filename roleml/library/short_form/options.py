@@ -16,7 +16,7 @@ FEDERATED = "federated"
 _POSITIVE = Number("a number", 0, above=True)
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, kw_only=True)
 class Training(DataOptions):
     """A federated training. It also has all options of its data."""
 
@@ -51,8 +51,12 @@ class Training(DataOptions):
     lr: Annotated[
         float | None, Field(_POSITIVE, "the learning rate; by default 0.05 for sgd, and else the optimiser's")
     ] = None
-    fit: Annotated[Any, "your function for one epoch: fit(model, batches), or with a third 'optimizer'"] = None
-    script: Annotated[str | None, "a Python file with a loop over federated.rounds; each client runs it"] = None
+    fit: Annotated[Any, "your function for one epoch: fit(model, batches), or with a third 'optimizer'"] = (
+        None
+    )
+    script: Annotated[str | None, "a Python file with a loop over federated.rounds; each client runs it"] = (
+        None
+    )
     script_args: Annotated[Sequence[Any] | None, "the command line of the script"] = None
 
     algorithm: Annotated[
@@ -61,7 +65,9 @@ class Training(DataOptions):
         "trimmed-mean, a subclass of Algorithm, or {type: fedprox, options: {mu: 0.1}}",
     ] = "fedavg"
     updates: Annotated[Any, "small, tiny, a step for updates such as int8, or a list of them"] = None
-    epsilon: Annotated[float | None, Field(_POSITIVE, "the budget of differential privacy for the run")] = None
+    epsilon: Annotated[float | None, Field(_POSITIVE, "the budget of differential privacy for the run")] = (
+        None
+    )
     delta: Annotated[float, Field(_POSITIVE, "the probability that 'epsilon' does not hold")] = 1e-5
     clip: Annotated[
         float | None, Field(_POSITIVE, "the largest norm of an update; with 'epsilon', 1 by default")
@@ -71,7 +77,9 @@ class Training(DataOptions):
         str | None, "the metric that chooses the model, such as f1; by default accuracy or loss"
     ] = None
     scores: Annotated[Sequence[str] | None, "further metrics to report, such as f1 and auc"] = None
-    patience: Annotated[int | None, Field(Integer(1), "stop after this many rounds without a better model")] = None
+    patience: Annotated[
+        int | None, Field(Integer(1), "stop after this many rounds without a better model")
+    ] = None
 
     device: Annotated[str | None, "the torch device, such as cuda or auto"] = None
     workers: Annotated[int, Field(Integer(1), "the number of processes that share the clients")] = 1

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Mapping
 from functools import cached_property
 from pathlib import Path
@@ -13,7 +12,7 @@ from roleml.core.builders.value_types import without_empty
 from roleml.library.data.data import Data, read
 from roleml.library.data.schema import Schema
 from roleml.library.short_form.options import DATA_KEYS, Training
-from roleml.shared.importing import Named, load_definition
+from roleml.shared.named import with_objects
 
 __all__ = ["Plan"]
 
@@ -32,7 +31,9 @@ class Plan:
             has no data.
     """
 
-    def __init__(self, section: Mapping[str, Any], folder: Path, schema: Mapping[str, Any] | None = None) -> None:
+    def __init__(
+        self, section: Mapping[str, Any], folder: Path, schema: Mapping[str, Any] | None = None
+    ) -> None:
         self.given = without_empty(section)
         """The options that the user has written."""
         self.options = Training(**self.given)
@@ -54,16 +55,28 @@ class Plan:
             return [self.located(each) for each in value]
         if type(value) is dict:
             return {key: self.located(each) for key, each in value.items()}
-        places = [base / os.path.expanduser(value) for base in (self.folder, Path())] if type(value) is str else []
+        places = (
+            [base / os.path.expanduser(value) for base in (self.folder, Path())] if type(value) is str else []
+        )
         return next((os.path.abspath(place) for place in places if os.path.exists(place)), value)
 
     @cached_property
     def reading(self) -> dict[str, Any]:
         """The `source` of the data, and the options to read them."""
-        found = {"source": self.options.data, **{key: self.given[key] for key in DATA_KEYS if key in self.given}}
+        found = {
+            "source": self.options.data,
+            **{key: self.given[key] for key in DATA_KEYS if key in self.given},
+        }
         if self._schema is not None:
-            return {**{key: each for key, each in found.items() if key not in DIVISION}, "schema": dict(self._schema)}
+            return {
+                **{key: each for key, each in found.items() if key not in DIVISION},
+                "schema": dict(self._schema),
+            }
         found |= {key: self.located(found[key]) for key in ("source", "test", "validation") if key in found}
+        if isinstance(ready := with_objects(found["source"]), Data):  # the result of `read`
+            if not ready.clients:
+                raise ValueError("'data' are not divided; pass 'clients' or 'by' to 'read'")
+            return {**found, "seed": ready.options.seed}
         if "clients" not in found and isinstance(self.options.sizes, list):
             found["clients"] = len(self.options.sizes)
         undivided = {key: each for key, each in found.items() if key not in DIVISION[1:]}
@@ -77,12 +90,12 @@ class Plan:
         return None if self.options.data is None or self._schema is not None else self._read(self.reading)
 
     def _read(self, reading: Mapping[str, Any]) -> Data:
-        return read(**reading, seed=max(self.options.seed, 0))
+        return read(**{"seed": max(self.options.seed, 0), **reading})
 
     @cached_property
     def schema(self) -> Schema:
         if self._schema is not None:
-            return Schema.from_dict(self._schema)
+            return Schema.of(self._schema)
         if self.data is None:
             raise ValueError("'model' is for tests at the server, which need 'data'; add them, or remove it")
         return self.data.schema

@@ -23,7 +23,8 @@ from torch.optim import Optimizer
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.wrapped import make_optimizer
-from roleml.shared.importing import Named, as_definition
+from roleml.shared.importing import as_definition
+from roleml.shared.named import Named
 
 __all__ = ["PretrainedModel"]
 
@@ -60,6 +61,7 @@ class PretrainedModel(SimpleTorchModel):
         max_tokens: int = 256,
         dtype: str = "float32",
         optimizer: Any = "adamw",
+        optimizer_args: Mapping[str, Any] | None = None,
         lr: float | None = None,
     ) -> tuple[nn.Module, Optimizer, nn.Module]:
         """
@@ -75,7 +77,7 @@ class PretrainedModel(SimpleTorchModel):
             optimizer: see `make_optimizer`.
         """
         self.skip_frozen, self._task = True, task
-        key = (name, id(module.value) if isinstance(module, Named) else module, task, outputs, dtype, self.device)
+        key = (name, module.token if isinstance(module, Named) else module, task, outputs, dtype, self.device)
         with _loading, torch.random.fork_rng(devices=[]), _quiet():
             torch.default_generator.manual_seed(0)  # the same for the first model as for later ones
             self._base = _bases[key] = _bases.get(key) or _load(name, module, task, outputs, dtype)
@@ -94,8 +96,14 @@ class PretrainedModel(SimpleTorchModel):
             try:
                 made = peft.get_peft_model(made, adapters)
             except ValueError as error:
-                raise ValueError(f"cannot add adapters: {error}; try 'model_args: {{layers: all-linear}}'") from error
-        return made, make_optimizer(made, optimizer, lr), LOSSES.get(task, nn.CrossEntropyLoss)()
+                raise ValueError(
+                    f"cannot add adapters: {error}; try 'model_args: {{layers: all-linear}}'"
+                ) from error
+        return (
+            made,
+            make_optimizer(made, optimizer, optimizer_args, lr),
+            LOSSES.get(task, nn.CrossEntropyLoss)(),
+        )
 
     def train(self, data: Iterable[Any], **options: Any) -> dict[str, float]:
         """Make one step for each batch. Return the mean `loss` of all labels, or of all tokens."""
@@ -116,7 +124,10 @@ class PretrainedModel(SimpleTorchModel):
         total, correct, count = 0.0, 0, 0
         with torch.no_grad():
             for outputs, labels in self._outputs(data):
-                total, count = total + self.criterion(outputs, labels).item() * len(labels), count + len(labels)
+                total, count = (
+                    total + self.criterion(outputs, labels).item() * len(labels),
+                    count + len(labels),
+                )
                 if self._task == "classification":
                     correct += int((outputs.argmax(dim=1) == labels).sum())
         if not count:
@@ -148,7 +159,12 @@ class PretrainedModel(SimpleTorchModel):
     def _tokens(self, texts: Iterable[str]) -> Any:
         tokenizer = self._base.tokenizer
         end = (tokenizer.eos_token or "") if self._task == "text" else ""  # teaches the model to stop
-        options = {"padding": True, "truncation": True, "max_length": self._max_tokens, "return_tensors": "pt"}
+        options = {
+            "padding": True,
+            "truncation": True,
+            "max_length": self._max_tokens,
+            "return_tensors": "pt",
+        }
         with self._base.lock:
             return tokenizer([f"{text}{end}" for text in texts], **options).to(self.device)
 
@@ -189,7 +205,9 @@ def _load(name: str | None, given: Any, task: str, outputs: int, dtype: str) -> 
     except OSError as error:
         raise ValueError(f"cannot load {name!r} from a folder or from Hugging Face: {error}") from error
     if task == "text" and type(module.config) in transformers.MODEL_FOR_MASKED_LM_MAPPING:
-        raise ValueError(f"{name} cannot continue texts; use a language model, or name the labels as 'target'")
+        raise ValueError(
+            f"{name} cannot continue texts; use a language model, or name the labels as 'target'"
+        )
     if tokenizer.pad_token is None:
         tokenizer.pad_token = tokenizer.eos_token
     module.config.pad_token_id = tokenizer.pad_token_id

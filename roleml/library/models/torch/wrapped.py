@@ -5,7 +5,6 @@ from __future__ import annotations
 import copy
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from functools import cached_property
 from typing import Any
 
 import torch
@@ -47,6 +46,7 @@ class ModuleModel(SimpleTorchXYModel):
         scale: Sequence[Sequence[float]] | None = None,
         loss: Any = None,
         optimizer: Any = "sgd",
+        optimizer_args: Mapping[str, Any] | None = None,
         lr: float | None = None,
         fit: Any = None,
     ) -> tuple[nn.Module, Optimizer, nn.Module]:
@@ -78,7 +78,7 @@ class ModuleModel(SimpleTorchXYModel):
         if scale is not None:
             made, criterion = Rescaled(made, *scale), _StandardisedLoss(criterion, scale[1])
         self._fit: Callable[..., Any] | None = as_definition(fit)
-        return made, make_optimizer(made, optimizer, lr), criterion
+        return made, make_optimizer(made, optimizer, optimizer_args, lr), criterion
 
     def train(self, data: Iterable[Any], **options: Any) -> dict[str, float]:
         if self._fit is None:
@@ -163,19 +163,19 @@ class _Logits(nn.Module):
         return self.module(x).logits
 
 
-def make_optimizer(module: nn.Module, optimizer: Any, lr: float | None) -> Optimizer:
+def make_optimizer(
+    module: nn.Module, optimizer: Any, arguments: Mapping[str, Any] | None, lr: float | None
+) -> Optimizer:
     """Make an optimiser of the parameters that are not frozen.
 
-    `optimizer` is a name in `OPTIMIZERS`, a class or function or its dotted name, or a mapping with one of
-    them as `type`, and its arguments as `options`.
+    `optimizer` is a name in `OPTIMIZERS`, a class or function, or its dotted name.
     """
-    spec = optimizer if isinstance(optimizer, Mapping) else {"type": optimizer}
-    if not {"type"} <= spec.keys() <= {"type", "options"}:
-        raise ValueError("'optimizer' has other keys than in {type: sgd, options: {momentum: 0.9}}")
-    make = _named(spec["type"], OPTIMIZERS, "optimizer")
+    make = _named(optimizer, OPTIMIZERS, "optimizer")
     if not callable(make):
-        raise TypeError(f"'optimizer' is one object, and each client needs its own; write {type(make).__name__}")
-    options = {**({"lr": SGD_LR} if make is torch.optim.SGD else {}), **(spec.get("options") or {})}
+        raise TypeError(
+            f"'optimizer' is one object, and each client needs its own; write {type(make).__name__}"
+        )
+    options = {**({"lr": SGD_LR} if make is torch.optim.SGD else {}), **(arguments or {})}
     trained = [each for each in module.parameters() if each.requires_grad]
     if not trained:
         raise ValueError("the model has no parameters to train; unfreeze some, or add adapters")
