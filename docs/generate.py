@@ -29,6 +29,7 @@ from roleml.core.role.elements import Element, ElementImplementation
 from roleml.hub.settings import DEVICE_FILE, HUB_FILE
 from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.types import COUNTED_PROFILE, TEMPLATE
+from roleml.library.short_form.options import TRAINING
 from roleml.names import SHORT_NAMES
 from roleml.simulation.devices import DEVICE
 from roleml.simulation.keys import SECTION
@@ -54,6 +55,11 @@ SECTIONS = [
     ),
     ("A preset", "An entry of `element_preset`.", PRESET),
     ("A run", "The document that the [Conductor](conductor.md) deploys.", TEMPLATE),
+    (
+        "A training",
+        "The section `federated`, and the options of `federated.train` and `roleml train`.",
+        TRAINING,
+    ),
     ("An experiment", "The section `experiment` of a run, for [simulations](simulation.md).", SECTION),
     ("A sweep", "The section `sweep` of a file for a [search](howto-sweep.md#search).", SWEEP),
     ("A device", "An entry of an experiment's `devices`.", DEVICE),
@@ -197,10 +203,13 @@ def run_schema() -> dict[str, Any]:
     """Return the JSON Schema of a run configuration, with its section `experiment`."""
     actor = json_schema()
     experiment = replace(TEMPLATE.fields["experiment"], kind=SECTION)
+    short = replace(experiment, kind=TRAINING, description="federated learning in the short form")
     return {
         "$schema": actor["$schema"],
         "title": "RoleML run configuration",
-        **replace(TEMPLATE, fields={**TEMPLATE.fields, "experiment": experiment}).definition(),
+        **replace(
+            TEMPLATE, fields={**TEMPLATE.fields, "experiment": experiment, "federated": short}
+        ).definition(),
         "$defs": actor["$defs"]
         | {each.name: each.definition() for each in (COUNTED_PROFILE, SECTION, DEVICE, FLEET)},
     }

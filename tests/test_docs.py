@@ -19,6 +19,7 @@ import yaml
 from PIL import Image
 
 import roleml.essentials as rml
+from roleml.checks.files import check_file
 from roleml.cli.main import parser
 from roleml.cli.new.project import create
 from roleml.core.builders.keys import json_schema
@@ -64,7 +65,9 @@ def test_the_configurations_in_the_manual_are_valid(page: Path, tmp_path: Path) 
         file = tmp_path / f"{number}.yaml"
         file.write_text(block, encoding="utf-8")
         content = load_yaml(str(file))
-        if "profiles" in content:
+        if "federated" in content:
+            assert not check_file(file).errors
+        elif "profiles" in content:
             validate_run_spec_template(content)
             jsonschema.Draft202012Validator(load_generator().run_schema()).validate(content)
         else:  # an actor, or some of its roles
@@ -90,11 +93,8 @@ def test_the_broken_configuration_in_the_manual_is_refused_as_shown(
 SURROUNDINGS = {
     ("README.md", 0): "Model = Dataset = object\n{code}",
 }
-#: Code that is added at the end of a page.
-AFTERWARDS = {"quickstart.md": "threading.Event().wait()"}
 #: Pages whose code does not end by itself, with its last output.
 SAYS = {
-    "quickstart.md": "Hello Ada, I am house/greeter, and street/visitor asked me.",
     "configuration.md": "role instance (coordinator) is READY",
 }
 #: Files that the reader creates.
@@ -109,7 +109,6 @@ OF_OTHERS = {
     "ServerApp",
     "SuperLink",
     "SuperNode",
-    "client_fn",
 }
 PAGES = [*sorted(DOCS.glob("*.md")), ROOT / "README.md"]
 WITH_CODE = [page for page in PAGES if code_blocks(page, "python")]
@@ -122,7 +121,7 @@ def program_of(page: Path) -> str:
         around = textwrap.dedent(SURROUNDINGS.get((page.name, number), "{code}"))
         (indent,) = re.findall(r"^( *)\{code\}", around, re.MULTILINE)
         parts.append(around.format(code=textwrap.indent(code, indent).lstrip(" ")))
-    program = "\n".join([*parts, AFTERWARDS.get(page.name, "")])
+    program = "\n".join(parts)
     return program.replace("amqp://user:password@host/app", "embedded://manual")  # the broker of the reader
 
 
@@ -327,7 +326,7 @@ def accuracy_with_clients_of_the_guide(application: Path, block: str) -> float:
     (application / "config.yaml").write_text(config, encoding="utf-8")
     code, said = run_program(application, "roleml", "simulate", "config.yaml", "--json")
     assert code == 0, said
-    assert (application / "best.safetensors").exists()
+    assert list(application.glob("runs/*/model.safetensors"))
     return float(re.findall(r'"clients.accuracy": (\d\.\d+)', said)[0])
 
 

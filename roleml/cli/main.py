@@ -5,10 +5,9 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Sequence
-from typing import NoReturn
 
 import roleml
-from roleml.cli import batch, completion, run, runs, simulate
+from roleml.cli import batch, completion, run, runs, show, simulate, train
 from roleml.cli.broker import command as broker
 from roleml.cli.check import command as check
 from roleml.cli.command import INTERRUPTED, notes
@@ -16,6 +15,7 @@ from roleml.cli.compare import command as compare
 from roleml.cli.demo import command as demo
 from roleml.cli.doctor import command as doctor
 from roleml.cli.explain import command as explain
+from roleml.cli.flags import Parser
 from roleml.cli.graph import command as graph
 from roleml.cli.hub import standing, submit, submitted
 from roleml.cli.new import command as new
@@ -27,13 +27,13 @@ from roleml.cli.sweep import command as sweep
 from roleml.hosting.foreground import tell
 from roleml.shared.interruptions import Interruption
 from roleml.shared.output import surviving_its_reader
-from roleml.shared.printable import without_passwords
 from roleml.shared.usage import CommandError
 
 __all__ = ["main"]
 
 COMMANDS = [
     demo,
+    train,
     new,
     run,
     batch,
@@ -41,6 +41,7 @@ COMMANDS = [
     sweep,
     runs,
     compare,
+    show,
     check,
     graph,
     standing,
@@ -60,14 +61,9 @@ COMMANDS = [
 ]
 
 
-class _Parser(argparse.ArgumentParser):
-    def error(self, message: str) -> NoReturn:
-        super().error(without_passwords(message))
-
-
 def parser() -> argparse.ArgumentParser:
     """Return the parser of the whole command line, with a subparser for each command."""
-    root = _Parser(
+    root = Parser(
         prog="roleml", description="Run, check and observe distributed machine learning applications."
     )
     root.add_argument("--version", action="version", version=f"roleml {roleml.__version__}")
@@ -82,6 +78,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command, and return its exit code: 0 done, 1 failed, 2 usage error, 130 interrupted."""
     with surviving_its_reader():
         options = parser().parse_args(arguments)
+        options.words_given = list(sys.argv[1:] if arguments is None else arguments)
         return _run(options)
 
 
