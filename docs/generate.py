@@ -134,6 +134,8 @@ PAGES: dict[str, tuple[str, str, dict[str, str]]] = {
         "Ready-made roles",
         "Trainers, federated averaging, groups without a server, the Conductor, initiators, the recorder.",
         {
+            "roleml.federated": "training",
+            "roleml.library.scripts": "loop roles",
             "roleml.library.trainers": "epoch gradient",
             "roleml.library.federated": "algorithm selector configurator schedules aggregator "
             "coordinator round",
@@ -211,7 +213,7 @@ def run_schema() -> dict[str, Any]:
             TEMPLATE, fields={**TEMPLATE.fields, "experiment": experiment, "federated": short}
         ).definition(),
         "$defs": actor["$defs"]
-        | {each.name: each.definition() for each in (COUNTED_PROFILE, SECTION, DEVICE, FLEET)},
+        | {each.name: each.definition() for each in (COUNTED_PROFILE, SECTION, DEVICE, FLEET, TRAINING)},
     }
 
 

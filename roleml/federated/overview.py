@@ -24,7 +24,7 @@ from roleml.library.short_form.methods import takes_optimizer
 from roleml.library.short_form.models import made
 from roleml.library.short_form.options import FEDERATED
 from roleml.library.updates.pipeline import read_steps
-from roleml.runs.folder import PAGE
+from roleml.runs.folder import PAGE, RUNS
 from roleml.shared.named import UNSAVED
 from roleml.shared.printable import printable
 from roleml.shared.suggestions import did_you_mean
@@ -191,7 +191,8 @@ class Overview:
             more = {"start_from": saved, **({"output": f"{folder}-more"} if self._output else {})}
         if not options.epsilon:  # more rounds would exceed the budget
             yield "continue", _with_options(command, more)
-        yield "compare", f"roleml compare {shlex.quote(os.path.dirname(folder) or folder)}"
+        others = RUNS if Path(folder).parent == RUNS else f"{shlex.quote(folder)} OTHER_RUN"
+        yield "compare", f"roleml compare {others}"
 
 
 def rounds_of(outcome: Outcome) -> list[dict[str, Any]]:

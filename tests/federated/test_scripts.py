@@ -45,6 +45,16 @@ def plain(model, loader):
         torch.nn.functional.cross_entropy(model(x), y).backward()
         optimizer.step()
 
+def with_accelerate(model, loader):
+    import accelerate
+
+    accelerator = accelerate.Accelerator(cpu=True)
+    model, optimizer = accelerator.prepare(model, torch.optim.SGD(model.parameters(), lr=0.5))
+    for x, y in loader:
+        optimizer.zero_grad()
+        accelerator.backward(torch.nn.functional.cross_entropy(model(x), y))
+        optimizer.step()
+
 def with_lightning(model, loader):
     import lightning
 
@@ -62,7 +72,8 @@ def with_lightning(model, loader):
 model = torch.nn.Linear(64, 10)
 for round in federated.rounds(model):
     loader = round.batches()
-    (plain, with_lightning)[federated.client().number](model, loader)
+    train = [plain, plain, with_accelerate, with_lightning][2 * federated.client().number + round.number - 1]
+    train(model, loader)
     round.answer(samples=len(loader.dataset))
 """
 

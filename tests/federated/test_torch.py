@@ -89,6 +89,13 @@ def test_what_people_bring_is_learnt(data: Any, options: dict[str, Any]) -> None
     assert train(data=data, lr=0.5, batch_size=8, **options).result["test_accuracy"] > 0.8
 
 
+def test_a_dataset_of_hugging_face_is_learnt() -> None:
+    from datasets import Dataset
+
+    data = Dataset.from_dict({"x": X.tolist(), "label": Y.tolist()})
+    assert train(data=data, lr=0.5, batch_size=8).result["test_accuracy"] > 0.8
+
+
 def test_prices_are_predicted_in_their_unit() -> None:
     prices = 300_000.5 + 50_000 * X[:, 0]
     run = train(data=(X, prices), batch_size=4, rounds=5)

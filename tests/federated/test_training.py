@@ -188,6 +188,12 @@ def test_check_points_at_the_line_of_the_short_form(line: str, capsys: Any) -> N
     assert [each["line"] for each in json.loads(capsys.readouterr().out)] == [4]
 
 
+@pytest.mark.parametrize("flag", ["--algorithm=scaffold", "--rounds=many"])
+def test_the_command_refuses_mistakes_as_usage_errors(flag: str, capsys: Any) -> None:
+    assert main(["train", "digits", "--model", "mlp", flag]) == 2
+    assert flag.partition("=")[2] in capsys.readouterr().err
+
+
 def test_keys_under_roles_change_single_parts() -> None:
     changes = """roles:
       client2: {trainer: {impl: {model: {constructor_args: {lr: 0.01}}}}}

@@ -47,7 +47,7 @@ class _Share:
         self.client = None
         if client().total > 1:
             self.client = client().number
-            self._options.setdefault("clients", client().total)
+            self._options["clients"] = client().total
 
     @cached_property
     def data(self) -> Data:

@@ -1,0 +1,1 @@
+"""The examples. Without this file, the package of the same name that Opacus installs would hide them."""
