@@ -158,7 +158,8 @@ def _parsed(hint: Any, value: Any) -> Any:
         return value
     if kind is UnionType:  # X | None
         return None if value is None else _parsed(inner[0], value)
-    if not isinstance(value, dict if is_dataclass(kind) else int | float if kind is float else kind):
+    expected: Any = dict if is_dataclass(kind) else int | float if kind is float else kind
+    if not isinstance(value, expected):
         raise TypeError(f"expected {kind.__name__}, not {type(value).__name__}")
     if is_dataclass(kind):
         return hint(**{key: _parsed(each, value[key]) for key, each in _hints(hint).items() if key in value})

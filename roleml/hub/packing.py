@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import secrets
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -13,6 +14,7 @@ from roleml.core.builders.value_types import without_empty
 from roleml.hub.submission import MOST_BYTES, SCRIPT_FILE, Study, Submission
 from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.helpers import match_actors
+from roleml.library.short_form.options import FEDERATED, TRAINING, is_short
 from roleml.runs.defaults import with_defaults, with_run_seed
 from roleml.runs.settings import settings as values_in
 from roleml.runs.values import plain
@@ -23,6 +25,8 @@ from roleml.shared.yaml_files import load_yaml_with_marks
 from roleml.simulation.experiment import Experiment
 
 __all__ = ["read_submission"]
+
+logger = logging.getLogger("roleml.hub")
 
 
 def read_submission(
@@ -43,8 +47,16 @@ def read_submission(
         FLEET.check(wish, ("fleet",), problems)
     problems.raise_if_any()
     config, script, settings = {**document, "fleet": wishes[0] | wishes[1]}, None, dict(settings or {})
-    short = False
+    if short := is_short(config):
+        from roleml.hub.short_form import for_devices  # needs NumPy
+
+        names = {name: name.removeprefix(f"{FEDERATED}.") for name in settings}
+        own = {option: settings.pop(name) for name, option in names.items() if option in TRAINING.fields}
+        config |= {FEDERATED: {**config[FEDERATED], **own}} if own else {}
+        config, script = for_devices(config, file.absolute().parent, marks)
     experiment = Experiment(file.absolute(), config, marks).changed(settings=settings)
+    if experiment.track:
+        logger.warning("'track' has no effect on a submitted run; roleml fetch gets its metrics")
     if experiment.seed == -1:  # all machines need the same one
         experiment = experiment.changed(seed=secrets.randbits(31))
     with importing_from(experiment.sources):

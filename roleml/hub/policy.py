@@ -32,7 +32,7 @@ _CLASSES = ("roleml.library.*", "roleml.kits.*", "torch.nn.*", "torch.optim.*", 
 _FUNCTIONS = (
     "roleml.library.data.*.combine*",
     "roleml.library.data.*.transform*",
-    "roleml.library.models.files.write_*",
+    "roleml.library.recorder.model_file.write_npz",
 )
 #: classes that run files, or write to any folder
 _NEVER = ("roleml.library.scripts.process.*", "roleml.library.recorder.*.[A-Z]*")

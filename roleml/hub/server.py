@@ -75,6 +75,7 @@ class Server(ExitStack):
             outcome = conduct(self._experiment, conductor_of(self._actors[CONDUCTOR]), roles)
         except KeyboardInterrupt:
             self._save_model(configs)
+            self._cancel_tasks()
             raise
         self._save_model(configs)
         recording.finish()
@@ -94,6 +95,13 @@ class Server(ExitStack):
         )
         self._run.result = outcome.result
         replace_text(self._folder / OUTCOME, outcome.to_json() + "\n")
+
+    def _cancel_tasks(self) -> None:
+        """End the roles that are at work, since they would wait for devices that have stopped."""
+        for actor in self._actors.values():
+            for role, handlers in reversed(actor.report()["running"].items()):
+                if handlers:
+                    actor.discard_role(role)
 
     def _coordinators(self) -> list[FLCoordinator]:
         return [

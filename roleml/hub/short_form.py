@@ -1,0 +1,55 @@
+"""The short form on real devices: each device is a client under its own name, with all of its own data."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from roleml.hub.submission import CLIENTS, DATA, SCRIPT
+from roleml.library.short_form.expansion import complete, planning
+from roleml.library.short_form.options import FEDERATED
+from roleml.shared.usage import CommandError
+
+if TYPE_CHECKING:
+    from roleml.shared.yaml_files import Marks
+
+__all__ = ["for_devices"]
+
+
+def for_devices(
+    document: Mapping[str, Any], folder: Path, marks: Marks | None
+) -> tuple[dict[str, Any], Path | None]:
+    """Return the complete configuration with placeholders for data and script, and the script if it is here.
+
+    The submitter's data only give the schema: the classes, columns and scales that all devices then use.
+
+    Raises:
+        CommandError, ConfigError: an option is wrong, or only works on this machine.
+    """
+    with planning(document, folder, marks) as plan:
+        options, section, fleet = plan.options, dict(plan.given), dict(document.get("fleet") or {})
+        plan.refuse({"start_from"}, "on standing devices, which do not have that folder")
+        schema = options.schema or (plan.schema.to_dict() if options.data is not None else {})
+        script = plan.located(options.script)
+    if options.data is not None:
+        fleet["data"] = _name(fleet.get("data") or options.data)
+        section["data"] = DATA + fleet["data"]
+    for part in ("validation", "test"):
+        if not isinstance(section.get(part, 0), int | float):
+            section[part] = DATA + _name(section[part])
+    if options.script:
+        section["script"] = SCRIPT
+    if isinstance(options.per_round, int):
+        section["clients"] = fleet["at_least"] = max(options.per_round, fleet.get("at_least") or 1)
+    config = complete({**document, FEDERATED: section, "fleet": fleet}, folder, marks, schema=schema)
+    if single := [name for name in config["roles"] if name != CLIENTS and name.startswith("client")]:
+        raise CommandError(
+            f"'roles' changes {single[0]}, but the clients are now the devices; write {CLIENTS}"
+        )
+    return config, Path(script) if script and os.path.isfile(script) else None
+
+
+def _name(source: Any) -> str:
+    return Path(source).name if isinstance(source, str) else "data"
