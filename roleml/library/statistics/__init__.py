@@ -1,0 +1,1 @@
+"""Statistics of tables that stay at their clients."""

@@ -1,0 +1,150 @@
+"""The server and the clients of a study."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict, replace
+from functools import partial
+from typing import Any, Literal
+
+import numpy as np
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.channels import Task
+from roleml.library.statistics.differences import differences
+from roleml.library.statistics.figures import Figures, Layout, exact_figures, tally
+from roleml.library.statistics.hiding import hide_across
+from roleml.library.statistics.noise import deviation_for, noisy_figures
+from roleml.library.statistics.options import StatisticsOptions
+from roleml.library.tables.client import TableClient
+from roleml.library.tables.integers import Array
+from roleml.library.tables.search import Columns, find_categories
+from roleml.library.tables.server import TableServer
+from roleml.library.tables.table import by_name, common_kinds, lacking
+from roleml.shared.suggestions import did_you_mean
+
+__all__ = ["StatisticsClient", "StatisticsServer"]
+
+SHARE = "ROLEML_SHARE"
+
+
+class StatisticsClient(TableClient):
+    """A client that adds to the figures of all, and shows its own if it agrees."""
+
+    def __init__(self, share: Sequence[Literal["own", "extremes"]] = (), min_count: int = 1) -> None:
+        """
+        Args:
+            share: `own` allows this client's own figures in the result, and `extremes` its smallest and
+                largest values. The environment variable `ROLEML_SHARE` replaces this option, so that the
+                owner of a machine decides: `none`, `own`, or `own,extremes`.
+            min_count: smaller groups are hidden in this client's own figures, whatever the server asks for.
+        """
+        super().__init__()
+        self.share = set(os.environ.get(SHARE, ",".join(share)).replace(",", " ").split()) - {"none"}
+        if unknown := self.share - {"own", "extremes"}:
+            where = SHARE if SHARE in os.environ else "'share'"
+            raise ValueError(f"{where} has {min(unknown)!r}; write own, extremes, both, or none")
+        self.min_count = min_count
+
+    def questions(self, columns: Columns) -> Mapping[str, Callable[..., Array]]:
+        return {**super().questions(columns), "tally": partial(tally, columns)}
+
+    @Task(expand=True)
+    def describe(self, _: RoleInstanceID) -> dict[str, Any]:
+        """Return the name of the table, the kinds of its columns, and what this client agrees to share."""
+        with self.lock:
+            return {**self.dataset().describe(), "share": sorted(self.share)}
+
+    @Task(expand=True)
+    def show(self, _: RoleInstanceID, layout: Layout, options: Mapping[str, Any], noise: float) -> Any:
+        """Return this client's own figures and extremes, as far as it agrees."""
+        wanted = StatisticsOptions(**options)
+        wanted = replace(wanted, min_count=max(wanted.min_count, self.min_count))
+        shown: dict[str, dict[str, Figures]] = {"own": {}, "extremes": {}}
+        with self.lock:
+            if "own" in self.share and noise:
+                shown["own"] = noisy_figures(self.ask_self, layout, wanted, noise, public=True)
+            elif "own" in self.share:
+                shown["own"] = exact_figures(self.ask_self, layout, wanted)
+            if "extremes" in self.share and not noise:
+                columns = self.dataset().columns("all")
+                for name, column in layout.items():
+                    if column["kind"] != "category" and len(values := columns.present(name)):
+                        shown["extremes"][name] = {"min": float(values[0]), "max": float(values[-1])}
+        return shown
+
+
+class StatisticsServer(TableServer):
+    """The role that calculates the statistics of its clients' tables."""
+
+    def __init__(self, statistics: Mapping[str, Any] | None = None, **options: Any) -> None:
+        """
+        Args:
+            statistics: see `StatisticsOptions`.
+            options: see `TableServer`.
+        """
+        super().__init__(**options)
+        self.options = StatisticsOptions(**(statistics or {}))
+
+    @Task(expand=True)
+    def run(self, _: RoleInstanceID) -> dict[str, Any]:
+        """Return the statistics in JSON types. All figures are of the same clients, also if some leave."""
+        names: dict[RoleInstanceID, str] = {}
+        with self.running():
+            result = self.completely(lambda: self._study(names))
+            absent = sorted(self.clients.all().difference(self.members))
+            return {"statistics": {**result, "absent": [names.get(each, each.actor_name) for each in absent]}}
+
+    def _study(self, names: dict[RoleInstanceID, str]) -> dict[str, Any]:
+        options, answers = self.options, self.each("describe", {})
+        tables = by_name(answers)
+        names.update(zip(answers, tables, strict=True))
+        layout, noise = self._layout(common_kinds(tables)), 0.0
+        if options.epsilon is None:
+            figures = exact_figures(self.total, layout, options)
+        else:
+            releases = 1 + any("own" in table["share"] for table in tables.values())
+            noise = deviation_for(layout, options.epsilon, options.delta, releases)
+            figures = noisy_figures(self.total, layout, options, noise)
+        answers = self.each("show", {"layout": layout, "options": asdict(options), "noise": noise})
+        shown = {names[client]: answer for client, answer in answers.items()}
+        columns = {}
+        for name, total in figures.items():
+            own = {client: each["own"][name] for client, each in shown.items() if each["own"]}
+            column = {**layout[name], "lacking": lacking(tables, name), "all": total, "clients": own}
+            if not noise:
+                hide_across(total, list(own.values()), options.min_count)
+            _add_extremes(column, {client: each["extremes"].get(name) for client, each in shown.items()})
+            columns[name] = {**column, "differences": differences(column, len(figures), noise)}
+        return {
+            "format": 1,
+            "clients": list(tables),
+            "min_count": options.min_count,
+            "secure": bool(self.secure),
+            "noise": {"epsilon": options.epsilon, "delta": options.delta, "std": noise} if noise else None,
+            "columns": columns,
+        }
+
+    def _layout(self, kinds: Mapping[str, str]) -> Layout:
+        numbers = [name for name, kind in kinds.items() if kind in ("number", "date")]
+        layout: Layout = {name: {"kind": kinds[name] if name in numbers else "category"} for name in kinds}
+        for name, (low, high) in (self.options.ranges or {}).items():
+            hint = did_you_mean(name, numbers)
+            self.require(name in numbers, f"'ranges' has {name!r}, which is not a column of numbers{hint}")
+            edges = np.linspace(low, high, self.options.bins + 1)
+            layout[name]["edges"] = [float(f"{edge:.15g}") for edge in edges]
+        least = {name: self.options.min_count for name in kinds if name not in numbers}
+        for name, categories in find_categories(self.total, least).items():
+            layout[name]["categories"] = categories
+        return layout
+
+
+def _add_extremes(column: Mapping[str, Any], extremes: Mapping[str, Any]) -> None:
+    """Add the extremes that clients have allowed. Those of all rows need the consent of all clients."""
+    for client, figures in column["clients"].items():
+        if figures and extremes[client]:
+            figures.update(extremes[client])
+    needed = [each for client, each in extremes.items() if client not in column["lacking"]]
+    if column["all"] and needed and all(needed):
+        column["all"].update(min=min(each["min"] for each in needed), max=max(each["max"] for each in needed))

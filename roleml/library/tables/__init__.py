@@ -1,0 +1,1 @@
+"""Sums over the tables of clients, on which statistics and boosted trees are built."""

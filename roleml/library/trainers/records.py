@@ -1,0 +1,98 @@
+"""A trainer that protects each of its records, such as a patient, with differential privacy."""
+
+from __future__ import annotations
+
+import copy
+import math
+import time
+from collections.abc import Mapping
+from itertools import islice
+from typing import Any
+
+from roleml.core.logs import warn_once
+from roleml.library.trainers.dp_sgd import check_model, train_privately
+from roleml.library.trainers.epoch import EpochTrainer
+from roleml.library.updates.accountant import Accountant, required_multiplier
+
+__all__ = ["RecordTrainer"]
+
+
+class RecordTrainer(EpochTrainer):
+    """A trainer of torch models that adds noise in each step, and keeps the account of its own budget.
+
+    It protects its records from the server, too. It reveals their number, and neither losses nor tests. Its
+    `dataset` has the records as `dataset`, and a `batch_size`, like the batches of `data` or a `DataLoader`.
+    """
+
+    def __init__(
+        self, epsilon: float, epochs: int, delta: float = 1e-5, norm: float = 1.0, **options: Any
+    ) -> None:
+        """
+        Args:
+            epsilon: the budget of each record. When it is spent, this role no longer changes the model.
+            epochs: the number of epochs in all rounds, for which the budget has to last.
+            delta: the probability with which the guarantee may fail.
+            norm: the largest norm of a record's gradient.
+            options: see `EpochTrainer`.
+        """
+        super().__init__(**options)
+        for name, value in {"epsilon": epsilon, "epochs": epochs, "norm": norm}.items():
+            if not 0 < value < math.inf:
+                raise ValueError(f"{name!r} is {value}; write a number above 0")
+        if not 0 < delta < 1:
+            raise ValueError(f"'delta' is {delta}; write a small probability, such as 0.00001")
+        self.epsilon, self.epochs, self.norm = epsilon, epochs, norm
+        self.accountant = Accountant(delta)
+        #: the noise multiplier, by the number of steps in an epoch
+        self._multipliers: dict[int, float] = {}
+
+    def state_dict(self) -> dict[str, Any]:
+        return {**super().state_dict(), "accountant": self.accountant.state_dict()}
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        super().load_state_dict(state_dict)
+        self.accountant.load_state_dict(state_dict["accountant"])
+
+    def require_public(self) -> None:
+        self.require(False, f"{self.id} protects its records, and sends nothing but updates with noise")
+
+    def _take_part(self, *args: Any, **kwargs: Any) -> dict[str, Any]:
+        return {**super()._take_part(*args, **kwargs), "epsilon_of_records": self.accountant.epsilon}
+
+    def _train(self, num_epochs: int, options: dict[str, Any], prefix: str) -> dict[str, Any]:
+        model, batches = self.model(), self.dataset()
+        check_model(model)
+        if not (hasattr(batches, "dataset") and getattr(batches, "batch_size", None)):
+            raise TypeError(
+                f"{self.id} draws its own batches; give it the constructor 'data', or a DataLoader"
+            )
+        steps = math.ceil(len(batches.dataset) / batches.batch_size)
+        for hyperparams in islice(self.planner().make_plan(num_epochs, **options), num_epochs):
+            began_s = time.perf_counter()
+            if (multiplier := self._spend(steps)) is None:
+                warn_once(
+                    self.logger, f"{self.id} has spent its epsilon of {self.epsilon:g}, and trains no more"
+                )
+                break
+            self.current_epoch += 1
+            with model.adjusted(**hyperparams):
+                train_privately(model, batches.dataset, steps, self.norm, multiplier)
+            told = {"epsilon": self.accountant.epsilon, "noise_multiplier": multiplier}
+            self.metrics.log(self.current_epoch + 1, **told, seconds=time.perf_counter() - began_s)
+            self.epoch_completed.emit(args={**told, "epoch": self.current_epoch})
+        return {}
+
+    def _spend(self, steps: int) -> float | None:
+        """Count an epoch, and return its noise multiplier. Return None if it would exceed the budget."""
+        if steps not in self._multipliers:
+            total, probability = steps * self.epochs, 1 / steps if steps > 1 else None
+            self._multipliers[steps] = required_multiplier(
+                self.epsilon, self.accountant.delta, total, probability
+            )
+        after = copy.deepcopy(self.accountant)
+        for _ in range(steps):
+            after.add(self._multipliers[steps], ["record"], 1 / steps if steps > 1 else None)
+        if after.epsilon > self.epsilon * (1 + 1e-9):
+            return None
+        self.accountant = after
+        return self._multipliers[steps]

@@ -1,0 +1,1 @@
+"""Boosted trees over tables that stay at their clients."""

@@ -1,0 +1,38 @@
+"""The options of boosted trees. Those that XGBoost has, too, have its names and defaults."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated
+
+__all__ = ["TreeOptions"]
+
+
+@dataclass(frozen=True, kw_only=True)
+class TreeOptions:
+    """The form of the trees. Raises ValueError for an invalid option."""
+
+    max_depth: Annotated[int, "the largest number of splits from the root to a leaf"] = 6
+    learning_rate: Annotated[float, "the factor for the values of each tree"] = 0.3
+    max_bin: Annotated[int, "the largest number of bins for a column of numbers"] = 256
+    min_child_weight: Annotated[float, "the least sum of second derivatives in a leaf"] = 1.0
+    gamma: Annotated[float, "the least gain of a split"] = 0.0
+    reg_lambda: Annotated[float, "the L2 penalty on the values of leaves"] = 1.0
+    reg_alpha: Annotated[float, "the L1 penalty on the values of leaves"] = 0.0
+    subsample: Annotated[float, "the share of the rows that a round uses"] = 1.0
+    colsample_bytree: Annotated[float, "the share of the columns that a round uses"] = 1.0
+    scale_pos_weight: Annotated[float, "the weight of the second of two classes"] = 1.0
+    min_count: Annotated[int, "a category with fewer rows is not named, and counts as missing"] = 5
+    local_rounds: Annotated[int, "with bagging, the rounds of boosting in each answer of a client"] = 1
+
+    def __post_init__(self) -> None:
+        for name, value in vars(self).items():
+            if name in ("subsample", "colsample_bytree"):
+                valid, expected = 0 < value <= 1, "above 0 and at most 1"
+            elif name in ("min_child_weight", "gamma", "reg_lambda", "reg_alpha"):
+                valid, expected = value >= 0, "of at least 0"
+            else:
+                least = int(name == "max_bin")
+                valid, expected = value > least, f"above {least}"
+            if not valid:
+                raise ValueError(f"{name!r} is {value}; write a number {expected}")

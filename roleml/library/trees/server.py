@@ -1,0 +1,218 @@
+"""The server of boosted trees."""
+
+from __future__ import annotations
+
+import time
+import uuid
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from functools import partial
+from typing import Any, Literal
+
+import numpy as np
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.channels import Task
+from roleml.core.role.elements import Element
+from roleml.library.federated.evaluation import mode_of, of_part
+from roleml.library.federated.stopping import Best, Goal, Progress
+from roleml.library.tables.integers import Array, unpack
+from roleml.library.tables.server import TableServer
+from roleml.library.trees.agreement import agree, check_columns
+from roleml.library.trees.forest import Forest
+from roleml.library.trees.growth import Cuts, Growth
+from roleml.library.trees.options import TreeOptions
+from roleml.library.trees.scoring import length_of, possible_scores, scores_of
+from roleml.library.trees.tree import Tree
+
+__all__ = ["TreeServer"]
+
+Scores = list[dict[str, Any]]
+
+
+class TreeServer(TableServer):
+    """The role that grows boosted trees with its clients, which are `TreeClient` roles.
+
+    If a client leaves, the current round begins again without it. It takes part again when it is back.
+    """
+
+    model: Element[Forest] = Element(Forest, default_constructor=Forest)
+
+    def __init__(
+        self,
+        rounds: int = 100,
+        algorithm: Literal["histograms", "bagging"] = "histograms",
+        trees: Mapping[str, Any] | None = None,
+        metric: str = "loss",
+        scores: Sequence[str] = (),
+        patience: int | None = None,
+        seed: int = 0,
+        **options: Any,
+    ) -> None:
+        """
+        Args:
+            rounds: the number of rounds of boosting.
+            algorithm: `histograms` grows the trees of one table with all rows, with a sum for each level.
+                `bagging` adds the mean of the clients' own trees, with one answer in a round. With
+                `deadline_s`, it also waits for clients that are offline.
+            trees: see `TreeOptions`.
+            metric: the metric on the validation parts that chooses the number of rounds.
+            scores: further metrics, such as `auc`.
+            patience: stop after this many rounds without a better `metric`.
+            seed: the seed for samples of rows and columns.
+            options: see `TableServer`.
+        """
+        super().__init__(**options)
+        self.rounds, self.bagging, self.seed = rounds, algorithm == "bagging", seed
+        self.options, self.metric = TreeOptions(**(trees or {})), metric.removeprefix("val_")
+        self.scores = list(dict.fromkeys([self.metric, *scores]))
+        if algorithm not in ("histograms", "bagging"):
+            raise ValueError(f"'algorithm' is {algorithm!r}; for trees, write histograms or bagging")
+        if self.bagging and self.secure:
+            raise ValueError("'algorithm' is bagging, whose trees 'secure-sum' cannot hide; use histograms")
+        if not self.bagging and self.options.local_rounds != 1:
+            raise ValueError("'local_rounds' needs 'algorithm: bagging'")
+        if rounds < 1:
+            raise ValueError(f"'rounds' is {rounds}; write at least 1")
+        if mode_of(self.metric) is None:
+            raise ValueError(f"'metric' is {metric!r}; write one such as loss, accuracy, auc or mae")
+        self.goal = Goal(self.metric, patience)
+        self.waits = self.bagging and self.deadline_s is not None
+        #: the `params` of the best round are its number of trees
+        self._progress, self._forest = Progress(), Forest()
+        self._cuts: Cuts = []
+        self._resumes = False
+        #: the name of this process's training, and the `changes` and the number of trees of the last message
+        self._run, self._sent = "", (-1, 0)
+        self._checked: set[RoleInstanceID] = set()
+        #: the clients of the last round
+        self._participants: list[RoleInstanceID] = []
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return all trees, also those after the best round, and the bins."""
+        return {
+            "progress": self._progress.to_state(),
+            "forest": self._forest.state_dict(),
+            "cuts": self._cuts,
+        }
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        self._progress, self._cuts = Progress.of_state(state_dict["progress"]), state_dict["cuts"]
+        self._forest.load_state_dict(state_dict["forest"])
+        self._resumes = bool(self._forest.trees)
+
+    def check_scores(self, *, classes: bool) -> None:
+        """Raise ValueError if a metric does not fit a classification, or else a regression."""
+        possible = possible_scores(classes=classes)
+        for name in (name for name in self.scores if name not in possible):
+            option = "'metric' is" if name == self.metric else "'scores' has"
+            raise ValueError(f"{option} {name!r}; for this target, choose from {', '.join(possible)}")
+
+    @Task(expand=True)
+    def run(self, _: RoleInstanceID) -> dict[str, Any]:
+        """Grow the trees, and keep those up to the best `round`. Return its metrics, and those of the test."""
+        with self.running():
+            if not self._resumes:
+                self.completely(self._begin)
+            self._run, self._resumes, self._participants = uuid.uuid4().hex, False, []
+            self.metrics.log(self._progress.rounds_done, steps=self.rounds, participants=[])
+            self._rounds()
+            done = self._progress.rounds_done
+            best = self._progress.best or Best(done - 1, 0, {}, len(self._forest.trees))
+            model = self.model()
+            model.problem, model.trees = self._forest.problem, self._forest.trees[: best.params]
+            tested = of_part("test", self.completely(partial(self._score, "test", [best.params]))[0])
+            self.metrics.log(done, **tested, chosen_step=best.round + 1)
+            return {**of_part("validation", best.metrics), **tested, "round": best.round}
+
+    def _begin(self) -> None:
+        problem = agree(self, self.options, directly=self.bagging)
+        self.check_scores(classes=bool(problem.classes))
+        self._cuts = (
+            [] if self.bagging else problem.cuts(partial(self.total, part="train"), self.options.max_bin)
+        )
+        self._progress, self._forest, self._checked = Progress(), Forest(problem), set(self.members)
+
+    def _rounds(self) -> None:
+        """Validate the trees so far, and add more. With bagging, one answer of a client serves both."""
+        progress, trees = self._progress, self._forest.trees
+        began_s, nbytes = time.perf_counter(), self.nbytes
+        while True:
+            participants, complete = self._participants, progress.rounds_done >= self.rounds
+            sizes = [len(trees), *([progress.best.params] if progress.best else [])]
+            if self.bagging and not complete:
+                scores, new = self.completely(partial(self._bag, sizes))
+            else:
+                scores, new = self.completely(partial(self._score, "validation", sizes)) if trees else [], []
+            if trees:
+                self._judge(*scores)
+                cost = {"seconds": time.perf_counter() - began_s, "bytes": self.nbytes - nbytes}
+                measured = {**of_part("validation", scores[0]), "participants": list(map(str, participants))}
+                self.metrics.log(progress.rounds_done, **measured, **cost)
+                began_s, nbytes = time.perf_counter(), self.nbytes
+            if complete or self.goal.reached(progress):
+                return
+            trees += new or self.completely(self._boost)
+            progress.rounds_done += 1
+            self.save_checkpoint()
+
+    def _judge(self, now: dict[str, Any], best: dict[str, Any] | None = None) -> None:
+        """Compare with the best round on the same rows, as other clients may have validated that round."""
+        if best and self._progress.best and not np.isnan(best[self.metric]):
+            self._progress.best.value, self._progress.best.metrics = best[self.metric], best
+        if now:
+            self.goal.record(self._progress, now, len(self._forest.trees))
+
+    def _score(self, part: str, sizes: Sequence[int]) -> Scores:
+        """Return the metrics of the first trees, for each of these numbers of trees."""
+        length = len(sizes) * length_of(self._forest.problem, self.scores)
+        return self._read(
+            self.total("scores", length, news=self._news(), tests={part: sizes}, names=self.scores)
+        )
+
+    def _read(self, row: Array) -> Scores:
+        problem = self._forest.problem
+        return [
+            scores_of(problem, each, self.scores) for each in row.reshape(-1, length_of(problem, self.scores))
+        ]
+
+    def _boost(self) -> list[Tree]:
+        def ask(trees: list[Tree], nodes: list[list[int]], length: int) -> Array:
+            growing = [vars(tree) for tree in trees]
+            return self.total("histograms", length, news=self._news(), trees=growing, nodes=nodes)
+
+        problem, self._participants = self._forest.problem, self.members
+        growth = Growth(self._cuts, self.options, problem.scale)
+        return growth.grow(problem.outputs, [self.seed, self._progress.rounds_done], ask)
+
+    def _bag(self, sizes: Sequence[int]) -> tuple[Scores, list[Tree]]:
+        problem = self._forest.problem
+
+        def read(answer: Any) -> tuple[int, Array, list[Tree]]:
+            match answer:
+                case [int(rows), row, [*own]] if (
+                    rows >= 0 and len(own) == problem.outputs * self.options.local_rounds
+                ):
+                    trees = [Tree.checked(each, len(problem.inputs)) for each in own]
+                    return rows, unpack(row, len(sizes) * length_of(problem, self.scores)), trees
+            raise ValueError("the answer lacks the number of rows, the scores or the trees")
+
+        payloads = {"news": self._news(), "tests": {"validation": sizes}, "names": self.scores}
+        answers = self.each("grow", payloads, read, some=True)
+        self._participants, total = list(answers), sum(rows for rows, _, _ in answers.values())
+        trees = [tree.scaled(rows / max(total, 1)) for rows, _, own in answers.values() for tree in own]
+        return self._read(np.sum([row for _, row, _ in answers.values()], axis=0)), trees
+
+    def _news(self) -> dict[str, Any]:
+        """Return the trees that a member may lack. Clients that are waited for may have been restarted."""
+        if not self._checked.issuperset(self.members):
+            check_columns(self, self._forest.problem)
+            self._checked.update(self.members)
+        trees = self._forest.trees
+        since = self._sent[1] if self._sent[0] == self.changes and not self.waits else 0
+        self._sent = self.changes, len(trees)
+        news = {"run": self._run, "since": since, "trees": [vars(tree) for tree in trees[since:]]}
+        if since:
+            return news
+        settings = {"options": asdict(self.options), "seed": self.seed, "cuts": self._cuts}
+        return {**news, **settings, "problem": vars(self._forest.problem)}

@@ -1,0 +1,1 @@
+"""The result of a study as a table, a page and files."""
