@@ -19,6 +19,11 @@ SHORT_NAMES: dict[str, str] = {
     "gradients": "roleml.library.trainers.gradient.GradientsTrainer",
     "script": "roleml.library.scripts.roles.ScriptTrainer",
     "script-coordinator": "roleml.library.scripts.roles.ScriptCoordinator",
+    "record-trainer": "roleml.library.trainers.records.RecordTrainer",
+    "statistics-server": "roleml.library.statistics.roles.StatisticsServer",
+    "statistics-client": "roleml.library.statistics.roles.StatisticsClient",
+    "tree-server": "roleml.library.trees.server.TreeServer",
+    "tree-client": "roleml.library.trees.client.TreeClient",
     # mergers
     "average": "roleml.library.mergers.numpy.ArrayDictAverager",
     "weighted-average": "roleml.library.mergers.numpy.WeightedArrayDictAverager",
@@ -26,11 +31,14 @@ SHORT_NAMES: dict[str, str] = {
     "trimmed-mean": "roleml.library.mergers.robust.TrimmedMean",
     # models
     "mlp": "roleml.library.models.sklearn.MLPClassifierModel",
+    "trees": "roleml.library.trees.forest.Forest",
     "lenet5": "roleml.library.models.zoo.lenet_5.LeNet5Model",
     "torch-module": "roleml.library.models.torch.wrapped.ModuleModel",
     "pretrained": "roleml.library.models.torch.pretrained.PretrainedModel",
     "estimator": "roleml.library.models.estimators.EstimatorModel",
     "safetensors": "roleml.library.models.saving.write_safetensors",
+    # a table for statistics and trees
+    "columns": "roleml.library.tables.table.read_columns",
     # data in batches
     "data": "roleml.library.data.data.batches",
     "table": "roleml.library.data.data.table",

@@ -95,7 +95,8 @@ def check_config(
 def _in_short(problem: Problem, short: Mapping[str, Any], marks: Marks | None) -> Problem:
     if marks is not None and problem.path in marks:
         return problem
-    path = (options.FEDERATED, *(key for key in problem.path[-1:] if key in short[options.FEDERATED]))
+    name = options.form_of(short).name
+    path = (name, *(key for key in problem.path[-1:] if key in short[name]))
     return replace(problem, path=path, mark=marks and marks.key(path))
 
 

@@ -177,9 +177,9 @@ def _introduce(experiment: Experiment, arguments: argparse.Namespace) -> Overvie
     """Check an experiment in the short form, and print what was understood."""
     if experiment.short is None:
         return None
-    from roleml.federated.overview import Overview
+    from roleml.federated.tables import overview_of
 
-    overview = Overview(experiment, arguments.output)
+    overview = overview_of(experiment, arguments.output)
     if not arguments.quiet:
         print(overview.understood, file=sys.stderr if arguments.json else sys.stdout, flush=True)
     return overview

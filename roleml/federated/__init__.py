@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from roleml.federated.training import Trained, train
+from roleml.federated.training import Trained, statistics, train
 from roleml.library.federated.algorithm import Algorithm
 from roleml.library.scripts.loop import client, rounds
+from roleml.runs.statistics.result import Statistics
 
-__all__ = ["Algorithm", "Trained", "client", "rounds", "train"]
+__all__ = ["Algorithm", "Statistics", "Trained", "client", "rounds", "statistics", "train"]

@@ -22,7 +22,7 @@ from roleml.library.models.parameters import size_of
 from roleml.library.short_form.expansion import planning
 from roleml.library.short_form.methods import takes_optimizer
 from roleml.library.short_form.models import made
-from roleml.library.short_form.options import FEDERATED
+from roleml.library.short_form.options import form_of
 from roleml.library.updates.pipeline import read_steps
 from roleml.runs.folder import PAGE, RUNS
 from roleml.shared.named import UNSAVED
@@ -31,7 +31,7 @@ from roleml.shared.suggestions import did_you_mean
 from roleml.shared.units import counted, size
 from roleml.simulation import Experiment, Outcome
 
-__all__ = ["Overview", "rounds_of"]
+__all__ = ["Line", "Overview", "as_table", "rounds_of"]
 
 Line = tuple[str, str]
 
@@ -56,30 +56,32 @@ class Overview:
         self._output, self._resumable = output, "checkpoint" in experiment.actor
         self._warnings = [each.text for each in findings.warnings]
         self._changed = list(experiment.short.get("roles") or ())
-        section = {**experiment.short[FEDERATED], "seed": experiment.seed}
-        with planning({FEDERATED: section}, folder, marks) as self.plan:
-            element = self._coordinator["impl"]["model"]
-            self.model = made(element)
-            """A model like that of the server."""
-            start, data = self.plan.options.start_from, self.plan.data
-            if start is not None:
-                file = model_file(self.plan.located(start))
-                if output is not None and file.parent.resolve() == output.resolve():
-                    raise ValueError(
-                        "'start_from' is the run that this one would replace; use another output"
-                    )
-                load_params(self.model, file)
-            if self.plan.options.model is not None:
-                self._try_model()
-            if (
-                data is not None
-                and data.schema.task == "text"
-                and data.size("test")
-                and self.plan.options.model
-            ):
-                self.before = self.model.test(data.batches("test"))
-            self.understood = _table(self._understood(element))
+        name = form_of(experiment.short).name
+        section = {**experiment.short[name], "seed": experiment.seed}
+        with planning({name: section}, folder, marks) as self.plan:
+            self._make_model()
+            self.understood = as_table(self._understood())
             """The data, the clients, the model and the rounds, as a text."""
+
+    def trained(self, folder: Path) -> Any:
+        """Return the model that a run has saved in its folder."""
+        load_params(self.model, model_file(folder))
+        return self.model
+
+    def _make_model(self) -> None:
+        element, output = self._coordinator["impl"]["model"], self._output
+        self.model = made(element)
+        """A model like that of the server."""
+        start, data = self.plan.options.start_from, self.plan.data
+        if start is not None:
+            file = model_file(self.plan.located(start))
+            if output is not None and file.parent.resolve() == output.resolve():
+                raise ValueError("'start_from' is the run that this one would replace; use another output")
+            load_params(self.model, file)
+        if self.plan.options.model is not None:
+            self._try_model()
+        if data is not None and data.schema.task == "text" and data.size("test") and self.plan.options.model:
+            self.before = self.model.test(data.batches("test"))
 
     def _try_model(self) -> None:
         """Raise ValueError for mistakes that only the model itself reveals."""
@@ -92,7 +94,14 @@ class Overview:
             if (name := plain_name(metric).partition(".")[0]) not in known:
                 raise ValueError(f"'metric' is {metric}, which is not measured{did_you_mean(name, known)}")
 
-    def _understood(self, element: Mapping[str, Any]) -> Iterator[Line]:
+    def _understood(self) -> Iterator[Line]:
+        yield from self._of_data()
+        yield from self._of_method()
+        if self._changed:
+            yield "note", f"'roles' changes {' and '.join(self._changed)}; 'roleml show' prints the result"
+        yield from (("warning", text) for text in self._warnings)
+
+    def _of_data(self) -> Iterator[Line]:
         plan, options = self.plan, self.plan.options
         (_, first), *others = (
             plan.data.describe() if plan.data else [("", f"{plan.clients}, with their own data")]
@@ -102,6 +111,9 @@ class Overview:
             first,
         )
         yield from others
+
+    def _of_method(self) -> Iterator[Line]:
+        plan, options, element = self.plan, self.plan.options, self._coordinator["impl"]["model"]
         if options.script:
             yield options.script, "runs in a process for each client"
         if options.model:
@@ -117,11 +129,14 @@ class Overview:
         yield "rounds", ", ".join(parts) + (f"; {metric} chooses the model" if metric else "")
         if steps := self._options.get("updates"):
             yield "updates", ", ".join(map(str, read_steps(steps)))
-        if options.epsilon and plan.clients < 100:
+        if options.of == "records":
+            yield "privacy", f"epsilon {options.epsilon:g} for each record of the training part, by DP-SGD"
+            yield (
+                "note",
+                "without noise: the validation and test parts, and the scales and categories of the data",
+            )
+        elif options.epsilon and plan.clients < 100:
             yield "note", "the noise hides a whole client; with fewer than 100 of them, models learn little"
-        if self._changed:
-            yield "note", f"'roles' changes {' and '.join(self._changed)}; 'roleml show' prints the result"
-        yield from (("warning", text) for text in self._warnings)
 
     def _of_model(self, element: Mapping[str, Any]) -> Iterator[str]:
         options, params = self.plan.options, self.model.get_params()
@@ -147,7 +162,7 @@ class Overview:
 
     def summary(self, outcome: Outcome, command: str | None = None) -> str:
         """Return the result, its cost, and the next steps. `command` repeats the run; Python has none."""
-        return _table([*self._results(outcome), *self._next_steps(outcome, command)])
+        return as_table([*self._results(outcome), *self._next_steps(outcome, command)])
 
     def _results(self, outcome: Outcome) -> Iterator[Line]:
         result = outcome.result if isinstance(outcome.result, Mapping) else {}
@@ -176,6 +191,9 @@ class Overview:
             yield "clients", f"{plain_name(name)} on their own data: {ends}"
         if "epsilon" in result:
             yield "privacy", f"epsilon {result['epsilon']:.3g} is spent"
+        yield from self._cost(outcome)
+
+    def _cost(self, outcome: Outcome) -> Iterator[Line]:
         yield "cost", f"{size(outcome.bytes_sent)} sent, {outcome.seconds:.1f} s"
         yield from (("warning", text) for text in outcome.warnings[:5])
 
@@ -186,7 +204,7 @@ class Overview:
         yield "report", os.path.join(folder, PAGE)
         saved = str(self._coordinator["impl"]["model"].get("serializer_destination"))
         yield "model", (saved := saved.replace("$run", folder))
-        more: dict[str, Any] = {"resume": True, "rounds": 2 * options.rounds}
+        more: dict[str, Any] = {"resume": True, "rounds": 2 * self._options["rounds"]}
         if not self._resumable:
             more = {"start_from": saved, **({"output": f"{folder}-more"} if self._output else {})}
         if not options.epsilon:  # more rounds would exceed the budget
@@ -235,7 +253,8 @@ def _number(value: float) -> str:
     return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.3f}" if abs(value) >= 0.01 else f"{value:.3g}"
 
 
-def _table(lines: Iterable[Line]) -> str:
+def as_table(lines: Iterable[Line]) -> str:
+    """Return lines with their labels in a column."""
     rows = [
         (os.path.basename(label.rstrip("/")) if len(label) > 20 else label, text) for label, text in lines
     ]

@@ -5,21 +5,25 @@ from __future__ import annotations
 import inspect
 import os
 import sys
+from collections.abc import Callable
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+from roleml.core.builders.value_types import Record
 from roleml.federated.overview import Overview, rounds_of
-from roleml.library.models.files import load_params, model_file
+from roleml.federated.tables import overview_of
 from roleml.library.recorder.progress import PlainDisplay
-from roleml.library.short_form.options import FEDERATED, TRAINING
+from roleml.library.short_form.options import STUDY, TRAINING
+from roleml.library.trees.forest import Forest
 from roleml.runs.report.page import write
+from roleml.runs.statistics.result import Statistics
 from roleml.shared.named import as_named, as_plain
 from roleml.simulation import Experiment, Outcome, run
 from roleml.simulation.notebook import in_notebook
 from roleml.simulation.recorded_runs import begin_run
 
-__all__ = ["Trained", "experiment_of", "train"]
+__all__ = ["Trained", "experiment_of", "statistics", "train"]
 
 #: the options whose values may be samples
 _SOURCES = ("data", "test", "validation")
@@ -40,8 +44,7 @@ class Trained:
         """The metrics of a language model on the test part, before the training."""
         self.data = overview.plan.data
         """The data, with their `schema`. `data.encode` converts new samples for the model."""
-        self._summary, self._model = overview.summary(outcome), overview.model
-        load_params(self._model, model_file(self.folder))
+        self._summary, self._model = overview.summary(outcome), overview.trained(self.folder)
 
     @cached_property
     def model(self) -> Any:
@@ -50,6 +53,8 @@ class Trained:
 
     def predict(self, samples: Any) -> list[Any]:
         """Return the names of the classes, or the numbers, for new rows, image files, arrays or texts."""
+        if isinstance(self._model, Forest):
+            return list(map(str if self._model.classes else float, self._model.predict(samples)))
         if self.data is None or self.data.schema.task == "text" or not hasattr(self._model, "scores"):
             raise TypeError("this run predicts neither classes nor numbers; use its 'model'")
         schema, step = self.data.schema, self.data.options.batch_size
@@ -91,9 +96,31 @@ def train(
         output: the folder of the run; by default a new one in `runs/`.
         quiet: print only warnings.
     """
-    experiment = experiment_of(model=model, data=data, **options)
+    return Trained(*_carry_out(experiment_of(model=model, data=data, **options), output, quiet))
+
+
+def statistics(
+    data: Any, *, output: str | os.PathLike[str] | None = None, quiet: bool = False, **options: Any
+) -> Statistics:
+    """Describe each column of the tables of simulated clients, and find the clients that differ.
+
+    Raises:
+        ConfigError: an option is invalid, or the data are not a table. Nothing has run.
+
+    Args:
+        output: the folder of the run; by default a new one in `runs/`.
+        quiet: print only warnings.
+    """
+    _, outcome = _carry_out(experiment_of(STUDY, data=data, **options), output, quiet)
+    assert outcome.run is not None
+    return Statistics(outcome.result["statistics"], outcome.run.folder)
+
+
+def _carry_out(
+    experiment: Experiment, output: str | os.PathLike[str] | None, quiet: bool
+) -> tuple[Overview, Outcome]:
     folder = None if output is None else Path(output)
-    overview = Overview(experiment, folder)
+    overview = overview_of(experiment, folder)
 
     def say(text: object) -> None:
         if not quiet:
@@ -108,12 +135,11 @@ def train(
         outcome = run(experiment.quieter() if display else experiment, record=record, on_progress=display)
     finally:
         write(record.folder)
-    trained = Trained(overview, outcome)
-    say(trained)
-    return trained
+    say(overview.summary(outcome))
+    return overview, outcome
 
 
-def experiment_of(**options: Any) -> Experiment:
+def experiment_of(form: Record = TRAINING, /, **options: Any) -> Experiment:
     """Return the experiment for some options, as if a file in the current folder had them."""
     section = {
         name: as_named(value) if name in _SOURCES and not _is_plain(value) else as_plain(value)
@@ -121,7 +147,8 @@ def experiment_of(**options: Any) -> Experiment:
         if value is not None
     }
     names = (Path(each).stem for each in (section.get("data"), section.get("script")) if type(each) is str)
-    return Experiment(Path(f"{next(names, '') or 'train'}.yaml").absolute(), {FEDERATED: section})
+    name = STUDY.name if form is STUDY else next(names, "") or "train"
+    return Experiment(Path(f"{name}.yaml").absolute(), {form.name: section})
 
 
 def _is_plain(source: Any) -> bool:
@@ -132,16 +159,17 @@ def _is_plain(source: Any) -> bool:
     return isinstance(source, str | os.PathLike | int | float)
 
 
-def _document_options() -> None:
-    """Show the options in `help(train)`, and to the completion of notebooks."""
-    signature = inspect.signature(train)
+def _document_options(function: Callable[..., Any], form: Record) -> None:
+    """Show the options in `help(function)`, and to the completion of notebooks."""
+    signature = inspect.signature(function)
     parameters = list(signature.parameters.values())[:-1]
-    for name, field in TRAINING.fields.items():
+    for name, field in form.fields.items():
         if name not in signature.parameters:
             parameters.append(inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=field.default))
-    vars(train)["__signature__"] = signature.replace(parameters=parameters)
-    lines = (f"    {name}: {field.description}." for name, field in TRAINING.fields.items())
-    train.__doc__ = "\n".join([inspect.getdoc(train) or "", *lines])
+    vars(function)["__signature__"] = signature.replace(parameters=parameters)
+    lines = (f"    {name}: {field.description}." for name, field in form.fields.items())
+    function.__doc__ = "\n".join([inspect.getdoc(function) or "", *lines])
 
 
-_document_options()
+_document_options(train, TRAINING)
+_document_options(statistics, STUDY)

@@ -25,7 +25,7 @@ from roleml.library.conductor.deployment import members_of
 from roleml.library.conductor.expansion import expand
 from roleml.library.conductor.helpers import one_by_one
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
-from roleml.library.short_form.options import FEDERATED, TRAINING, is_short
+from roleml.library.short_form.options import form_of, is_short
 from roleml.runs.settings import with_settings
 from roleml.simulation.devices import check_devices
 from roleml.simulation.keys import (
@@ -217,12 +217,12 @@ class Experiment:
 
     def _with_settings(self, settings: Mapping[str, Any]) -> Experiment:
         """Change the options of the short form first. After other settings, that form no longer holds."""
-        changed, rest = self, dict(settings)
-        names = {name: name.removeprefix(f"{FEDERATED}.") for name in settings} if self.short else {}
-        own = {short: rest.pop(name) for name, short in names.items() if short in TRAINING.fields}
+        changed, rest, form = self, dict(settings), form_of(self.short or {})
+        names = {name: name.removeprefix(f"{form.name}.") for name in settings} if self.short else {}
+        own = {short: rest.pop(name) for name, short in names.items() if short in form.fields}
         if own and self.short:
             section = {key: value for key, value in self._section.items() if key not in own}
-            config = {**self.short, FEDERATED: {**self.short[FEDERATED], **own}, "experiment": section}
+            config = {**self.short, form.name: {**self.short[form.name], **own}, "experiment": section}
             changed = replace(self, config=config)
         return replace(changed, config=with_settings(changed, rest), short=None) if rest else changed
 

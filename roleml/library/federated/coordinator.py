@@ -300,6 +300,8 @@ class FLCoordinator(Role):
                 break
             self._round(this, f"{progress.run}/{progress.rounds_done}")
             self._measuring.compare_schemas(this.answers, self.logger)
+            if progress.add_epsilons([*this.answers.values(), *this.late_answers.values()]):
+                this.cohort.metrics.setdefault("epsilon", progress.epsilon)
             self._test(this)
             progress.add(this.seconds, this.nbytes, this.measured if self.algorithm.partial else this.result)
             progress.clients_validate |= self._measuring.clients_validate
@@ -332,6 +334,7 @@ class FLCoordinator(Role):
         # all rounds have cost privacy, also those after the best one
         last = progress.result or {}
         spent = {"epsilon": last["epsilon"]} if self.updates.private and "epsilon" in last else {}
+        spent = {"epsilon": progress.epsilon, **spent} if progress.epsilon else spent
         return {**progress.best.metrics, **spent, "round": progress.best.round}
 
     def _round(self, this: Round, key: str) -> None:

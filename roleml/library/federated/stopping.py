@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import math
 import uuid
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -53,6 +53,14 @@ class Progress:
     last_test: int | None = None
     #: True if clients have measured the model on a part for validation
     clients_validate: bool = False
+    #: the largest epsilon that a client has reported for its records
+    epsilon: float = 0.0
+
+    def add_epsilons(self, answers: Iterable[Mapping[str, Any]]) -> float:
+        """Count the privacy that clients report as spent, and return `epsilon`: see `RecordTrainer`."""
+        reported = (answer.get("epsilon_of_records") for answer in answers)
+        self.epsilon = max([self.epsilon, *(each for each in reported if isinstance(each, float))])
+        return self.epsilon
 
     def add(self, seconds: float, nbytes: int, result: dict[str, Any] | None) -> None:
         """Count a completed round."""

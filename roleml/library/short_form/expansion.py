@@ -17,10 +17,11 @@ from roleml.library.federated.evaluation import CLIENTS, plain_name
 from roleml.library.federated.scores import SCORES
 from roleml.library.models.files import model_file
 from roleml.library.short_form.changes import changed
-from roleml.library.short_form.methods import Method, method_of, steps_of, takes_optimizer
+from roleml.library.short_form.methods import Method, method_of, record_options, steps_of, takes_optimizer
 from roleml.library.short_form.models import model_of
-from roleml.library.short_form.options import FEDERATED, TRAINING, is_short
+from roleml.library.short_form.options import STUDY, form_of, is_short
 from roleml.library.short_form.plan import Plan
+from roleml.library.short_form.tables import table_roles, uses_columns
 from roleml.library.updates.pipeline import Pipeline
 from roleml.shared.importing import as_definition, importing_from
 
@@ -48,14 +49,14 @@ def complete(config: Any, folder: Path, marks: Marks | None = None, *, schema: C
     with planning(config, folder, marks, schema=schema) as plan:
         template = {
             "profiles": [{"name": "client", "count": plan.clients}, {"name": "server"}],
-            "roles": _roles(plan),
+            "roles": table_roles(plan) if uses_columns(config) else _roles(plan),
             "relationship_rules": {
                 "server": {"client": "client.*/trainer"},
                 "conductor": {"coordinator": "server"},
             },
             "experiment": _experiment(plan),
         }
-        return changed(template, {key: value for key, value in config.items() if key != FEDERATED})
+        return changed(template, {key: value for key, value in config.items() if key != form_of(config).name})
 
 
 @contextmanager
@@ -63,12 +64,12 @@ def planning(
     config: Mapping[str, Any], folder: Path, marks: Marks | None = None, *, schema: Config | None = None
 ) -> Iterator[Plan]:
     """Provide the plan of a short form. Its errors become a ConfigError, at the option that they name."""
-    problems = Problems(marks)
-    TRAINING.check(config[FEDERATED], (FEDERATED,), problems)
+    problems, form = Problems(marks), form_of(config)
+    form.check(config[form.name], (form.name,), problems)
     problems.raise_if_any()
     try:
         with importing_from([folder]):
-            yield Plan(config[FEDERATED], folder, schema)
+            yield Plan(config[form.name], folder, schema, is_study=form is STUDY)
     except ConfigError:
         raise
     except (ValueError, TypeError, OSError, ImportError, AttributeError, NameError, SyntaxError) as error:
@@ -76,7 +77,7 @@ def planning(
         own = [place for place, _ in places_in_code(error) if "site-packages" not in place]
         if isinstance(error, ModuleNotFoundError) and error.name in ("peft", "transformers"):
             text = "a pretrained model needs peft and transformers; install RoleML with the extra 'lora'"
-        path = (FEDERATED, named[1]) if named and named[1] in config[FEDERATED] else (FEDERATED,)
+        path = (form.name, named[1]) if named and named[1] in config[form.name] else (form.name,)
         problems.add(path, f"{text} (at {own[-1]})" if own else text, cause=error)
         problems.raise_if_any()
 
@@ -91,8 +92,12 @@ def _roles(plan: Plan) -> Config:
         plan.refuse({"lr", "optimizer"}, "unless 'fit' has the parameter 'optimizer'")
     model = None if options.script and options.model is None else model_of(plan)
     trainer = _script(plan) if options.script else _trainer(plan, copy.deepcopy(model))
+    if options.of == "records":
+        trainer |= {"class": "record-trainer", "options": record_options(plan, method, model)}
+    if method.own:
+        trainer["options"] = {**trainer.get("options", {}), "algorithms": [method.own]}
     return {
-        "client.*": {"trainer": trainer | ({"options": {"algorithms": [method.own]}} if method.own else {})},
+        "client.*": {"trainer": trainer},
         "server": {
             "client-selector": "random-selector",
             "configurator": {"class": "configurator", "options": {"num_epochs": options.epochs}},
@@ -154,7 +159,9 @@ def _coordinator(plan: Plan, method: Method, model: Config | None) -> Config:
 def _choice(plan: Plan, method: Method, updates: Pipeline, model: type) -> Config:
     """Return the coordinator's options that say who tests the model, and which round is the best."""
     options, algorithm = plan.options, make_algorithm(method.algorithm)
-    may_ask = not (updates.private or options.script) and (plan.has("validation") or plan.has("test"))
+    may_ask = not (updates.private or options.epsilon or options.script) and (
+        plan.has("validation") or plan.has("test")
+    )
     # only the clients have a personal model
     at_clients = plan.data is None or algorithm.partial or algorithm.spec["type"] == "ditto"
     metric: str | None = options.metric or ("accuracy" if plan.schema.task == "classification" else "loss")

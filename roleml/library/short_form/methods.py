@@ -8,13 +8,14 @@ from typing import Any, NamedTuple
 
 from roleml.library.federated.algorithm import ALGORITHMS, make_algorithm
 from roleml.library.mergers.server import OPTIMIZERS, make_optimizer
+from roleml.library.short_form.models import made
 from roleml.library.short_form.plan import Plan
 from roleml.library.updates.pipeline import STEPS, read_steps
 from roleml.library.updates.step import Stage
 from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["UPDATES", "Method", "method_of", "steps_of", "takes_optimizer"]
+__all__ = ["UPDATES", "Method", "method_of", "record_options", "steps_of", "takes_optimizer"]
 
 UPDATES: dict[str, list[Any]] = {
     "small": [{"top-k": {"share": 0.1}}, "int8"],
@@ -80,15 +81,39 @@ def steps_of(plan: Plan) -> list[Any]:
             raise ValueError(f"'updates' has {step!r}, which is unknown{hint}")
         if step is not None:
             steps += UPDATES.get(step, [step]) if isinstance(step, str) else [step]
-    if options.clip or (options.epsilon and Stage.CLIP not in map(_stage, steps)):
+    if options.of not in ("clients", "records"):
+        raise ValueError(f"'of' is {options.of!r}; write clients or records")
+    of_clients = options.of == "clients"  # else the trainers clip and add the noise
+    if of_clients and (options.clip or (options.epsilon and Stage.CLIP not in map(_stage, steps))):
         steps.append({"clip": {"norm": options.clip or 1.0}})
-    if options.epsilon:
+    if options.epsilon and of_clients:
         steps.append({"noise": {"epsilon": options.epsilon, "delta": options.delta}})
-    else:
-        plan.refuse({"delta"}, "without 'epsilon'")
+    elif not options.epsilon:
+        plan.refuse({"delta", "of"}, "without 'epsilon'")
     if steps and Stage.CHANGE not in map(_stage, steps):
         steps.append("delta")
     return sorted(steps, key=_stage)
+
+
+def record_options(plan: Plan, method: Method, model: Mapping[str, Any] | None) -> dict[str, Any]:
+    """Return the options of trainers that protect single records. Raises ValueError if they cannot."""
+    options, algorithm = plan.options, make_algorithm(method.algorithm)
+    if options.epsilon is None:
+        raise ValueError("'of' needs a budget; add 'epsilon: 8'")
+    if options.script or options.fit or model is None or model["class"] in ("pretrained", "estimator", "mlp"):
+        raise ValueError(
+            "'of' is records, which needs a torch module as 'model', and neither 'fit' nor 'script'"
+        )
+    if algorithm.partial or algorithm.spec["type"] == "ditto" or method.own:
+        raise ValueError(
+            "'algorithm' may use records outside of the protected training; try fedavg or fedprox"
+        )
+    plan.refuse({"shuffle", "drop_last", "prefetch"}, "with 'of: records', which draws each batch at random")
+    from roleml.library.trainers.dp_sgd import check_model  # needs torch
+
+    check_model(made(model))
+    epochs = options.rounds * options.epochs
+    return {"epsilon": options.epsilon, "delta": options.delta, "epochs": epochs, "norm": options.clip or 1.0}
 
 
 def _stage(step: Any) -> Stage:

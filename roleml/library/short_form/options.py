@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
-from roleml.core.builders.value_types import Field, Integer, Number, Record
-from roleml.library.data.options import DataOptions
+from roleml.core.builders.value_types import Field, Flag, Integer, Number, Record
+from roleml.library.data.options import BatchOptions, DataOptions
+from roleml.library.statistics.options import StatisticsOptions
 
-__all__ = ["DATA_KEYS", "FEDERATED", "TRAINING", "Training", "is_short"]
+__all__ = ["DATA_KEYS", "FEDERATED", "STUDY", "TRAINING", "Training", "form_of", "is_short"]
 
 #: the name of the section
 FEDERATED = "federated"
@@ -23,18 +24,19 @@ class Training(DataOptions):
     model: Annotated[
         Any,
         "a torch module or scikit-learn estimator, its class or dotted name; a pretrained model, as its name "
-        "at Hugging Face or its folder; or 'mlp'",
+        "at Hugging Face or its folder; 'trees' for boosted trees; or 'mlp'",
     ] = None
     data: Annotated[
         Any, "a folder or file, 'digits', 'mnist', an object, or a list or function with each client's data"
     ] = None
     model_args: Annotated[
         Mapping[str, Any] | None,
-        "arguments of the model's class; for a pretrained model: rank, layers, max_tokens, dtype",
+        "arguments of the model's class; for a pretrained model: rank, layers, max_tokens, dtype; for "
+        "trees: max_depth and others",
     ] = None
     start_from: Annotated[str | None, "the folder of an earlier run, whose model is trained further"] = None
 
-    rounds: Annotated[int, Field(Integer(1), "the number of rounds")] = 10
+    rounds: Annotated[int, Field(Integer(1), "the number of rounds; 100 for trees")] = 10
     per_round: Annotated[
         int | float | None,
         Field(_POSITIVE, "the number of clients in a round, or a share such as 0.1; by default all"),
@@ -62,15 +64,24 @@ class Training(DataOptions):
     algorithm: Annotated[
         Any,
         "fedavg, fedprox, scaffold, fednova, fedbn, ditto, fedadam, fedyogi, fedadagrad, fedavgm, median, "
-        "trimmed-mean, a subclass of Algorithm, or {type: fedprox, options: {mu: 0.1}}",
+        "trimmed-mean, a subclass of Algorithm, or {type: fedprox, options: {mu: 0.1}}; for trees: "
+        "histograms or bagging",
     ] = "fedavg"
     updates: Annotated[Any, "small, tiny, a step for updates such as int8, or a list of them"] = None
     epsilon: Annotated[float | None, Field(_POSITIVE, "the budget of differential privacy for the run")] = (
         None
     )
+    of: Annotated[
+        Literal["clients", "records"],
+        "whom 'epsilon' protects: whole clients, or single records such as patients",
+    ] = "clients"
     delta: Annotated[float, Field(_POSITIVE, "the probability that 'epsilon' does not hold")] = 1e-5
     clip: Annotated[
-        float | None, Field(_POSITIVE, "the largest norm of an update; with 'epsilon', 1 by default")
+        float | None,
+        Field(
+            _POSITIVE,
+            "the largest norm of an update, or of a record's gradient; with 'epsilon', 1 by default",
+        ),
     ] = None
 
     metric: Annotated[
@@ -102,6 +113,48 @@ def _record() -> Record:
 TRAINING = _record()
 
 
+def _study() -> Record:
+    record = Record.of(StatisticsOptions, "statistics", "a study")
+    unused = {
+        "test",
+        "validation",
+        "schema",
+        "text",
+        "files",
+        "size",
+        "grey",
+        "pixel_range",
+        "keep",
+        "normalize",
+    }
+    unused |= {each.name for each in fields(BatchOptions)}
+    changed = {
+        "data": "a table, a folder or list with one for each client, or an object",
+        "updates": "secure-sum, which hides each client's part of the sums",
+        "columns": "the columns to describe; by default all but texts and identifiers",
+        "target": "the column by which 'alpha' divides the rows",
+    }
+    shared = {
+        name: replace(each, description=changed.get(name, each.description))
+        for name, each in TRAINING.fields.items()
+        if name in {*changed, "seed", "workers", *DATA_KEYS} - unused
+    }
+    consent = {
+        "each": Field(Flag(), "simulated clients show their own figures; the default, except in secure sums"),
+        "extremes": Field(Flag(), "simulated clients show their smallest and largest values"),
+    }
+    return replace(record, fields={"data": shared["data"], **record.fields, **consent, **shared})
+
+
+STUDY = _study()
+"""The options of `federated.statistics`, of the section `statistics`, and of `roleml stats`."""
+
+
+def form_of(config: Mapping[str, Any]) -> Record:
+    """Return the options of a configuration in the short form. Their `name` is that of its section."""
+    return TRAINING if FEDERATED in config else STUDY
+
+
 def is_short(config: Any) -> bool:
     """Tell whether a configuration has the short form."""
-    return isinstance(config, Mapping) and FEDERATED in config
+    return isinstance(config, Mapping) and form_of(config).name in config

@@ -11,7 +11,7 @@ from typing import Any
 from roleml.core.builders.value_types import without_empty
 from roleml.library.data.data import Data, read
 from roleml.library.data.schema import Schema
-from roleml.library.short_form.options import DATA_KEYS, Training
+from roleml.library.short_form.options import DATA_KEYS, TRAINING, Training
 from roleml.shared.named import with_objects
 
 __all__ = ["Plan"]
@@ -29,14 +29,21 @@ class Plan:
         folder: the folder of the configuration. Relative paths start there, or else at the current folder.
         schema: the schema of the data on real devices. With it, nothing is read or divided, and the server
             has no data.
+        is_study: true for a section `statistics`, which uses all rows and needs no target.
     """
 
     def __init__(
-        self, section: Mapping[str, Any], folder: Path, schema: Mapping[str, Any] | None = None
+        self,
+        section: Mapping[str, Any],
+        folder: Path,
+        schema: Mapping[str, Any] | None = None,
+        *,
+        is_study: bool = False,
     ) -> None:
         self.given = without_empty(section)
         """The options that the user has written."""
-        self.options = Training(**self.given)
+        self.options = Training(**{key: each for key, each in self.given.items() if key in TRAINING.fields})
+        self.is_study = is_study
         self.folder = folder
         self._schema = schema
         if self.options.data is None and self.options.script is None:
@@ -67,6 +74,8 @@ class Plan:
             "source": self.options.data,
             **{key: self.given[key] for key in DATA_KEYS if key in self.given},
         }
+        if self.is_study and not isinstance(with_objects(self.options.data), Data):
+            found = {**found, "target": found.get("target", False), "test": 0, "validation": 0}
         if self._schema is not None:
             return {
                 **{key: each for key, each in found.items() if key not in DIVISION},

@@ -44,7 +44,7 @@ def differences(column: Mapping[str, Any], columns: int, noise: float) -> list[d
 
 
 def _filled(figures: Mapping[str, Any], like: Array) -> Array:
-    """Return counts in which the hidden rows are spread over the hidden bins, in the proportions of `like`."""
+    """Return counts with the hidden rows spread over the hidden bins, in the proportions of `like`."""
     counts = np.array(figures["counts"], float)
     hidden = np.isnan(counts)
     rest = max(figures["count"] - counts[~hidden].sum(), 0)

@@ -98,7 +98,7 @@ def _gradients_of_records(module: nn.Module) -> Iterator[None]:
 
 
 def _summed_loss(model: SimpleTorchModel, x: Any, y: Any) -> Any:
-    """Add up the loss of each record alone. In a weighted mean, a record would change the others' gradients."""
+    """Add up the loss of each record alone. In a weighted mean, a record would change other gradients."""
     criterion: Any = model.criterion
     x, y = as_batch(model.module, criterion, x, y, model.device)
     outputs = model.module(x.requires_grad_().clone() if x.is_floating_point() else x)  # else the hooks warn

@@ -57,7 +57,12 @@ class RecordTrainer(EpochTrainer):
         self.require(False, f"{self.id} protects its records, and sends nothing but updates with noise")
 
     def _take_part(self, *args: Any, **kwargs: Any) -> dict[str, Any]:
-        return {**super()._take_part(*args, **kwargs), "epsilon_of_records": self.accountant.epsilon}
+        return {**super()._take_part(*args, **kwargs), "epsilon_of_records": self._spent}
+
+    @property
+    def _spent(self) -> float:
+        """The epsilon so far. In secure sums it is the budget, since its digits reveal the number of rows."""
+        return float(self.epsilon) if self.updates.summed else self.accountant.epsilon
 
     def _train(self, num_epochs: int, options: dict[str, Any], prefix: str) -> dict[str, Any]:
         model, batches = self.model(), self.dataset()
@@ -77,7 +82,9 @@ class RecordTrainer(EpochTrainer):
             self.current_epoch += 1
             with model.adjusted(**hyperparams):
                 train_privately(model, batches.dataset, steps, self.norm, multiplier)
-            told = {"epsilon": self.accountant.epsilon, "noise_multiplier": multiplier}
+            told = {"epsilon": self._spent} | (
+                {} if self.updates.summed else {"noise_multiplier": multiplier}
+            )
             self.metrics.log(self.current_epoch + 1, **told, seconds=time.perf_counter() - began_s)
             self.epoch_completed.emit(args={**told, "epoch": self.current_epoch})
         return {}

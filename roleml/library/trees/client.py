@@ -108,7 +108,7 @@ class TreeClient(TableClient):
 
     @Task(expand=True)
     def name_categories(self, _: RoleInstanceID, min_count: int) -> dict[str, Any]:
-        """Describe the table, with its classes and frequent `categories`. Bagging has no time for a search."""
+        """Describe the table, with its classes and frequent `categories`. Bagging has no time to search."""
         self.require_plain()
         with self.lock:
             table = self.dataset()

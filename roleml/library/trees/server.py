@@ -110,7 +110,7 @@ class TreeServer(TableServer):
 
     @Task(expand=True)
     def run(self, _: RoleInstanceID) -> dict[str, Any]:
-        """Grow the trees, and keep those up to the best `round`. Return its metrics, and those of the test."""
+        """Grow the trees, and keep those up to the best `round`. Return its metrics, with the test."""
         with self.running():
             if not self._resumes:
                 self.completely(self._begin)

@@ -19,6 +19,7 @@ from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, curve, log_button, n
 from roleml.runs.report.data import Reader, Run, in_order
 from roleml.runs.report.result import result_of
 from roleml.runs.report.summary import by_class, summary
+from roleml.runs.statistics.result import Statistics
 from roleml.runs.topology import Edge, Group, Topology
 from roleml.shared.printable import printable
 from roleml.shared.units import ago, size
@@ -43,11 +44,16 @@ POLICY = (
 def write(folder: Path, file: Path | None = None) -> Path:
     """Write the page of the run in `folder`, to that folder or to `file`. Return its path.
 
+    The files of a study are written beside it.
+
     Raises:
         OSError, ValueError: see `Reader.read`.
     """
     page = file or folder / PAGE
-    page.write_text(html(Reader(folder).read()), encoding="utf-8", errors="backslashreplace")
+    run = Reader(folder).read()
+    if statistics := Statistics.of(run.description and run.description.result, page.parent):
+        statistics.write()
+    page.write_text(html(run), encoding="utf-8", errors="backslashreplace")
     return page
 
 

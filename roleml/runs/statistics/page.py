@@ -42,7 +42,8 @@ def page(study: Mapping[str, Any]) -> str:
         "least count": study["min_count"],
     }
     return f"""<!doctype html>
-<html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width, initial-scale=1">
+<html lang="en"><head><meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
 <title>Statistics</title><style>{style}</style></head><body>
 <h1>Statistics</h1>
 <ul class="facts">{_each("li", (f"<b>{shown(value)}</b>{name}" for name, value in facts.items()))}</ul>

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import math
 from collections.abc import Iterator, Mapping
+from itertools import pairwise
 from typing import Any
 
 from roleml.shared.units import counted
@@ -32,7 +33,7 @@ def labels(column: Mapping[str, Any]) -> list[str]:
     if column["kind"] == "category":
         return [*column["categories"], "(rare ones)"]
     inner = [shown(edge, column) for edge in column.get("edges", ())[1:-1]]
-    between = [f"{low} to below {high}" for low, high in zip(inner, inner[1:], strict=False)]
+    between = [f"{low} to below {high}" for low, high in pairwise(inner)]
     return [f"below {inner[0]}", *between, f"{inner[-1]} or more"] if inner else ["all values"]
 
 

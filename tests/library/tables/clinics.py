@@ -14,7 +14,7 @@ from roleml.library.tables.server import TableServer
 from roleml.library.tables.table import read_columns
 from roleml.library.trees.client import TreeClient
 from roleml.library.trees.server import TreeServer
-from tests.actors import DEADLINE_S, Actors, Probe
+from tests.actors import DEADLINE_S, Actors, Probe, in_thread
 
 Rows = dict[str, Any]
 
@@ -90,7 +90,7 @@ class Clinics:
             if now == (client, phase):
                 passed.append(now)
                 if len(passed) == after + 1:
-                    (act or self.clients[client].kill)()
+                    in_thread(act or self.clients[client].kill).result(DEADLINE_S)
 
         self.before = before
         return self

@@ -1,0 +1,84 @@
+"""The lines before and after a study, and a training of boosted trees."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from roleml.federated.overview import Line, Overview, as_table
+from roleml.library.short_form.options import STUDY, form_of
+from roleml.library.short_form.tables import MODEL_FILE, uses_columns
+from roleml.library.trees.forest import Forest
+from roleml.library.trees.options import TreeOptions
+from roleml.runs.statistics.result import Statistics
+from roleml.simulation import Experiment, Outcome
+
+__all__ = ["overview_of"]
+
+
+def overview_of(experiment: Experiment, output: Path | None = None) -> Overview:
+    """Return the overview that fits an experiment in the short form."""
+    assert experiment.short is not None
+    if form_of(experiment.short) is STUDY:
+        return _OfStudy(experiment, output)
+    return (_OfTrees if uses_columns(experiment.short) else Overview)(experiment, output)
+
+
+class _OfTables(Overview):
+    def _make_model(self) -> None:
+        """Make no model, since the clients first have to agree on their columns."""
+
+    def _of_data(self) -> Iterator[Line]:
+        for label, text in super()._of_data():
+            if " lacks the columns " not in text:  # only networks need all of them
+                yield label, text
+
+
+class _OfStudy(_OfTables):
+    def _of_data(self) -> Iterator[Line]:
+        (name, _), *others = super()._of_data()
+        assert self.plan.data is not None
+        yield name, f"{self.plan.data.size('all'):,} rows"
+        yield from others
+
+    def _of_method(self) -> Iterator[Line]:
+        if self._options.get("updates"):
+            yield "updates", "secure-sum"
+
+    def summary(self, outcome: Outcome, command: str | None = None) -> str:
+        assert outcome.run is not None
+        if (found := Statistics.of(outcome.result, outcome.run.folder)) is None:  # after other commands
+            return outcome.summary()
+        page = Path(min(os.path.relpath(found.page), str(found.page), key=len))
+        files = [("page", str(page)), ("figures", f"{page.with_suffix('.json')}, and .csv")]
+        return f"\n{found}\n\n{as_table([*self._cost(outcome), *files])}"
+
+
+class _OfTrees(_OfTables):
+    def _of_method(self) -> Iterator[Line]:
+        options, usual = self._options, vars(TreeOptions()) | {"max_depth": None, "learning_rate": None}
+        yield (
+            "trees",
+            ", ".join(f"{name} {each}" for name, each in options["trees"].items() if each != usual.get(name)),
+        )
+        way = "the clients' own trees" if options.get("algorithm") == "bagging" else "summed histograms"
+        choice = f"; {options.get('metric', 'loss')} chooses the model" if self.plan.has("validation") else ""
+        yield "rounds", f"{'up to ' if 'patience' in options else ''}{options['rounds']}, with {way}{choice}"
+        if options.get("updates"):
+            yield "updates", "secure-sum"
+
+    def trained(self, folder: Path) -> Any:
+        forest, given = Forest.load(folder / MODEL_FILE), self.plan.given
+        keys = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet")
+        forest.reading = {key: given[key] for key in keys if key in given}
+        return forest
+
+    def _next_steps(self, outcome: Outcome, command: str | None) -> Iterator[Line]:
+        assert outcome.run is not None
+        shares = list(self.trained(outcome.run.folder).importances().items())[:5]
+        yield "columns", "shares of the gain: " + ", ".join(f"{name} {share:.0%}" for name, share in shares)
+        for label, text in super()._next_steps(outcome, command):
+            if label != "continue" or self._resumable:
+                yield label, text
