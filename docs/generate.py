@@ -29,7 +29,8 @@ from roleml.core.role.elements import Element, ElementImplementation
 from roleml.hub.settings import DEVICE_FILE, HUB_FILE
 from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.types import COUNTED_PROFILE, TEMPLATE
-from roleml.library.short_form.options import TRAINING
+from roleml.library.short_form.options import DATA_KEYS, STUDY, TRAINING
+from roleml.library.short_form.tables import TREES
 from roleml.names import SHORT_NAMES
 from roleml.simulation.devices import DEVICE
 from roleml.simulation.keys import SECTION
@@ -59,6 +60,13 @@ SECTIONS = [
         "A training",
         "The section `federated`, and the options of `federated.train` and `roleml train`.",
         TRAINING,
+    ),
+    ("Boosted trees", "The `model_args` of the model [`trees`](tables.md).", TREES),
+    (
+        "A study",
+        "The section `statistics`, and the options of `federated.statistics` and `roleml stats`. The data "
+        "are read and divided as for a training.",
+        replace(STUDY, fields={name: each for name, each in STUDY.fields.items() if name not in DATA_KEYS}),
     ),
     ("An experiment", "The section `experiment` of a run, for [simulations](simulation.md).", SECTION),
     ("A sweep", "The section `sweep` of a file for a [search](howto-sweep.md#search).", SWEEP),
@@ -206,14 +214,19 @@ def run_schema() -> dict[str, Any]:
     actor = json_schema()
     experiment = replace(TEMPLATE.fields["experiment"], kind=SECTION)
     short = replace(experiment, kind=TRAINING, description="federated learning in the short form")
+    study = replace(experiment, kind=STUDY, description="statistics of tables in the short form")
     return {
         "$schema": actor["$schema"],
         "title": "RoleML run configuration",
         **replace(
-            TEMPLATE, fields={**TEMPLATE.fields, "experiment": experiment, "federated": short}
+            TEMPLATE,
+            fields={**TEMPLATE.fields, "experiment": experiment, "federated": short, "statistics": study},
         ).definition(),
         "$defs": actor["$defs"]
-        | {each.name: each.definition() for each in (COUNTED_PROFILE, SECTION, DEVICE, FLEET, TRAINING)},
+        | {
+            each.name: each.definition()
+            for each in (COUNTED_PROFILE, STUDY, SECTION, DEVICE, FLEET, TRAINING)
+        },
     }
 
 

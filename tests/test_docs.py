@@ -65,7 +65,7 @@ def test_the_configurations_in_the_manual_are_valid(page: Path, tmp_path: Path) 
         file = tmp_path / f"{number}.yaml"
         file.write_text(block, encoding="utf-8")
         content = load_yaml(str(file))
-        if "federated" in content:
+        if "federated" in content or "statistics" in content:
             assert not check_file(file).errors
         elif "profiles" in content:
             validate_run_spec_template(content)

@@ -146,15 +146,16 @@ class TreeServer(TableServer):
                 scores, new = self.completely(partial(self._score, "validation", sizes)) if trees else [], []
             if trees:
                 self._judge(*scores)
+            if participants:  # else an earlier process has made the last round
                 cost = {"seconds": time.perf_counter() - began_s, "bytes": self.nbytes - nbytes}
                 measured = {**of_part("validation", scores[0]), "participants": list(map(str, participants))}
                 self.metrics.log(progress.rounds_done, **measured, **cost)
                 began_s, nbytes = time.perf_counter(), self.nbytes
+                self.save_checkpoint()
             if complete or self.goal.reached(progress):
                 return
             trees += new or self.completely(self._boost)
             progress.rounds_done += 1
-            self.save_checkpoint()
 
     def _judge(self, now: dict[str, Any], best: dict[str, Any] | None = None) -> None:
         """Compare with the best round on the same rows, as other clients may have validated that round."""

@@ -1,0 +1,116 @@
+"""Statistics and boosted trees at the front door."""
+
+from __future__ import annotations
+
+import csv
+import json
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from roleml import federated
+from roleml.cli.main import main
+from roleml.core.builders.errors import ConfigError
+from roleml.federated.training import experiment_of
+from tests.library.tables.clinics import patients
+from tests.programs import ROOT
+
+CLINICS = ROOT / "examples" / "clinics"
+SMALL = {"target": "readmitted", "model_args": {"max_depth": 2}, "quiet": True}
+
+
+@pytest.fixture(autouse=True)
+def _in_a_new_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def test_a_study_gives_a_table_a_page_and_files(capsys: Any) -> None:
+    Path("study.yaml").write_text(f"statistics: {{data: {CLINICS}, min_count: 3}}")
+    assert main(["stats", "study.yaml", "--min-count", "7", "-o", "out"]) == 0
+    printed, page = capsys.readouterr().out, Path("out/statistics.html").read_text(encoding="utf-8")
+    for text in ("has 0% below 20, and the others 100%", "has no values", "fewer than 7 rows", "1,110"):
+        assert (text in printed, text in page) == (True, True)
+    study = json.loads(Path("out/statistics.json").read_text())
+    ages = [int(row["age"]) for row in csv.DictReader((CLINICS / "west.csv").read_text().splitlines())]
+    assert study["columns"]["age"]["clients"]["west"]["mean"] == pytest.approx(np.mean(ages))
+    assert "patient_id" not in study["columns"]
+    assert "age,west,150,0," in Path("out/statistics.csv").read_text()
+
+
+def test_a_column_names_the_clients_and_no_name_becomes_markup() -> None:
+    rows = {"site": ["<img>"] * 60 + ["b"] * 90, "<img a>": ["<img b>"] * 60 + ["y"] * 80 + [None] * 10}
+    study = federated.statistics(rows, by="site", quiet=True)
+    assert [(row["client"], row["missing"]) for row in study.rows()] == [(None, 10), ("<img>", 0), ("b", 10)]
+    assert "<img" not in study.page.read_text(encoding="utf-8")
+
+
+def test_a_secure_study_with_noise_shows_no_client_and_says_what_is_lost() -> None:
+    options = {"updates": "secure-sum", "epsilon": 0.001, "ranges": {"age": [0, 100]}}
+    study = federated.statistics(patients(90), clients=2, columns=["age", "ward"], quiet=True, **options)
+    assert [row["client"] for row in study.rows()] == [None, None]
+    assert "epsilon 0.001" in str(study)
+    assert "secure sums" in study.page.read_text(encoding="utf-8")
+
+
+def test_a_resumed_training_has_the_trees_of_an_uninterrupted_one() -> None:
+    whole = federated.train("trees", CLINICS, rounds=4, **SMALL)
+    federated.train("trees", CLINICS, rounds=2, checkpoint="saved", **SMALL)
+    resumed = federated.train("trees", CLINICS, rounds=4, checkpoint="saved", resume=True, **SMALL)
+    assert (resumed.model.to_json(), resumed.result) == (whole.model.to_json(), whole.result)
+    assert [[row["round"] for row in run.metrics] for run in (whole, resumed)] == [[1, 2, 3, 4], [3, 4]]
+    assert whole.predict({"Glucose": [3, 11], "age": [30, 90], "ward": ["new", None]}) == ["no", "yes"]
+
+
+def test_trees_learn_from_arrays() -> None:
+    x = np.random.default_rng(0).normal(size=(200, 2))
+    run = federated.train("trees", (x, (x[:, 1] > 0) + 9), clients=2, rounds=1, quiet=True)
+    assert run.model.predict(np.array([[0.0, -1.0], [np.nan, 1.0]])).tolist() == [9, 10]
+
+
+@pytest.mark.slow
+def test_a_sweep_changes_the_options_of_trees() -> None:
+    Path("trees.yaml").write_text(f"federated: {{model: trees, data: {CLINICS}, rounds: 1}}")
+    assert main(["sweep", "trees.yaml", "--set", "max_depth=1,2", "-o", "out"]) == 0
+    models = [json.loads(file.read_text())["learner"] for file in Path("out").rglob("model.json")]
+    assert sorted(len(each["gradient_booster"]["model"]["trees"][0]["parents"]) for each in models) == [3, 7]
+
+
+@pytest.mark.extra
+def test_an_estimator_of_xgboost_gives_its_options() -> None:
+    from xgboost import XGBClassifier
+
+    config = experiment_of(model=XGBClassifier(n_estimators=7, gamma=2), data=CLINICS).config
+    options = config["roles"]["server"]["coordinator"]["options"]
+    assert (options["rounds"], options["trees"]["gamma"]) == (7, 2)
+    with pytest.raises(ConfigError, match="booster='dart'"):
+        experiment_of(model=XGBClassifier(booster="dart"), data=CLINICS)
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"epsilon": 1}, "trees have no noise"),
+        ({"epochs": 2}, "'epochs' has no effect on trees"),
+        ({"updates": "int8"}, "use only secure-sum"),
+        ({"algorithm": "fedprox"}, "histograms or bagging"),
+        ({"algorithm": "bagging", "updates": "secure-sum"}, "cannot hide"),
+        ({"model_args": {"max_dept": 2}}, "max_depth"),
+        ({"model_args": {"subsample": 2}}, "at most 1"),
+        ({"metric": "r2"}, "choose from loss, accuracy"),
+        ({"patience": 2, "validation": 0}, "without a validation part"),
+    ],
+)
+def test_options_that_do_not_fit_trees_are_refused(options: Any, text: str) -> None:
+    with pytest.raises(ConfigError, match=text):
+        federated.train("trees", CLINICS, **options)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"extremes": True, "epsilon": 1}, {"quantiles": [1]}, {"ranges": {"age": [9, 1]}}, {"rounds": 2}],
+)
+def test_options_that_do_not_fit_a_study_are_refused(options: Any) -> None:
+    with pytest.raises(ConfigError, match=repr(next(iter(options)))):
+        federated.statistics(CLINICS, **options)
