@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -19,11 +18,6 @@ from roleml.library.trainers.dp_sgd import train_privately
 X = np.random.default_rng(0).normal(size=(1500, 2)).astype(np.float32)
 DATA = X, (X[:, 0] > X[:, 1]).astype(int)
 PRIVATE = {"epsilon": 1, "of": "records", "sizes": [1, 2], "batch_size": 128, "lr": 1.0}
-
-
-@pytest.fixture(autouse=True)
-def _in_a_new_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
 
 
 def change(module: nn.Module, records: Any, *args: Any, **options: Any) -> torch.Tensor:
@@ -69,12 +63,16 @@ def test_each_client_spends_its_own_budget_as_opacus_counts_it() -> None:
 
 
 def test_a_resumed_run_cannot_spend_the_budget_again() -> None:
-    options = {**PRIVATE, "batch_size": 2000, "validation": 0, "checkpoint": "saved", "quiet": True}
-    first = federated.train(module := nn.Linear(2, 2), DATA, rounds=1, **options)
-    more = federated.train(module, DATA, rounds=2, resume=True, **options)
-    torch.testing.assert_close(more.model.weight, first.model.weight)
-    assert more.result["epsilon"] == pytest.approx(1)
-    assert "has spent its epsilon" in str(more)
+    options = {**PRIVATE, "batch_size": 2000, "validation": 0, "checkpoint": "saved", "resume": True}
+    module, budget = nn.Linear(2, 2), {"trainer.epochs": 1}
+    first, more = (
+        simulation.run(
+            experiment_of(model=module, data=DATA, rounds=rounds, **options).changed(settings=budget)
+        )
+        for rounds in (1, 2)
+    )
+    assert more.result == pytest.approx({**first.result, "epsilon": 1})
+    assert "has spent its epsilon" in str(more.warnings)
 
 
 def test_a_regression_with_protected_records_goes_through_a_secure_sum() -> None:

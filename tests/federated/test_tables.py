@@ -21,11 +21,6 @@ CLINICS = ROOT / "examples" / "clinics"
 SMALL = {"target": "readmitted", "model_args": {"max_depth": 2}, "quiet": True}
 
 
-@pytest.fixture(autouse=True)
-def _in_a_new_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-
-
 def test_a_study_gives_a_table_a_page_and_files(capsys: Any) -> None:
     Path("study.yaml").write_text(f"statistics: {{data: {CLINICS}, min_count: 3}}")
     assert main(["stats", "study.yaml", "--min-count", "7", "-o", "out"]) == 0
