@@ -40,6 +40,27 @@ class InTask(rml.Role):
     @rml.Task(expand=True)
     def work(self, caller):
         mistake()
+
+class Model:
+    def train(self, data): mistake()
+    def test(self, data=None): return {}
+    def get_params(self): return {"w": 1.0}
+    def set_params(self, params): pass
+
+def data():
+    return [([1.0], [0])]
+"""
+FEDERATED = """
+profiles: [{name: server}, {name: c1}]
+roles:
+  server:
+    client-selector: random-selector
+    configurator: configurator
+    aggregator: {class: aggregator, impl: {merger: average}}
+    coordinator: {class: coordinator, options: {rounds: 1}, impl: {model: mine.Model}}
+  c1: {trainer: {class: epoch, impl: {model: mine.Model, dataset: mine.data}}}
+relationship_rules: {server: {client: c1/trainer}, conductor: {coordinator: server}}
+experiment: {commands: [call coordinator run]}
 """
 LIST = "profiles: [{name: a, roles: {x: mine.CLASS}}, {name: b, roles: {x: mine.CLASS}}]"
 CONDUCTED = """
@@ -82,3 +103,12 @@ def test_an_error_shows_its_file_and_line(
     assert "KeyError" in failure
     assert failure.count(PLACE) == 1
     assert any(re.search(r"mine.py\D+4,? in mistake", line.text) for line in read_logs(Path("run", LOGS)))
+
+
+def test_an_error_in_the_model_of_a_client_shows_its_line(capsys: pytest.CaptureFixture[str]) -> None:
+    Path("config.yaml").write_text(FEDERATED)
+    assert main(["simulate", "config.yaml", "-o", "run"]) == 1
+    log, error = capsys.readouterr()
+    assert PLACE in log.partition("continues without c1/trainer")[2]
+    assert PLACE in error
+    assert {line.actor for line in read_logs(Path("run", LOGS)) if PLACE in line.text} == {"c1", "server"}

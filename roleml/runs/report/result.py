@@ -55,7 +55,9 @@ def result_of(run: Run) -> Result:
         values = {**(last.metrics if last and last.number == step else {}), **digest.tested}
         values |= {name: value for name, value in returned.items() if name in digest.names}
         title = f"The chosen model: {progress.unit} {step} of {progress.done:.0f}"
-        note = "" if digest.tested else "No separate data chose this round, so its numbers may be too good."
+        note = "" if digest.tested else "Test data have chosen this round, so its numbers may be too good. "
+        if returned.get("round") == step - 1:
+            note += f"The result and the log count from 0, and call it round {step - 1}."
         return Result(title, _by_data(run, values), step, note)
     values = dict(last.metrics if last else {})
     groups = _by_data(run, values) if federated else {f"logged by {digest.role}": values}
@@ -87,7 +89,7 @@ def _dataset(run: Run, element: str) -> str:
         if name := dataset.get("constructor") or dataset.get("class"):
             given = _at(dataset, "constructor_args")
             told = [f"{key} {given[key]}" for key in _ARGUMENTS if isinstance(given.get(key), str)]
-            return ": " + ", ".join([str(name).rpartition(".")[2], *told])
+            return ": " + ", ".join([re.sub(r"^roleml\..*\.", "", str(name)), *told])
     return ""
 
 
