@@ -59,6 +59,8 @@ class Run:
     digested: Digest | None = field(default=None, repr=False)
     #: parts of the page that only depend on `actors`; a `Reader` keeps them until those change
     drawn: dict[str, str] = field(default_factory=dict, repr=False, compare=False)
+    #: the number of actors in the outcome of a simulation; some of them may have no report
+    actor_count: int = 0
 
     @staticmethod
     def read(folder: Path) -> Run:
@@ -133,6 +135,7 @@ class Reader:
             self._lines.extend(self._logs.new())
             times = [*digest.times, *(told[key] for key in ("began", "ended") if key in told)]
             times = times or [description.time if description else 0.0]
+            outcome = json.loads(_text(folder / OUTCOME) or "{}")
             return Run(
                 folder,
                 (),
@@ -142,11 +145,12 @@ class Reader:
                 _text(folder / CONFIG),
                 list(self._lines),
                 "ended" in told or not told,
-                json.loads(_text(folder / OUTCOME) or "{}").get("warnings", ()),
+                outcome.get("warnings", ()),
                 gaps_of(folder),
                 description,
                 digest,
                 self._drawn,
+                outcome.get("actors", 0),
             )
 
     def _begin(self, which: object) -> None:

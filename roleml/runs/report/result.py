@@ -20,8 +20,9 @@ _DATA = {
     "clients.": ("on the clients' test data", ""),
     "val_": ("on the server's validation data", "dataset_validation"),
     "clients.val_": ("on the clients' validation data", ""),
+    "train_": ("on the clients' training data", ""),
 }
-_START = re.compile(r"(clients\.)?(test_|val_)?")
+_START = re.compile(r"train_|(clients\.)?(test_|val_)?")
 _OF_PRIVACY = ("epsilon", "clip_norm")
 #: the arguments that tell datasets apart
 _ARGUMENTS = ("source", "folder", "file", "part")

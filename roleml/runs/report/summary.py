@@ -29,7 +29,7 @@ def summary(run: Run, result: Result, *, live: bool) -> str:
         progress.position,
         f"duration {clock(run.seconds)}",
         f"{clock(progress.left_s)} left" if live and progress.left_s is not None else "",
-        counted(len(run.actors or run.digest.actors), "actor"),
+        counted(run.actor_count or len(run.actors or run.digest.actors), "actor"),
         f"{size(sum(report['sent']['nbytes'] for report in run.actors.values()))} sent" if run.actors else "",
     ]
     parts = [
