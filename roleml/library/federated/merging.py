@@ -85,7 +85,7 @@ class Merging:
                 rest["weight"] = self._neighbours.add(client, merged, weight)
         except (ValueError, RoleInteractionError) as error:
             this.first_error = this.first_error or error
-            self._fail(client, str(error), this)
+            self._fail(client, error, this)
             return False
         this.lost.discard(client)
         this.nbytes += nbytes
@@ -104,8 +104,8 @@ class Merging:
         """End the merging of a round that has enough answers. Return False if it has to begin again."""
         return True
 
-    def _fail(self, client: RoleInstanceID, reason: str, this: Round) -> None:
-        this.failed[client] = reason
+    def _fail(self, client: RoleInstanceID, reason: str | Exception, this: Round) -> None:
+        this.failed[client] = str(reason)  # the log gets an error itself, and adds its frames
         self._role.logger.warning("round %d continues without %s: %s", this.number, client, reason)
 
     def _is_own(self, answer: Mapping[str, Any]) -> bool:
