@@ -65,7 +65,7 @@ class SummedMerging(Merging):
             this.answers[client] = {**given, "update": checked_receipt(given.get("update"), wanted)}
         except (ValueError, RoleInteractionError) as error:
             this.first_error = this.first_error or error
-            self._fail(client, str(error), this)
+            self._fail(client, error, this)
             return False
         self.empty.discard(client)
         return True
