@@ -228,6 +228,7 @@ class Relationships(ObservableTable[RelationshipListener]):
         # follows the chain of aliases, so a later link also applies to all earlier names.
         self._members: dict[str, dict[RoleInstanceID, None]] = {}
         self._links: dict[str, str] = {}
+        self._views: dict[str, OrderedFrozenSet[RoleInstanceID]] = {}  # of members that have not changed
         for name, instances in (initial or {}).items():
             self._members[name] = dict.fromkeys(_as_instances(instances))
         for alias, original in (initial_links or {}).items():
@@ -238,6 +239,7 @@ class Relationships(ObservableTable[RelationshipListener]):
         added = self._required(name, "added", instances)
         with self:
             self._members.setdefault(self._resolve(name), {}).update(dict.fromkeys(added))
+            self._views.clear()
             self._announce_all(self.names_of(name), "add", added)
 
     def remove_from_relationship(self, name: str, *instances: RoleInstanceIDTuple) -> None:
@@ -247,6 +249,7 @@ class Relationships(ObservableTable[RelationshipListener]):
             members = self._members.get(self._resolve(name), {})
             for instance in removed:
                 members.pop(instance, None)
+            self._views.clear()
             self._announce_all(self.names_of(name), "remove", removed)
 
     def get_relationship(self, name: str) -> Iterator[RoleInstanceID]:
@@ -259,7 +262,12 @@ class Relationships(ObservableTable[RelationshipListener]):
         `random.sample(view, k)` works, and chooses the same members with the same seed.
         """
         with self._lock:
-            return OrderedFrozenSet(self._members.get(self._resolve(name), ()))
+            own = self._resolve(name)
+            if not self._members.get(own):
+                return OrderedFrozenSet()
+            if own not in self._views:
+                self._views[own] = OrderedFrozenSet(self._members[own])
+            return self._views[own]
 
     def get_relationship_unsafe(self, name: str) -> AbstractSet[RoleInstanceID]:
         """Return the members without a copy: later changes of the relationship change this set.
@@ -476,10 +484,15 @@ class Context(NamedTuple):
     def set_active_context(ctx: Context) -> None:
         """Make `ctx` the active context outside of handlers.
 
-        Every actor calls this when it is constructed.
+        Every actor calls this when it is constructed, except within `activate` of its own context.
         """
         global _latest
         _latest = ctx
+
+    @property
+    def is_activated(self) -> bool:
+        """True within a block of `activate`."""
+        return _ambient.get() is self
 
 
 class _Activation(AbstractContextManager[Context]):

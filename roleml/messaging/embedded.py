@@ -7,8 +7,8 @@ copy of the sender's data, for any number of targets. So actors never share obje
 from __future__ import annotations
 
 import threading
-from collections.abc import Hashable, Iterable, Sequence
-from typing import Any, TypeVar
+from collections.abc import Collection, Hashable, Iterable, Sequence
+from typing import Any, Protocol, TypeVar
 
 from roleml.messaging.codec import Body
 from roleml.messaging.envelope import Address, Envelope, Kind
@@ -16,9 +16,19 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.filters import Filters, Stamps, passes
 from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
 
-__all__ = ["EmbeddedBroker", "EmbeddedTransport", "broker_at"]
+__all__ = ["Dormant", "EmbeddedBroker", "EmbeddedTransport", "broker_at"]
 
 Key = TypeVar("Key", bound=Hashable)
+
+
+class Dormant(Protocol):
+    """Actors that are not made until they get a message."""
+
+    def roles_of(self, name: str) -> Collection[str]:
+        """Return the roles of an actor if it is dormant, or else nothing."""
+
+    def wake(self, name: str) -> None:
+        """Make and start an actor if it is dormant. Any thread calls this, and it raises nothing."""
 
 
 class EmbeddedBroker:
@@ -26,6 +36,7 @@ class EmbeddedBroker:
 
     def __init__(self, url: str) -> None:
         self.url = url
+        self.dormant: Dormant | None = None
         self._lock = threading.Lock()
         self._members: dict[str, EmbeddedTransport] = {}
         self._subscribers: dict[tuple[Address, str], dict[str, tuple[EmbeddedTransport, Filters]]] = {}
@@ -52,6 +63,9 @@ class EmbeddedBroker:
             member.watched.clear()
 
     def member(self, name: str) -> EmbeddedTransport | None:
+        """Return the member that takes the messages for an actor. This wakes a dormant one."""
+        if (dormant := self.dormant) is not None:
+            dormant.wake(name)
         return self._members.get(name)
 
     def subscribe(self, member: EmbeddedTransport, source: Address, channel: str, filters: Filters) -> None:
@@ -180,6 +194,10 @@ class EmbeddedTransport(Transport):
             receiver = watcher._receiver
             if receiver is not None and watcher is not self:
                 receiver.presence(self.name, state)
+
+    def is_dormant(self, address: Address) -> bool:
+        dormant = self._broker.dormant
+        return dormant is not None and address[1] in dormant.roles_of(address[0])
 
     def stats(self) -> Stats:
         return super().stats()

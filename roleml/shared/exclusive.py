@@ -13,7 +13,7 @@ __all__ = ["Turns"]
 logger = logging.getLogger("roleml.turns")
 
 #: the turns that this call chain holds, to detect a turn that waits for itself rather than another thread
-_held: ContextVar[tuple[threading.Event, ...]] = ContextVar("roleml_turns_held", default=())
+_held: ContextVar[tuple[threading.Lock, ...]] = ContextVar("roleml_turns_held", default=())
 
 
 class Turns:
@@ -27,7 +27,8 @@ class Turns:
         self._work = work
         self._report_every_s = report_every_s
         self._lock = threading.Lock()
-        self._current: threading.Event | None = None
+        #: locked until the current turn is over; quicker than an event
+        self._current: threading.Lock | None = None
 
     @contextmanager
     def take(self) -> Iterator[None]:
@@ -36,7 +37,8 @@ class Turns:
         Raises:
             RuntimeError: the calling code already holds the turn, so it would wait for itself.
         """
-        over = threading.Event()
+        over = threading.Lock()
+        over.acquire()
         while (other := self._claim(over)) is not None:
             self._wait_for(other)
         token = _held.set((*_held.get(), over))
@@ -46,19 +48,20 @@ class Turns:
             _held.reset(token)
             with self._lock:
                 self._current = None
-            over.set()
+            over.release()
 
-    def _claim(self, over: threading.Event) -> threading.Event | None:
+    def _claim(self, over: threading.Lock) -> threading.Lock | None:
         with self._lock:
             if self._current is not None:
                 return self._current
             self._current = over
             return None
 
-    def _wait_for(self, other: threading.Event) -> None:
+    def _wait_for(self, other: threading.Lock) -> None:
         if other in _held.get():
             raise RuntimeError(f"{self._work} needs its own result: it was started again from within")
         waited_s = 0.0
-        while not other.wait(self._report_every_s):
+        while not other.acquire(timeout=self._report_every_s):
             waited_s += self._report_every_s
             logger.warning("%s: waiting for another thread, for %.0f s", self._work, waited_s)
+        other.release()  # for the next thread that waits

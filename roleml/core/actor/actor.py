@@ -131,7 +131,8 @@ class BaseActor:
         self.role_status_manager.add_callback(Status.FINALIZING, self._role_finalizing)
         self.role_status_manager.add_callback(Status.TERMINATED, self._role_terminated)
 
-        Context.set_active_context(context)
+        if not context.is_activated:
+            Context.set_active_context(context)
         self._mailbox.start()
         try:
             self._parts.handshakes.handshake_all(handshakes)

@@ -105,8 +105,10 @@ class Events:
         Returns early if the deadline passes. Roles that are not in service are left out, because they may
         never be ready.
         """
-        begun, awaited = threading.Semaphore(0), 0
         subscriptions = [each for inlet in self._inlets.all() for each in inlet.all()]
+        if not subscriptions:
+            return
+        begun, awaited = threading.Semaphore(0), 0
         for name, source in {(each.subscriber, each.origin.source) for each in subscriptions}:
             control = self._statuses.ctrls.get(name)
             if control is not None and control.is_ready:

@@ -25,7 +25,7 @@ from roleml.core.actor.event_subscribers import Events
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.base import Role
-from roleml.core.role.channels import MemberChange, MemberHandlerProperties
+from roleml.core.role.channels import MARK, MemberChange, MemberHandlerProperties
 from roleml.core.role.types import Message
 from roleml.core.status import Status
 from roleml.messaging.envelope import Kind
@@ -45,6 +45,8 @@ _IN_SERVICE = Status.READY | Status.PAUSING | Status.PAUSED | Status.RESUMING
 ANSWERS_S = 1.0
 
 _NONE_HELD: Mapping[str, threading.Event] = MappingProxyType({})
+_KNOWN = threading.Event()
+_KNOWN.set()
 
 
 class _Handler:
@@ -54,6 +56,8 @@ class _Handler:
         self.name = name
         self.method: Callable[[RoleInstanceID, MemberChange], object] = getattr(role, attribute_name)
         self.wanted = wanted
+        #: a method that overrides the declared one is told of all members
+        self.initial = wanted.initial or getattr(self.method, MARK, None) is not wanted
         self.ended = False
         self.members: set[RoleInstanceID] = set()
         #: those that are about to be added
@@ -80,7 +84,9 @@ class _Follower:
 class _Member:
     """A role of another actor that is a member here. It counts as in service until known otherwise."""
 
-    def __init__(self) -> None:
+    __slots__ = ("asked", "in_service", "known", "known_from", "subscribed")
+
+    def __init__(self, *, dormant: bool) -> None:
         self.in_service = True
         #: the number of the query, or of the loss, that this state is based on
         self.known_from = 0
@@ -88,7 +94,7 @@ class _Member:
         self.asked = 0
         #: set when the first query is answered; ``"joined"`` is told then, so that its handler can call the
         #: member, or is told next that it is lost
-        self.known = threading.Event()
+        self.known = _KNOWN if dormant else threading.Event()
         #: if it started meanwhile: for each role, set when it is subscribed to the member's events
         self.subscribed: Mapping[str, threading.Event] = _NONE_HELD
 
@@ -121,7 +127,7 @@ class Members:
         self._lock = threading.Lock()
         self._followers: dict[str, _Follower] = {}
         self._members: dict[RoleInstanceID, _Member] = {}
-        self._by_actor: dict[str, set[RoleInstanceID]] = {}
+        self._by_actor: dict[str, list[RoleInstanceID]] = {}
         self._numbers = count(1)
         mailbox.watched_while(self._has_member_of)
 
@@ -156,7 +162,7 @@ class Members:
             follower.started = True
             for handler in follower.handlers:
                 members = self._ctx.relationships.get_relationship_view(handler.wanted.relationship)
-                self._in_background(name, partial(self._add, handler, members))
+                self._in_background(name, partial(self._add, handler, members, tells_all=handler.initial))
             for subscription in follower.subscriptions:
                 self._subscribe_to_all(subscription)
         if follower.subscriptions:
@@ -269,7 +275,10 @@ class Members:
         handler: _Handler,
         instances: Iterable[RoleInstanceID],
         subscribed: threading.Event | None = None,
+        *,
+        tells_all: bool = True,
     ) -> None:
+        is_dormant = self._mailbox.transport.is_dormant
         with self._lock:
             new = [
                 member
@@ -279,8 +288,8 @@ class Members:
             remote = [member for member in new if member.actor_name != self._ctx.profile.name]
             unknown = [member for member in remote if member not in self._members]
             for member in unknown:
-                self._members[member] = _Member()
-                self._by_actor.setdefault(member.actor_name, set()).add(member)
+                self._members[member] = _Member(dormant=is_dormant(member))
+                self._by_actor.setdefault(member.actor_name, []).append(member)
             handler.joining = set(remote)
         try:
             self._ask_new(unknown)
@@ -290,18 +299,22 @@ class Members:
                 for member in () if handler.ended else new:
                     handler.members.add(member)
                     state = self._members.get(member)
-                    self._tell(handler, member, "joined", subscribed, state)
+                    if tells_all or not is_dormant(member):
+                        self._tell(handler, member, "joined", subscribed, state)
                     if state is not None and not state.in_service:
                         self._tell(handler, member, "lost")
 
     def _ask_new(self, unknown: Collection[RoleInstanceID]) -> None:
         """Ask for the state of new members, and wait a little for the answers.
 
-        So only this thread waits for them, instead of one thread for each member.
+        So only this thread waits for them, instead of one thread for each member. A question would wake a
+        dormant member, so that is only watched.
         """
-        deadline = Deadline(ANSWERS_S)
+        deadline, is_dormant = Deadline(ANSWERS_S), self._mailbox.transport.is_dormant
         try:
-            for pending, answered in list(self._ask(unknown)):
+            for member in filter(is_dormant, unknown):
+                self._mailbox.watch(member.actor_name)
+            for pending, answered in list(self._ask([each for each in unknown if not is_dormant(each)])):
                 if pending.wait(deadline.next_wait_s()):
                     answered()
                 else:
@@ -419,8 +432,9 @@ class Members:
         """Stop tracking roles that are no longer a member for any handler."""
         wanted = {member for handler in self._handlers() for member in handler.members | handler.joining}
         for member in self._members.keys() - wanted:
-            self._members.pop(member).known.set()
+            if not (known := self._members.pop(member).known).is_set():
+                known.set()
             members = self._by_actor[member.actor_name]
-            members.discard(member)
+            members.remove(member)
             if not members:
                 del self._by_actor[member.actor_name]

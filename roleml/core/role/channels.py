@@ -57,7 +57,7 @@ class HandlerProperties:
     #: the method behind an expanded handler
     expanded: Callable[..., Any] | None = field(default=None, compare=False)
 
-    @property
+    @functools.cached_property
     def parameters(self) -> frozenset[str] | None:
         """The names that the handler accepts in args and payloads; None if it accepts any."""
         return None if self.expanded is None else _accepted(self.expanded)
@@ -84,6 +84,7 @@ class MemberHandlerProperties:
 
     relationship: str
     changes: frozenset[MemberChange]
+    initial: bool = True
 
 
 @dataclass(frozen=True)
@@ -336,9 +337,11 @@ class MemberHandler:
     Args:
         relationship: the relationship whose members to follow.
         changes: the changes to handle, such as ``"lost", "back"``; all of them by default.
+        initial: with False, ``"joined"`` may be left out for members that are in service when this role
+            starts. That saves time with very many members.
     """
 
-    def __init__(self, relationship: str, *changes: MemberChange) -> None:
+    def __init__(self, relationship: str, *changes: MemberChange, initial: bool = True) -> None:
         if not isinstance(relationship, str):
             raise TypeError("MemberHandler needs the name of a relationship: @MemberHandler('trainer')")
         known = get_args(MemberChange)
@@ -348,7 +351,7 @@ class MemberHandler:
                     f"unknown change {change!r} of a member{did_you_mean(str(change), known)}; "
                     f"it is one of {', '.join(known)}"
                 )
-        self.properties = MemberHandlerProperties(relationship, frozenset(changes or known))
+        self.properties = MemberHandlerProperties(relationship, frozenset(changes or known), initial)
 
     def __call__(self, method: Handler) -> Handler:
         _check_function(method, 3, "(self, member, change)")

@@ -270,5 +270,5 @@ class ElementImplementation:
         values["constructor_args"] = dict(self.constructor_args or declaration.default_constructor_args or {})
         if self.constructor is None and self.narrowed:
             values["constructor"] = self.cls
-        complete = replace(self, **values)
+        complete = type(self)(**vars(self) | values)
         return complete if complete.provides_object else replace(complete, impl=declaration.default_impl)

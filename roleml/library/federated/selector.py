@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import threading
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
@@ -23,6 +23,9 @@ class ClientSelector(Role):
     """
 
     RELATIONSHIP_NAME = "client"
+
+    #: the last view of the relationship, and its members in order
+    _sorted: tuple[object, Sequence[RoleInstanceID]] = (None, ())
 
     def __init__(self) -> None:
         super().__init__()
@@ -55,7 +58,7 @@ class ClientSelector(Role):
         With a `probability`, each client is selected independently of the others. This protects their
         privacy, so nobody can predict it: it does not depend on the seed.
         """
-        members = sorted(self.ctx.relationships.get_relationship_view(self.RELATIONSHIP_NAME))
+        members = self._members()
         if probability is not None:
             secret = random.SystemRandom()
             drawn = [member for member in members if secret.random() < probability]
@@ -67,8 +70,14 @@ class ClientSelector(Role):
             f"(ratio={ratio}, count={count})",
         )
         excluded = set(without)
-        candidates = [member for member in members if member not in excluded]
+        candidates = [member for member in members if member not in excluded] if excluded else list(members)
         return candidates if k >= len(candidates) else self._draw(candidates, k)
+
+    def _members(self) -> Sequence[RoleInstanceID]:
+        view, known = self.ctx.relationships.get_relationship_view(self.RELATIONSHIP_NAME), self._sorted
+        if known[0] is not view:
+            known = self._sorted = view, sorted(view)
+        return known[1]
 
     def _draw(self, candidates: list[RoleInstanceID], k: int) -> list[RoleInstanceID]:
         # the state of the shared `random` module depends on all other draws of this process, so do not use it

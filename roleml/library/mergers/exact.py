@@ -20,6 +20,7 @@ The memory is 16 bytes per element, regardless of the number of terms.
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import numpy as np
@@ -36,7 +37,7 @@ class ArraySum:
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         self.shape = shape
-        size = int(np.prod(shape, dtype=np.int64))
+        size = math.prod(shape)
         self._high = np.zeros(size)
         self._low = np.zeros(size)
 
@@ -56,7 +57,11 @@ class ArraySum:
                     value *= weight
                 total = high + value
                 moved = total - high
-                low += (high - (total - moved)) + (value - moved)
+                # low += (high - (total - moved)) + (value - moved), without new arrays
+                value -= moved
+                high -= np.subtract(total, moved, out=moved)
+                high += value
+                low += high
                 high[:] = total
 
     def value(self, divisor: float = 1.0) -> npt.NDArray[np.float64]:

@@ -47,9 +47,8 @@ def is_tensor(value: Any) -> bool:
 def as_array(value: Any) -> npt.NDArray[Any]:
     """Convert an array, or a torch tensor on any device, to an array."""
     if is_tensor(value):
-        tensor = value.detach().cpu().resolve_conj().resolve_neg()
-        narrow = tensor.dtype.is_floating_point and tensor.element_size() < 4  # NumPy has no bfloat16
-        return np.asarray(tensor.float() if narrow else tensor)
+        narrow = value.dtype.is_floating_point and value.element_size() < 4  # NumPy has no bfloat16
+        return np.asarray((value.float() if narrow else value).numpy(force=True))
     return np.asarray(value)
 
 

@@ -50,12 +50,10 @@ def fitted(update: Any, model: Any, name: str = "", *, unchecked: Collection[str
 
 def _fitted_numbers(update: Any, model: Any, where: str) -> Any:
     array, wanted = as_array(update), as_array(model)
-    _require(array.dtype.kind in "fiub", where, f"holds {array.dtype}, not real numbers")
-    _require(
-        array.shape == wanted.shape,
-        where,
-        f"has the shape {array.shape}, and the server's model {wanted.shape}",
-    )
+    if array.dtype.kind not in "fiub":  # without `_require`: the name of a type takes long to write
+        raise ValueError(f"{where} holds {array.dtype}, not real numbers")
+    if array.shape != wanted.shape:
+        raise ValueError(f"{where} has the shape {array.shape}, and the server's model {wanted.shape}")
     if wanted.dtype.kind == "f" and array.dtype != wanted.dtype:
         with np.errstate(over="ignore"):  # values out of range become infinite, and are rejected below
             array = array.astype(wanted.dtype)

@@ -16,6 +16,7 @@ __all__ = ["ROWS", "row_of_type"]
 _DTYPES = {str(dtype): dtype for dtype in vars(torch).values() if isinstance(dtype, torch.dtype)}
 #: Types whose tensors also need a scale. Without one, they crash the process when they are used.
 _QUANTIZED = frozenset(name for name in _DTYPES if name.startswith(("torch.qint", "torch.quint")))
+_IN_NUMPY = frozenset({torch.float16, torch.float32, torch.float64, torch.int64})
 
 
 def row_of_type(kind: type[Any]) -> Row | None:
@@ -35,8 +36,10 @@ def _memory(value: torch.Tensor) -> memoryview:
     """Return the values in C order, without a copy if the tensor's memory has that order already."""
     if not value.numel():  # its strides are arbitrary, and then torch refuses a view as bytes
         return memoryview(b"")
-    dense = value.detach().cpu().resolve_conj().resolve_neg().contiguous()
     try:
+        if value.dtype in _IN_NUMPY:  # one operation of torch, since each lets other threads take over
+            return value.numpy(force=True).ravel().view(np.uint8).data
+        dense = value.detach().cpu().resolve_conj().resolve_neg().contiguous()
         return dense.reshape(-1).view(torch.uint8).numpy().data
     except RuntimeError as error:
         raise Unsupported(f"its memory cannot be read: {error}") from error

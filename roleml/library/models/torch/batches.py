@@ -8,12 +8,13 @@ from typing import Any
 
 import torch
 from torch import nn
+from torch.optim import Optimizer
 from torch.overrides import TorchFunctionMode
 
 from roleml.core.logs import warn_once
 from roleml.library.models.torch.normalisation import outputs_of
 
-__all__ = ["MeanLoss", "as_batch", "count_correct", "fitted", "loss_of"]
+__all__ = ["MeanLoss", "as_batch", "clear_gradients", "count_correct", "fitted", "loss_of"]
 
 logger = logging.getLogger("roleml.models")
 
@@ -54,7 +55,8 @@ def as_batch(
     if torch.float64 in (x.dtype, y.dtype):
         own = next((each.dtype for each in module.parameters() if each.is_floating_point()), torch.float32)
         x, y = (each.to(own) if each.dtype == torch.float64 else each for each in (x, y))
-    if type(criterion) in OF_CLASSES and (not y.is_floating_point() or y.shape in {(len(y),), (len(y), 1)}):
+    other_type = type(criterion) in OF_CLASSES and y.dtype != torch.int64
+    if other_type and (not y.is_floating_point() or y.shape in {(len(y),), (len(y), 1)}):
         classes = y.long()
         if not torch.equal(classes.to(y.dtype), y):
             raise ValueError(
@@ -63,6 +65,16 @@ def as_batch(
             )
         y = classes
     return x.to(device), y.to(device)
+
+
+def clear_gradients(optimizer: Optimizer) -> None:
+    """Do what `optimizer.zero_grad()` does. Its wrappers take half as long as a step of a small model."""
+    if getattr(optimizer.zero_grad, "__func__", None) is not Optimizer.zero_grad:
+        optimizer.zero_grad()
+        return
+    for group in optimizer.param_groups:
+        for parameter in group["params"]:
+            parameter.grad = None
 
 
 def loss_of(
@@ -77,8 +89,8 @@ def loss_of(
 
 def _are_crossed(first: Any, second: Any) -> bool:
     """Tell whether two values are a row and a column of the same length."""
-    shapes = sorted(tuple(getattr(each, "shape", ())) for each in (first, second))
-    return len(shapes[0]) == 1 and shapes[0][0] > 1 and shapes[1] == (*shapes[0], 1)
+    row, column = sorted((tuple(getattr(first, "shape", ())), tuple(getattr(second, "shape", ()))))
+    return len(row) == 1 and row[0] > 1 and column == (*row, 1)
 
 
 class _BroadcastWatch(TorchFunctionMode):
@@ -107,11 +119,15 @@ class MeanLoss:
 
     def add(self, loss: float, y: torch.Tensor) -> None:
         """Add the loss of a batch, which `criterion` has returned for the labels `y`."""
-        weight: float = len(y)
+        weight: float = y.shape[0]
         if type(self._criterion) in OF_CLASSES and not y.is_floating_point():
-            counted = y[y != self._criterion.ignore_index]
-            weights: Any = self._criterion.weight
-            weight = len(counted) if weights is None else weights[counted].sum().item()
+            ignored, weights = self._criterion.ignore_index, self._criterion.weight
+            if isinstance(weights, torch.Tensor):
+                weight = weights[y[y != ignored]].sum().item()
+            elif y.dim() == 1:
+                weight -= y.tolist().count(ignored)  # for a batch, much quicker than operations of torch
+            else:
+                weight = (y != ignored).sum().item()
         if weight:
             self._sum += loss if getattr(self._criterion, "reduction", "mean") == "sum" else loss * weight
             self._weight += weight

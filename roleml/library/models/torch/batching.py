@@ -24,7 +24,7 @@ from torch.func import functional_call, vmap
 from torch.optim import Optimizer
 
 from roleml.core.role.helpers import check_cancelled
-from roleml.library.models.torch.batches import MeanLoss, as_batch, loss_of
+from roleml.library.models.torch.batches import MeanLoss, as_batch, clear_gradients, loss_of
 from roleml.library.models.torch.normalisation import norms_of_one
 from roleml.shared.executors import shared_pool, waiting
 
@@ -102,10 +102,10 @@ class _Epoch:
                 continue
             self.x, self.y = as_batch(module, criterion, x, y, device)
             self.loss, labels = None, self.y
-            optimizer.zero_grad()
+            clear_gradients(optimizer)
             yield  # `_compute_together` may find the gradients meanwhile
             if self.loss is None:
-                optimizer.zero_grad()  # it may have failed halfway
+                clear_gradients(optimizer)  # it may have failed halfway
                 loss, labels = loss_of(module, criterion, self.x, self.y, before)
                 loss.backward()  # type: ignore[no-untyped-call]  # not annotated in every torch version
                 self.loss = float(loss.item())

@@ -10,7 +10,7 @@ from torch.optim import Optimizer
 
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.mistakes import explaining
-from roleml.library.models.torch.batches import MeanLoss, as_batch, loss_of
+from roleml.library.models.torch.batches import MeanLoss, as_batch, clear_gradients, loss_of
 from roleml.library.models.torch.batching import batching
 from roleml.shared.executors import shared_pool
 
@@ -49,7 +49,7 @@ def _train(
         if not len(y):
             continue
         batch = as_batch(module, criterion, x, y, device)
-        optimizer.zero_grad()
+        clear_gradients(optimizer)
         loss, labels = loss_of(module, criterion, *batch, before)
         loss.backward()  # type: ignore[no-untyped-call]  # not annotated in every torch version
         optimizer.step()
