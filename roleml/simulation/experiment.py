@@ -19,14 +19,13 @@ from typing import TYPE_CHECKING, Any, cast
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.errors import ConfigError
 from roleml.core.builders.value_types import without_empty
-from roleml.core.context import RoleInstanceID
 from roleml.library.conductor.base import Conductor
-from roleml.library.conductor.deployment import members_of
-from roleml.library.conductor.expansion import expand
+from roleml.library.conductor.expansion import expand, outline
 from roleml.library.conductor.helpers import one_by_one
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
 from roleml.library.short_form.options import form_of, is_short
 from roleml.runs.settings import with_settings
+from roleml.simulation.configs import CONDUCTOR, MANAGER, DeployedConfigs
 from roleml.simulation.devices import check_devices
 from roleml.simulation.keys import (
     DEFAULT_CONDUCTOR,
@@ -43,10 +42,6 @@ if TYPE_CHECKING:
 __all__ = ["CONDUCTOR", "Experiment"]
 
 logger = logging.getLogger("roleml.simulation")
-
-#: the name of the Conductor's actor, and of its role there
-CONDUCTOR = "conductor"
-_MANAGER = RoleInstanceID(CONDUCTOR, CONDUCTOR)
 
 
 @dataclass(frozen=True, init=False)
@@ -282,37 +277,23 @@ class Experiment:
         With a Conductor, the configurations have the roles and relationships that it would deploy. So the
         actors are the same as if each had been deployed to. ``warn`` is called as by `expand`.
         """
+        return dict(self.configs(warn))
+
+    def configs(self, warn: Callable[[str], object]) -> Mapping[str, dict[str, Any]]:
+        """Work like :meth:`complete_configs`, but make those of a Conductor only when they are read."""
         if not self.conducted:
             return {each["name"]: {**self._shared, **each} for each in self.config["profiles"]}
-        spec = self.run_spec(warn)
-        profiles = {each["name"]: each.get("address") or "" for each in spec.get("profiles") or ()}
-        relationships = {
-            name: _relationships(name, (spec.get("relationships") or {}).get(name) or {})
-            for name in (CONDUCTOR, *profiles)
-        }
-        # An actor with many members finds them ready if it starts after them. That saves many messages.
-        rest = sorted(profiles, key=lambda name: sum(map(len, relationships[name].values())))
-        shared, configs = self._shared, {}
-        for name in dict.fromkeys((CONDUCTOR, *(spec.get("deployment_order") or ()), *rest)):
-            contacts = profiles if name == CONDUCTOR else (spec.get("connections") or {}).get(name) or ()
-            configs[name] = {
-                **shared,
-                "name": name,
-                "contacts": {other: profiles.get(other, "") for other in contacts},
-                "relationships": relationships[name],
-                "relationship_links": (spec.get("relationship_links") or {}).get(name),
-                "roles": {
-                    **({CONDUCTOR: self.conductor} if name == CONDUCTOR else {}),
-                    **((spec.get("roles") or {}).get(name) or {}),
-                },
-            }
-        return configs
+        spec = self.config
+        if spec.get("fixed") is not True:
+            random.seed(self.seed)
+            spec = outline(spec, CONDUCTOR, warn)
+        return DeployedConfigs(spec, self._shared, self.conductor)
 
     def actor_config(self, name: str) -> dict[str, Any]:
         """Return the configuration with which an actor starts, before the Conductor deploys its roles."""
         if not self.conducted:
             return self.complete_configs()[name]
-        config = {**self._shared, "name": name, "relationships": {"manager": [_MANAGER]}}
+        config = {**self._shared, "name": name, "relationships": {"manager": [MANAGER]}}
         return {**config, "roles": {CONDUCTOR: self.conductor}} if name == CONDUCTOR else config
 
     def conductor_deploys(self) -> bool:
@@ -339,14 +320,6 @@ def _with_section(config: Mapping[str, Any], **settings: Any) -> Mapping[str, An
         if value is not None
     }
     return {**config, "experiment": {**(config.get("experiment") or {}), **given}} if given else config
-
-
-def _relationships(actor: str, deployed: Mapping[str, Any]) -> dict[str, list[RoleInstanceID]]:
-    """Return the relationships of an actor after the deployment."""
-    relationships = {"manager": [_MANAGER]}
-    for name, members in deployed.items():
-        relationships.setdefault(name, []).extend(members_of(name, members, actor))
-    return relationships
 
 
 def _reseeded(config: Any, number: int) -> Any:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 from typing import Any
 
 from roleml.core.actor.log_forwarding import is_forwarded, line_of
@@ -15,10 +16,12 @@ from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
 from roleml.messaging.server import Pace, Request
 
-__all__ = ["Feed", "Logged"]
+__all__ = ["Feed", "Logged", "starting"]
 
 #: Called with each entry of metrics and each line of a log, in the thread that logs it.
 Logged = Callable[[Entry | LogLine], object]
+#: True while an actor starts during the run. As for those that start before it, only warnings are passed on.
+starting = ContextVar("roleml_starting", default=False)
 
 
 class Feed(Sink):
@@ -53,6 +56,8 @@ class Feed(Sink):
             logged(item)
 
     def emit(self, record: logging.LogRecord) -> None:
+        if starting.get() and record.levelno < logging.WARNING:
+            return
         actor = active_actor()
         if actor is None or actor not in self._actors:  # such as before the first one is built
             actor = "simulation"

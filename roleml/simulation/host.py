@@ -10,9 +10,10 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from roleml.core.actor import rng_state
+from roleml.core.actor.actor import Actor
 from roleml.core.actor.native import NativeRole
 from roleml.core.actor.reports import Report
 from roleml.core.builders.actor import ActorBuilder
@@ -21,12 +22,14 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.logs import logged_warnings
 from roleml.core.role.metrics import METRICS
 from roleml.library.recorder.entries import Entry
+from roleml.messaging.embedded import broker_at
 from roleml.messaging.stats import Sent
 from roleml.runs.defaults import with_defaults
 from roleml.shared.executors import shared_pool
 from roleml.shared.interfaces import Runnable
 from roleml.simulation.availability import ALWAYS
 from roleml.simulation.devices import device_of
+from roleml.simulation.dormant import DormantActors
 from roleml.simulation.experiment import CONDUCTOR, Experiment
 from roleml.simulation.feed import Feed, Logged
 from roleml.simulation.idle import IdleModels
@@ -35,6 +38,8 @@ from roleml.simulation.processes import SimulatedProcess, use_one_thread_of_torc
 from roleml.simulation.timeline import Timeline
 
 __all__ = ["Host", "Returned", "total"]
+
+T = TypeVar("T")
 
 #: The time for an actor to stop after others have used up the timeout.
 LEAST_STOP_S = 0.1
@@ -62,6 +67,13 @@ class Host:
         self.logged: Logged = lambda item: None
         self._feed = Feed()
         self._feeds_logs = False
+        self._chosen: Mapping[str, str] = {}
+        self._all_configs: Mapping[str, Mapping[str, Any]] = {}
+        self._dormant = DormantActors({}, {}, self._make_late)
+
+    def add_dormant(self, chosen: Mapping[str, str], configs: Mapping[str, Mapping[str, Any]]) -> None:
+        """Also host the actors that `choose_dormant` has chosen. Call this first."""
+        self._chosen, self._all_configs = chosen, configs
 
     def feed(self, keep: bool, pass_on: bool, logs: bool) -> None:
         """Choose whether to `keep` metrics in memory, and to `pass_on` metrics and warnings to `logged`.
@@ -71,7 +83,7 @@ class Host:
         self._feed.keeps_metrics, self._feeds_logs = keep, logs
         if pass_on:
             names = {each["name"]: not logs or each.get("log_remote", True) for each in self._configs}
-            self._feed.open(self.logged, names)
+            self._feed.open(self.logged, names | {name: names[first] for name, first in self._chosen.items()})
 
     def measure(self, config: Mapping[str, Any]) -> int:
         """Import what an actor's configuration names, and return the memory that this process then needs."""
@@ -90,7 +102,8 @@ class Host:
         gc.disable()
         experiment = self._experiment
         for config in {tuple(each.get("roles") or ()): each for each in self._configs}.values():
-            with_defaults({"profiles": [config]})  # imports NumPy and torch if they are used, to seed them
+            named = {key: config[key] for key in config.keys() - {"contacts", "relationships"}}
+            with_defaults({"profiles": [named]})  # imports NumPy and torch if they are used, to seed them
         for config in self._configs:
             name = config["name"]
             if config.get("seed", -1) != -1:
@@ -104,6 +117,31 @@ class Host:
                 )
             process.when_returned(partial(self._returned, name))
             self.processes[name] = process
+        if self._chosen:
+            self._dormant = DormantActors(self._chosen, self.processes, self._make_late)
+            broker_at(self._broker).dormant = self._dormant
+
+    def _make_late(self, name: str, first: SimulatedProcess) -> SimulatedProcess:
+        device = device_of(name, self._experiment.devices, self._experiment.seed)
+        return SimulatedProcess(
+            self._all_configs[name],
+            self._broker,
+            device,
+            self._timeline,
+            self._idle,
+            self._feed,
+            first.actor.ctx,
+        )
+
+    @property
+    def _made(self) -> dict[str, SimulatedProcess]:
+        return self.processes | self._dormant.woken
+
+    def _of_each(self, describe: Callable[[Actor], T]) -> dict[str, T]:
+        """Describe all actors. For a dormant one, the first of its kind is described."""
+        waiting = self._dormant.waiting.copy()
+        made = {name: describe(process.actor) for name, process in self._made.items()}
+        return {name: made[first] for name, first in waiting.items()} | made
 
     def start(self, names: Collection[str]) -> None:
         """Start those of these actors that are here, in order."""
@@ -141,12 +179,23 @@ class Host:
         def stop(process: SimulatedProcess) -> None:
             process.stop(max(least_s, end_s - time.monotonic()))
 
+        def stop_woken() -> None:
+            self._dormant.close()
+            if (broker := broker_at(self._broker)).dormant is self._dormant:
+                broker.dormant = None
+            with contextlib.ExitStack() as woken:
+                for process in self._dormant.woken.values():
+                    woken.callback(stop, process)
+
+        first = next(iter(self._chosen.values()), None)
         with contextlib.ExitStack() as steps:  # in reverse order; an interruption ends only one of them
             steps.callback(self._restore)
             steps.callback(self._idle.close)
             steps.callback(self._timeline.stop)
-            for process in self.processes.values():
+            for name, process in self.processes.items():
                 steps.callback(stop, process)
+                if name == first:
+                    steps.callback(stop_woken)
             self._feed.end()
             self.hurry()
 
@@ -162,28 +211,26 @@ class Host:
 
     def sent(self) -> Sent:
         """Return the number and size of the messages that the actors have sent."""
-        return total(process.sent for process in self.processes.values())
+        return total(process.sent for process in self._made.values())
 
     def metrics(self) -> list[Entry]:
         """Return the metrics that the roles have logged."""
-        return [entry for process in self.processes.values() for entry in process.metrics]
+        return [entry for process in self._made.values() for entry in process.metrics]
 
     def sources(self) -> list[RoleInstanceID]:
         """Return the roles that can log metrics."""
-        return [
-            RoleInstanceID(name, role)
-            for name, process in self.processes.items()
-            for role, it in process.actor.roles.items()
-            if METRICS in type(it).events
-        ]
+        logging = self._of_each(
+            lambda actor: [name for name, it in actor.roles.items() if METRICS in type(it).events]
+        )
+        return [RoleInstanceID(name, role) for name, roles in logging.items() for role in roles]
 
     def busy(self) -> set[str]:
         """Return the actors with a running handler."""
         return self._feed.busy()
 
     def reports(self) -> dict[str, Report]:
-        """Return the report of each actor."""
-        return {name: process.report() for name, process in self.processes.items()}
+        """Return the report of each actor that is not dormant."""
+        return {name: process.report() for name, process in self._made.items()}
 
     def warnings(self) -> list[str]:
         """Return the different warnings that this process has logged in this run."""
@@ -191,14 +238,13 @@ class Host:
 
     def roles(self) -> dict[str, dict[str, bool]]:
         """Return the roles of each actor, without native ones, and whether each one is `Runnable`."""
-        return {
-            name: {
+        return self._of_each(
+            lambda actor: {
                 role: isinstance(it, Runnable)
-                for role, it in process.actor.roles.items()
+                for role, it in actor.roles.items()
                 if not isinstance(it, NativeRole)
             }
-            for name, process in self.processes.items()
-        }
+        )
 
     def _returned(self, name: str, role: str, error: BaseException | None) -> None:
         self.returned(name, role, error)

@@ -8,7 +8,6 @@ import os
 import queue
 import threading
 import time
-from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import ExitStack, contextmanager, suppress
@@ -26,6 +25,7 @@ from roleml.messaging.stats import Sent
 from roleml.shared.tracebacks import add_frames
 from roleml.shared.waiting import first_result
 from roleml.simulation.devices import warn_of_unmatched
+from roleml.simulation.dormant import choose_dormant
 from roleml.simulation.experiment import Experiment
 from roleml.simulation.host import Host, total
 from roleml.simulation.memory import PLENTY_BYTES, available_bytes, refuse_workers
@@ -60,22 +60,23 @@ class Hosts:
         #: actor, role and error of each `Runnable` role whose `run()` has ended
         self.returned: queue.SimpleQueue[tuple[str, str, BaseException | None]] = queue.SimpleQueue()
         self._lost: Future[Any] = Future()
-        configs = self._configs = {
-            name: _from_here(config)
-            for name, config in experiment.complete_configs(warn=logger.warning).items()
-        }
+        every = experiment.configs(logger.warning)
         #: the names of all actors, in the order in which they start
-        self.names = list(configs)
+        self.names = list(every)
         warn_of_unmatched(experiment.devices, self.names)
-        self._moved = spread(configs, experiment.workers)
         #: true if the actors get their roles from the Conductor, after their start
         self.bare = experiment.conductor_deploys()
+        all_here = broker.startswith("embedded:") and experiment.workers == 1
+        dormant = choose_dormant(experiment, every) if all_here and not self.bare else {}
+        configs = self._configs = {name: _from_here(every[name]) for name in every if name not in dormant}
+        self._moved = spread(configs, experiment.workers)
         if self.bare:
             configs = self._configs = {name: experiment.actor_config(name) for name in configs}
         self._away = set(chain.from_iterable(self._moved))
         #: the actors of this process
         here = [config for name, config in configs.items() if name not in self._away]
         self.here = Host(experiment, here, broker)
+        self.here.add_dormant(dormant, every)
         self.here.returned, self.here.logged = self._returned, self._logged
 
     def __enter__(self) -> Hosts:
@@ -111,7 +112,7 @@ class Hosts:
 
     def start(self) -> None:
         """Start all actors in order. Successive actors in different workers start at the same time."""
-        for away, names in groupby(self.names, self._away.__contains__):
+        for away, names in groupby(self._configs, self._away.__contains__):
             hosted = set(names)
             if away:
                 for answer in [worker.ask("start", hosted) for worker in self._workers]:
@@ -218,7 +219,7 @@ class Hosts:
 
 
 def _merged(parts: Sequence[dict[str, T]]) -> dict[str, T]:
-    return dict(ChainMap(*parts))
+    return {name: value for part in reversed(parts) for name, value in part.items()}
 
 
 def _from_here(config: Mapping[str, Any]) -> dict[str, Any]:

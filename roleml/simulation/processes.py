@@ -16,7 +16,7 @@ from roleml.core.actor import rng_state
 from roleml.core.actor.actor import Actor
 from roleml.core.actor.reports import Report
 from roleml.core.builders.actor import ActorBuilder
-from roleml.core.context import Context, RoleInstanceID
+from roleml.core.context import ActorProfile, Contacts, Context, Relationships, RoleInstanceID, as_instance
 from roleml.core.role.metrics import METRICS
 from roleml.core.role.types import Message, as_message
 from roleml.library.recorder.entries import Entry
@@ -42,6 +42,8 @@ class SimulatedProcess:
     """The process of one actor, on its device. After a crash, `actor` is a new object.
 
     A new process has the same configuration, and continues from the last checkpoint if there is one.
+
+    An actor that is made during the run needs the context of one that is `like` it.
     """
 
     def __init__(
@@ -52,7 +54,9 @@ class SimulatedProcess:
         timeline: Timeline,
         idle: IdleModels,
         feed: Feed | None = None,
+        like: Context | None = None,
     ) -> None:
+        self._like = like
         self._config = config
         self._broker = broker
         self._device = device
@@ -141,7 +145,7 @@ class SimulatedProcess:
         self._at(end_s, self._crash)
 
     def _build(self, config: Mapping[str, Any]) -> Actor:
-        builder = _Builder(self._broker)
+        builder = _Builder(self._broker) if self._like is None else _LateBuilder(self._broker, self._like)
         builder.load_config(config)
         with wrapped_transports(self._wrap):
             actor = builder.build()
@@ -212,6 +216,32 @@ class _Builder(ActorBuilder):
 
     def broker_url(self) -> str:
         return self._url
+
+
+class _LateBuilder(_Builder):
+    """A builder that leaves the folder, the log and the random numbers of this process as they are."""
+
+    def __init__(self, url: str, like: Context) -> None:
+        super().__init__(url)
+        self._ctx = like
+
+    def build(self) -> Actor:
+        assert self.profile is not None
+        members = {name: map(as_instance, each) for name, each in self.relationships.items()}
+        self._ctx = self._ctx._replace(
+            profile=self.profile,
+            contacts=Contacts(*(ActorProfile(*each) for each in self.contacts.items())),
+            relationships=Relationships(members, self.relationship_links),
+            handwaves=[],
+        )
+        with self._ctx.activate():
+            return super().build()
+
+    def _build_context(self, profile: ActorProfile) -> Context:
+        return self._ctx
+
+    def _configure_logging(self, ctx: Context) -> None:
+        """Do nothing: the first actor of this kind has done it."""
 
 
 @contextmanager

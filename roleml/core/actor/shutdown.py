@@ -65,7 +65,9 @@ class Shutdown:
         return all(self._await_executions(control, deadline) for control in controls)
 
     def _await_executions(self, control: StatusControl, deadline: Deadline) -> bool:
-        while control.executing and not control.await_executions(Deadline(min(LOOK_S, deadline.next_wait_s()))):
+        while control.executing and not control.await_executions(
+            Deadline(min(LOOK_S, deadline.next_wait_s()))
+        ):
             if deadline.exhausted:
                 return False
             deadline.report(logger, "stopping; waiting for handlers of %s", control.name)

@@ -106,6 +106,9 @@ class Role:
     event_handlers: ClassVar[dict[str, EventHandlerProperties]] = {}
     #: attribute name -> declaration, for the methods that handle changes of members
     member_handlers: ClassVar[dict[str, MemberHandlerProperties]] = {}
+    #: True if the constructor of this very class only sets attributes, without global random numbers. A
+    #: simulation with many such roles then makes each one when it is first called.
+    made_on_demand: ClassVar[bool] = False
 
     # class-level defaults, so that a subclass may omit super().__init__()
     #: The option `rounds` in the role's configuration. If it has grown since a checkpoint, tasks run again.

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import copy
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from functools import cache, partial
 from typing import Any, cast
 
 from roleml.library.conductor.helpers import (
@@ -16,7 +17,7 @@ from roleml.library.conductor.helpers import (
 from roleml.library.conductor.types import RunSpec, RunSpecTemplate
 from roleml.shared.suggestions import nearest
 
-__all__ = ["expand"]
+__all__ = ["RolesByActor", "expand", "outline"]
 
 logger = logging.getLogger("roleml.conductor")
 
@@ -38,10 +39,16 @@ def expand(
     Actors are in the order of the profiles. The template itself is not modified. ``warn`` is called with a
     message for each pattern that matches no actor; by default, it writes to the log.
     """
+    spec = outline(template, conductor, warn)
+    return cast("RunSpec", {**spec, "roles": dict(spec["roles"])})
+
+
+def outline(template: Mapping[str, Any], conductor: str, warn: Callable[[str], object]) -> dict[str, Any]:
+    """Work like `expand`, but return the roles as `RolesByActor`, which need little memory."""
     actors = _Actors(template, conductor, warn)
     spec: dict[str, Any] = {
         "profiles": actors.profiles,
-        "roles": _roles(template.get("roles") or {}, actors),
+        "roles": RolesByActor(template.get("roles") or {}, actors),
         "connections": _connections(template, actors),
         "relationships": _relationships(template, actors),
         "relationship_links": _links(template.get("relationship_links") or {}, actors),
@@ -50,7 +57,7 @@ def expand(
     }
     if template.get("experiment") is not None:
         spec["experiment"] = copy.deepcopy(template["experiment"])
-    return cast("RunSpec", spec)
+    return spec
 
 
 class _Actors:
@@ -81,13 +88,44 @@ class _Actors:
         return found
 
 
-def _roles(rules: Mapping[str, Mapping[str, Any]], actors: _Actors) -> dict[str, dict[str, Any]]:
-    roles: dict[str, dict[str, Any]] = {}
-    for pattern, specs in rules.items():
-        producers = detect_templates(specs)
-        for actor in actors.match(actors.batch, pattern, "roles"):
-            roles.setdefault(actor, {}).update(apply_templates(specs, producers))
-    return roles
+class RolesByActor(Mapping[str, dict[str, Any]]):
+    """The roles of each actor. Only the values of the templates are kept, and each look-up makes a copy."""
+
+    def __init__(self, rules: Mapping[str, Mapping[str, Any]], actors: _Actors) -> None:
+        #: the roles of each rule, with the paths of their templates
+        self._rules: list[tuple[Mapping[str, Any], list[tuple[Any, ...]]]] = []
+        #: for each rule of an actor: its number, followed by the values of its templates
+        self._values: dict[str, tuple[tuple[Any, ...], ...]] = {}
+        for number, (pattern, specs) in enumerate(rules.items()):
+            producers = detect_templates(specs)
+            self._rules.append((specs, list(producers)))
+            for actor in actors.match(actors.batch, pattern, "roles"):
+                values = number, *(produce() for produce in producers.values())
+                self._values[actor] = *self._values.get(actor, ()), values
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._values)
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+    def __getitem__(self, actor: str) -> dict[str, Any]:
+        roles: dict[str, Any] = {}
+        for number, *values in self._values[actor]:
+            specs, paths = self._rules[number]
+            producers = {path: partial(copy.copy, value) for path, value in zip(paths, values, strict=True)}
+            roles.update(apply_templates(specs, producers))
+        return roles
+
+    def kind_of(self, actor: str) -> Hashable:
+        """Return equal values for actors whose roles differ only in the arguments of their elements."""
+        kind: list[Hashable] = []
+        for number, *values in self._values.get(actor, ()):
+            kind.append(number)
+            for path, value in zip(self._rules[number][1], values, strict=True):
+                if path[1:4:2] != ("impl", "constructor_args"):
+                    kind.append(repr(value))
+        return tuple(kind)
 
 
 def _connections(template: Mapping[str, Any], actors: _Actors) -> dict[str, list[str]]:
@@ -95,8 +133,9 @@ def _connections(template: Mapping[str, Any], actors: _Actors) -> dict[str, list
     connections = {actor: list(others) for actor, others in given.items()}
     for rule in template.get("connection_rules") or ():
         sources, targets = rule.split(" ")
-        for actor in actors.match(actors.served, sources, "connection_rules"):
-            others = actors.match(actors.all, targets, "connection_rules")
+        matched = actors.match(actors.served, sources, "connection_rules")
+        others = actors.match(actors.all, targets, "connection_rules") if matched else []
+        for actor in matched:
             _extend(connections.setdefault(actor, []), (each for each in others if each != actor))
     return connections
 
@@ -107,14 +146,13 @@ def _relationships(template: Mapping[str, Any], actors: _Actors) -> dict[str, di
         actor: {name: _listed(members) for name, members in each.items()} for actor, each in given.items()
     }
     for pattern, rules in (template.get("relationship_rules") or {}).items():
+        match = cache(partial(actors.match, actors.all, where=f"relationship_rules.{pattern}"))
         for actor in actors.match(actors.served, pattern, "relationship_rules"):
             for name, targets in rules.items():
                 members = relationships.setdefault(actor, {}).setdefault(name, [])
                 for target in _listed(targets):
                     other, slash, role = target.rpartition("/")
-                    found = actors.match(
-                        actors.all, other if slash else target, f"relationship_rules.{pattern}"
-                    )
+                    found = match(other if slash else target)
                     _extend(members, (f"{each}/{role if slash else name}" for each in found))
     return relationships
 

@@ -1,0 +1,77 @@
+"""The configurations of the actors in an experiment with a Conductor."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator, Mapping
+from typing import Any
+
+from roleml.core.context import RoleInstanceID
+from roleml.library.conductor.deployment import members_of
+from roleml.library.conductor.expansion import RolesByActor
+
+__all__ = ["CONDUCTOR", "MANAGER", "DeployedConfigs"]
+
+#: the name of the Conductor's actor, and of its role there
+CONDUCTOR = "conductor"
+MANAGER = RoleInstanceID(CONDUCTOR, CONDUCTOR)
+
+
+class DeployedConfigs(Mapping[str, dict[str, Any]]):
+    """The configuration of each actor, as if it had been deployed to. Each is made when it is read.
+
+    The names are in the order in which the actors start.
+
+    Args:
+        spec: the run configuration, or its `outline`.
+        shared: the keys for every actor.
+        conductor: the configuration of the Conductor's role.
+    """
+
+    def __init__(self, spec: Mapping[str, Any], shared: Mapping[str, Any], conductor: Any) -> None:
+        self._shared, self._conductor = shared, conductor
+        self._addresses = {each["name"]: each.get("address") or "" for each in spec.get("profiles") or ()}
+        self._roles, self._connections, self._relationships, self._links = (
+            spec.get(key) or {} for key in ("roles", "connections", "relationships", "relationship_links")
+        )
+        # An actor with many members finds them ready if it starts after them. That saves many messages.
+        rest = sorted(self._addresses, key=self._number_of_members)
+        self._names = dict.fromkeys((CONDUCTOR, *(spec.get("deployment_order") or ()), *rest))
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._names)
+
+    def __len__(self) -> int:
+        return len(self._names)
+
+    def __getitem__(self, name: str) -> dict[str, Any]:
+        if name not in self._names:
+            raise KeyError(name)
+        contacts = self._addresses if name == CONDUCTOR else self._connections.get(name) or ()
+        relationships = {"manager": [MANAGER]}
+        for relationship, members in (self._relationships.get(name) or {}).items():
+            relationships.setdefault(relationship, []).extend(members_of(relationship, members, name))
+        return {
+            **self._shared,
+            "name": name,
+            "contacts": {other: self._addresses.get(other, "") for other in contacts},
+            "relationships": relationships,
+            "relationship_links": self._links.get(name),
+            "roles": {
+                **({CONDUCTOR: self._conductor} if name == CONDUCTOR else {}),
+                **(self._roles.get(name) or {}),
+            },
+        }
+
+    def alike(self) -> list[list[str]]:
+        """Return groups of actors that differ only in members, contacts, and arguments of their elements."""
+        groups: dict[Hashable, list[str]] = {}
+        for name in self._names if isinstance(self._roles, RolesByActor) else ():
+            if name != CONDUCTOR:
+                links = self._links.get(name, {}).items()
+                kind = self._roles.kind_of(name), *self._relationships.get(name, ()), *links
+                groups.setdefault(kind, []).append(name)
+        return list(groups.values())
+
+    def _number_of_members(self, name: str) -> int:
+        own = self._relationships.get(name)
+        return sum(1 if isinstance(each, str) else len(each) for each in own.values()) if own else 0

@@ -1,0 +1,130 @@
+"""Simulated clients that are made when they get their first message.
+
+Until then, such an actor is only a name that counts as in service. That is possible if nothing of it runs
+without a message. The first actor of each kind is made at once, so errors of the configuration come early.
+"""
+
+from __future__ import annotations
+
+import contextvars
+import logging
+import threading
+from collections.abc import Callable, Collection, Mapping
+from typing import Any
+
+from roleml.core.builders.actor import ActorBuilder
+from roleml.core.builders.errors import ConfigError
+from roleml.core.builders.role import RoleBuilder
+from roleml.core.context import check_name
+from roleml.core.role.base import Role
+from roleml.core.role.elements import ConstructStrategy, ElementImplementation
+from roleml.shared.interfaces import Runnable
+from roleml.simulation.configs import DeployedConfigs
+from roleml.simulation.devices import device_of
+from roleml.simulation.experiment import Experiment
+from roleml.simulation.feed import starting
+from roleml.simulation.processes import SimulatedProcess
+
+__all__ = ["DormantActors", "choose_dormant"]
+
+logger = logging.getLogger("roleml.simulation")
+
+#: Up to this number, all actors of a kind are made at once. The report of the run then lists all of them.
+FEW = 200
+
+
+def choose_dormant(experiment: Experiment, configs: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
+    """Return the actors that can be dormant, each with the first actor of its kind, which is not."""
+    chosen: dict[str, str] = {}
+    devices, seed = experiment.devices, experiment.seed
+
+    def is_plain(name: str) -> bool:
+        device = device_of(name, devices, seed)
+        return not (device.delays_messages or device.crashes)
+
+    for alike in configs.alike() if isinstance(configs, DeployedConfigs) else ():
+        names = list(filter(is_plain, alike)) if devices else alike
+        if len(names) > FEW and _is_passive(configs[names[0]]):
+            chosen |= {check_name("actor", name): names[0] for name in names[1:]}
+    return chosen
+
+
+def _is_passive(config: Mapping[str, Any]) -> bool:
+    """Tell whether the start and the end of an actor have no effect outside of it."""
+    builder = ActorBuilder()
+    try:
+        builder.load_config(config)
+        builder.check()
+    except ConfigError:  # raised again when the actor is built
+        return False
+    if builder.checkpoint is not None or builder.log_file_path or builder.handshakes or builder.handwaves:
+        return False
+    return builder.seed != -1 and all(map(_is_passive_role, builder.roles.values()))
+
+
+def _is_passive_role(builder: RoleBuilder) -> bool:
+    cls = builder.role_class
+    assert cls is not None
+    if issubclass(cls, Runnable) or cls.event_handlers or cls.member_handlers:
+        return False
+    for name, attribute in cls.elements.items():
+        impl = builder.impls.get(name, ElementImplementation()).with_defaults(getattr(cls, attribute))
+        at_start = impl.reads_source or impl.construct_strategy is ConstructStrategy.ONCE_EAGER
+        if at_start or (impl.impl is not None and (impl.destructor or impl.serializer_destination)):
+            return False
+    plugins = [type(getattr(cls, name)) for names in cls.plugin_attributes.values() for name in names]
+    return all(each.__module__.startswith("roleml.") for each in plugins) and all(
+        base.__module__.startswith("roleml.library.trainers.")
+        or base in Role.__mro__
+        or vars(base).get("made_on_demand", vars(base).keys().isdisjoint(("__new__", "__init__", "attach")))
+        for base in cls.__mro__
+    )
+
+
+class DormantActors:
+    """The dormant actors of an experiment, for its embedded broker.
+
+    Args:
+        chosen: the result of `choose_dormant`.
+        first: the processes of the first actors, by name.
+        make: builds the actor of a name, given the first one of its kind.
+    """
+
+    def __init__(
+        self,
+        chosen: Mapping[str, str],
+        first: Mapping[str, SimulatedProcess],
+        make: Callable[[str, SimulatedProcess], SimulatedProcess],
+    ) -> None:
+        self._first, self._make = first, make
+        self._roles = {name: first[name].actor.roles.keys() for name in set(chosen.values())}
+        self._lock = threading.RLock()
+        #: the actors that are still dormant, each with the first one of its kind
+        self.waiting = dict(chosen)
+        self.woken: dict[str, SimulatedProcess] = {}
+
+    def roles_of(self, name: str) -> Collection[str]:
+        first = self.waiting.get(name)
+        return () if first is None else self._roles[first]
+
+    def wake(self, name: str) -> None:
+        if name not in self.waiting:
+            return
+        with self._lock:
+            if name in self.waiting:
+                contextvars.Context().run(self._start, name)  # not as a part of the sender's task
+                del self.waiting[name]  # only now: other senders wait until it is in service
+
+    def close(self) -> None:
+        """Wake no more actors."""
+        with self._lock:
+            self.waiting = {}
+
+    def _start(self, name: str) -> None:
+        starting.set(True)
+        try:
+            process = self.woken[name] = self._make(name, self._first[self.waiting[name]])
+            with process.actor.ctx.activate():
+                process.start()
+        except Exception:  # the sender learns that it cannot reach this actor
+            logger.exception("%s cannot start", name)
