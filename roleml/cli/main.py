@@ -7,7 +7,7 @@ import sys
 from collections.abc import Sequence
 
 import roleml
-from roleml.cli import batch, completion, run, runs, show, simulate, stats, train
+from roleml.cli import batch, completion, run, runs, show, simulate, stats, train, worker
 from roleml.cli.broker import command as broker
 from roleml.cli.check import command as check
 from roleml.cli.command import INTERRUPTED, notes
@@ -39,6 +39,7 @@ COMMANDS = [
     run,
     batch,
     simulate,
+    worker,
     sweep,
     runs,
     compare,

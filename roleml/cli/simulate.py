@@ -83,6 +83,12 @@ def register(commands: Any) -> None:
         help="number of processes that share the clients; overrides the configuration (default: 1)",
     )
     add(
+        "--remote-workers",
+        type=at_least(0),
+        metavar="N",
+        help="number of further workers to wait for, which join with 'roleml worker'; needs RabbitMQ",
+    )
+    add(
         "--batch",
         type=at_least(1),
         metavar="N",
@@ -119,6 +125,7 @@ def run(arguments: argparse.Namespace) -> int:
         commands=arguments.instructions,
         seed=arguments.seed,
         workers=arguments.workers,
+        remote_workers=arguments.remote_workers,
         batch=arguments.batch,
         track=arguments.track,
         actor=checkpoints_of(arguments),

@@ -57,7 +57,7 @@ def require_separable(experiment: Experiment) -> None:
             "--processes needs a run configuration, and this is a list of actors; run it with "
             f"'roleml batch {experiment.path.name} --exit-when-done'"
         )
-    if experiment.workers > 1:
+    if experiment.workers > 1 or experiment.remote_workers:
         raise CommandError(
             "with --processes, each actor has its own process, so there are no workers; remove one of the two"
         )

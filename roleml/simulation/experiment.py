@@ -144,6 +144,11 @@ class Experiment:
         return self._options.workers
 
     @property
+    def remote_workers(self) -> int:
+        """The number of further workers, which join through the broker."""
+        return self._options.remote_workers
+
+    @property
     def batch(self) -> int:
         """The number of models that each process may train as one computation."""
         return self._options.batch
@@ -174,6 +179,7 @@ class Experiment:
         commands: Sequence[str] | None = None,
         seed: int | None = None,
         workers: int | None = None,
+        remote_workers: int | None = None,
         batch: int | None = None,
         devices: Mapping[str, Mapping[str, Any]] | None = None,
         device_marks: Marks | None = None,
@@ -203,6 +209,7 @@ class Experiment:
             commands=commands,
             seed=seed,
             workers=workers,
+            remote_workers=remote_workers,
             batch=batch,
             track=track,
             devices=devices,

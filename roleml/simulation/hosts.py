@@ -29,8 +29,9 @@ from roleml.simulation.dormant import choose_dormant
 from roleml.simulation.experiment import Experiment
 from roleml.simulation.host import Host, total
 from roleml.simulation.memory import PLENTY_BYTES, available_bytes, refuse_workers
+from roleml.simulation.remote import RemoteWorker, joined_workers
 from roleml.simulation.worker import Setup
-from roleml.simulation.workers import Worker, WorkerEndedError, spread
+from roleml.simulation.workers import BaseWorker, Worker, WorkerEndedError, spread
 
 __all__ = ["Hosts"]
 
@@ -55,7 +56,7 @@ class Hosts:
         self._keep_metrics = keep_metrics
         self._experiment = experiment
         self._broker = broker
-        self._workers: list[Worker] = []
+        self._workers: list[BaseWorker] = []
         self._stack = ExitStack()
         #: actor, role and error of each `Runnable` role whose `run()` has ended
         self.returned: queue.SimpleQueue[tuple[str, str, BaseException | None]] = queue.SimpleQueue()
@@ -66,13 +67,15 @@ class Hosts:
         warn_of_unmatched(experiment.devices, self.names)
         #: true if the actors get their roles from the Conductor, after their start
         self.bare = experiment.conductor_deploys()
-        all_here = broker.startswith("embedded:") and experiment.workers == 1
+        all_here = broker.startswith("embedded:") and experiment.workers + experiment.remote_workers == 1
         dormant = choose_dormant(experiment, every) if all_here and not self.bare else {}
         configs = self._configs = {name: _from_here(every[name]) for name in every if name not in dormant}
-        self._moved = spread(configs, experiment.workers)
+        shares = spread(configs, experiment.workers + experiment.remote_workers)
+        self._remote = shares[: experiment.remote_workers]
+        self._moved = shares[experiment.remote_workers :] if experiment.workers > 1 else []
         if self.bare:
             configs = self._configs = {name: experiment.actor_config(name) for name in configs}
-        self._away = set(chain.from_iterable(self._moved))
+        self._away = set(chain.from_iterable(self._moved + self._remote))
         #: the actors of this process
         here = [config for name, config in configs.items() if name not in self._away]
         self.here = Host(experiment, here, broker)
@@ -87,6 +90,8 @@ class Hosts:
                 self._stack.enter_context(_shared_data())
             for names in self._moved:
                 self._add_worker(names)
+            if self._remote:
+                self._add_remote_workers()
             self._everywhere("feed", self._keep_metrics, self._record.is_wanted, bool(self._record.folder))
             self._everywhere("build")
         except BaseException as error:
@@ -160,7 +165,14 @@ class Hosts:
 
         context = contextvars.copy_context()
         threading.Thread(target=context.run, args=(run,), name="roleml-commands", daemon=True).start()
-        result: T = first_result(self._lost, done)
+        try:
+            result: T = first_result(self._lost, done)
+        except Exception:
+            if self._remote:  # the broker may report the loss of a worker's actors before its own
+                self._where_possible("sent")
+                if self._lost.done():
+                    self._lost.result()
+            raise
         return result
 
     def _add_worker(self, names: Sequence[str]) -> None:
@@ -173,6 +185,14 @@ class Hosts:
         self._workers.append(worker)
         if number == 1 and available_bytes() < count * PLENTY_BYTES:
             refuse_workers(count, worker.ask("measure", configs[0]).get())
+
+    def _add_remote_workers(self) -> None:
+        joined = self._stack.enter_context(joined_workers(self._experiment, self._broker, len(self._remote)))
+        for (title, line), names in zip(joined, self._remote, strict=True):
+            setup = Setup(
+                self._experiment.without_actors(), [self._configs[name] for name in names], self._broker
+            )
+            self._workers.append(RemoteWorker(title, line, setup, self._returned, self._end, self._logged))
 
     def _everywhere(self, method: str, *args: Any) -> list[Any]:
         """Call a method of all hosts at the same time, and return the values."""

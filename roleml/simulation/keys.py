@@ -74,6 +74,9 @@ class ExperimentOptions:
         int,
         Field(Integer(1), "the number of processes that share the actors with equal roles, such as clients"),
     ] = 1
+    remote_workers: Annotated[
+        int, Field(Integer(0), "the number of further workers to wait for, which join with 'roleml worker'")
+    ] = 0
     batch: Annotated[
         int,
         Field(Integer(1), "the number of small torch models that each process may train as one computation"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import pickle
 import shutil
@@ -13,13 +14,14 @@ from typing import Any, NamedTuple
 
 from roleml.library.data.reading import SHARED_DATA
 from roleml.library.recorder.entries import Entry
+from roleml.messaging.lines import Line
 from roleml.messaging.link import Link, LinkedTransport, ObjectSocket
 from roleml.messaging.transport import SCHEMES
 from roleml.shared.importing import importing_from
 from roleml.simulation.experiment import Experiment
 from roleml.simulation.host import Host
 
-__all__ = ["LOGGED", "RETURNED", "Setup", "serve"]
+__all__ = ["LOGGED", "RETURNED", "Setup", "carry_out_calls", "serve"]
 
 #: The numbers of a worker's messages that do not answer a call.
 RETURNED, LOGGED = 0, -1
@@ -43,14 +45,19 @@ def serve(control_fd: int, link_fd: int) -> None:
     LinkedTransport.link = Link(socket.socket(fileno=link_fd), on_lost=_lost)
     SCHEMES["embedded"] = f"{LinkedTransport.__module__}:{LinkedTransport.__name__}"
     with importing_from(control.receive()):
-        _host(control)
+        carry_out_calls(Host(*control.receive()), control)
     _leave()
 
 
-def _host(control: ObjectSocket) -> None:
-    host = Host(*control.receive())
-    host.returned = lambda *what: control.send((RETURNED, *_portable(what)))
-    host.logged = lambda item: control.send((LOGGED, item.portable() if isinstance(item, Entry) else item))
+def carry_out_calls(host: Host, control: ObjectSocket | Line) -> None:
+    """Call the methods that the main process asks for, up to `stop`. Raises `EOFError` if that is lost."""
+
+    def tell(*news: Any) -> None:
+        with contextlib.suppress(OSError):  # the loop below notices that, too
+            control.send(news)
+
+    host.returned = lambda *what: tell(RETURNED, *_portable(what))
+    host.logged = lambda item: tell(LOGGED, item.portable() if isinstance(item, Entry) else item)
     method = ""
     while method != "stop":
         number, method, args = control.receive()

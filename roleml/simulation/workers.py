@@ -22,12 +22,14 @@ import signal
 import socket
 import sys
 import threading
+from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.builders.errors import Problems
 from roleml.core.role.exceptions import RemoteTraceback
+from roleml.messaging.lines import Line
 from roleml.messaging.link import Gateway, ObjectSocket
 from roleml.shared.children import Children, signal_name
 from roleml.shared.errors import RoleMLError
@@ -40,7 +42,7 @@ from roleml.simulation.worker import LOGGED, RETURNED, Setup
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
 
-__all__ = ["Answer", "Worker", "WorkerEndedError", "reason", "spread"]
+__all__ = ["Answer", "BaseWorker", "Worker", "WorkerEndedError", "reason", "some_of", "spread"]
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -130,10 +132,82 @@ class Answer:
         return value
 
 
-class Worker:
+class BaseWorker(ABC):
     """A process that hosts some actors of an experiment. It carries out the methods of a `Host`.
 
     `returned` and `logged` are called as by a `Host`. `on_lost` gets the error if the process ends too early.
+    """
+
+    def __init__(
+        self,
+        title: str,
+        setup: Setup,
+        returned: Returned,
+        on_lost: Callable[[WorkerEndedError], object],
+        logged: Logged,
+    ) -> None:
+        self._logged = logged
+        self._title = title
+        self.names = [config["name"] for config in setup.configs]
+        self._returned = returned
+        self._on_lost = on_lost
+        self._stopping = False
+        self._numbers = itertools.count(1)
+        self._answers: dict[int, Answer] = {}
+        self._listener = threading.Thread(target=self._listen, name="roleml-worker", daemon=True)
+
+    def _connect(self, control: ObjectSocket | Line, *first: Any) -> None:
+        self._control = control
+        self._listener.start()
+        with contextlib.suppress(ConnectionError):  # the process has ended, which the first call reports
+            for each in first:
+                control.send(each)
+
+    def ask(self, method: str, *args: Any) -> Answer:
+        """Call a method of the host, without waiting for its answer."""
+        self._stopping = self._stopping or method == "stop"
+        number, answer = next(self._numbers), Answer()
+        self._answers[number] = answer
+        try:
+            self._control.send((number, method, args))
+        except OSError:  # the process has ended
+            answer.put(None, self._lost())
+        return answer
+
+    @abstractmethod
+    def stop(self, stopped: Answer, *, failed: bool) -> None:
+        """Wait until the host has stopped, and end the process. `stopped` is the answer to that call."""
+
+    def _listen(self) -> None:
+        with contextlib.suppress(EOFError, OSError):
+            while True:
+                number, *values = self._control.receive()
+                if isinstance(values[-1], BaseException):
+                    values[-1].__cause__ = RemoteTraceback(vars(values[-1]).get("remote_traceback", ""))
+                if number == LOGGED:
+                    self._logged(*values)
+                elif number == RETURNED:
+                    self._returned(*values)
+                else:
+                    self._answers.pop(number).put(*values)
+        error = self._lost()
+        for answer in list(self._answers.values()):
+            answer.put(None, error)
+
+    def _lost(self) -> WorkerEndedError:
+        """Report the end of the process."""
+        error = WorkerEndedError(self._reason())
+        if not self._stopping:
+            self._on_lost(error)
+        return error
+
+    @abstractmethod
+    def _reason(self) -> str:
+        """Return the error message after the connection to the process has ended."""
+
+
+class Worker(BaseWorker):
+    """A worker on this machine. Its end is reported before others learn that its actors are gone.
 
     Raises:
         OSError: the process cannot be created.
@@ -149,14 +223,7 @@ class Worker:
         on_lost: Callable[[WorkerEndedError], object],
         logged: Logged = lambda item: None,
     ) -> None:
-        self._logged = logged
-        self._title = f"worker {number} of {count}"
-        self.names = [config["name"] for config in setup.configs]
-        self._returned = returned
-        self._on_lost = on_lost
-        self._stopping = False
-        self._numbers = itertools.count(1)
-        self._answers: dict[int, Answer] = {}
+        super().__init__(f"worker {number} of {count}", setup, returned, on_lost, logged)
         self._children = Children()
         self._output = _Lines("stdout"), _Lines("stderr")
         with contextlib.ExitStack() as stack:
@@ -180,28 +247,11 @@ class Worker:
                     on_end=self._ended,
                 )
             control, link = self._sockets
-            self._control = ObjectSocket(control)
             self._gateway = Gateway(setup.broker, link, self._lost)
-            self._listener = threading.Thread(target=self._listen, name="roleml-worker", daemon=True)
-            self._listener.start()
-            with contextlib.suppress(ConnectionError):  # the process has ended, which the first call reports
-                self._control.send(sources)
-                self._control.send(setup)
+            self._connect(ObjectSocket(control), sources, setup)
             stack.pop_all()
 
-    def ask(self, method: str, *args: Any) -> Answer:
-        """Call a method of the host, without waiting for its answer."""
-        self._stopping = self._stopping or method == "stop"
-        number, answer = next(self._numbers), Answer()
-        self._answers[number] = answer
-        try:
-            self._control.send((number, method, args))
-        except OSError:  # the process has ended
-            answer.put(None, self._lost())
-        return answer
-
     def stop(self, stopped: Answer, *, failed: bool) -> None:
-        """Wait until the host has stopped, and end the process. `stopped` is the answer to that call."""
         try:
             stopped.get(LAST_S if failed else None)
             self._children.wait_for(lambda: not self._children.running, EXIT_S)
@@ -215,22 +265,6 @@ class Worker:
             self._control.close()
             self._gateway.close()
 
-    def _listen(self) -> None:
-        with contextlib.suppress(EOFError, OSError):
-            while True:
-                number, *values = self._control.receive()
-                if isinstance(values[-1], BaseException):
-                    values[-1].__cause__ = RemoteTraceback(vars(values[-1]).get("remote_traceback", ""))
-                if number == LOGGED:
-                    self._logged(*values)
-                elif number == RETURNED:
-                    self._returned(*values)
-                else:
-                    self._answers.pop(number).put(*values)
-        error = self._lost()
-        for answer in list(self._answers.values()):
-            answer.put(None, error)
-
     def _ended(self, _: int) -> None:
         """End the connections to the process. Its own children may hold the other ends."""
         for each in self._sockets:
@@ -239,13 +273,9 @@ class Worker:
         for lines in self._output:
             lines.end()
 
-    def _lost(self) -> WorkerEndedError:
-        """Report the end of the process. This is called before others learn that its actors are gone."""
+    def _reason(self) -> str:
         self._children.wait_for(lambda: not self._children.running)
-        error = WorkerEndedError(reason(self._title, self.names, self._process.exit_code or 0))
-        if not self._stopping:
-            self._on_lost(error)
-        return error
+        return reason(self._title, self.names, self._process.exit_code or 0)
 
 
 def reason(title: str, names: Sequence[str], code: int) -> str:
@@ -260,8 +290,12 @@ def reason(title: str, names: Sequence[str], code: int) -> str:
             if -code == signal.SIGKILL
             else "a library has crashed: run with one worker to find out where"
         )
-    some = ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
-    return f"{title} with {some} {cause}; {remedy}"
+    return f"{title} with {some_of(names)} {cause}; {remedy}"
+
+
+def some_of(names: Sequence[str]) -> str:
+    """Return the first names, and the number of the others."""
+    return ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
 
 
 class _Lines:

@@ -1,0 +1,191 @@
+"""Workers on other machines, which share nothing with a simulation but its broker and a key.
+
+The actors of such a worker use the broker like any others. The calls of its `Host` take a `Line`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import queue
+import re
+import secrets
+import socket
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import roleml
+from roleml.messaging.exceptions import MessagingError, MsgConnectionError
+from roleml.messaging.lines import Line, Station
+from roleml.messaging.signing import KEY_VARIABLE, load_key
+from roleml.runs.defaults import with_defaults
+from roleml.runs.origin import own_modules
+from roleml.shared.importing import importing_from
+from roleml.shared.usage import CommandError
+from roleml.shared.waiting import take
+from roleml.simulation.experiment import Experiment
+from roleml.simulation.feed import Logged
+from roleml.simulation.host import Host, Returned
+from roleml.simulation.worker import Setup, carry_out_calls
+from roleml.simulation.workers import LAST_S, Answer, BaseWorker, WorkerEndedError, some_of
+
+__all__ = ["RemoteWorker", "joined_workers", "work"]
+
+#: The name of a simulation at its broker.
+SIMULATION = "simulation-for-workers"
+#: The interval at which a worker looks for a simulation.
+LOOK_S = 1.0
+
+# in the main process
+
+
+@contextmanager
+def joined_workers(experiment: Experiment, broker: str, count: int) -> Iterator[list[tuple[str, Line]]]:
+    """Wait for this number of workers, and provide the name and the line of each.
+
+    Raises:
+        CommandError: the broker is embedded, there is no key, or the actors keep checkpoints.
+        MsgConnectionError: the broker cannot be reached, or another simulation has workers there.
+    """
+    key = _key_for(broker)
+    profiles = () if experiment.conducted else experiment.config["profiles"]
+    if any(each.get("checkpoint") is not None for each in (experiment.actor, *profiles)):
+        raise CommandError("remote workers cannot keep checkpoints; remove one of the two")
+    with_defaults(experiment.config)  # imports the modules that it names
+    code = {path: _digest(content) for path, content in own_modules(experiment.sources).items()}
+    places, arrivals = threading.Semaphore(count), queue.SimpleQueue[tuple[str, Line]]()
+
+    def join(name: str) -> bool:
+        if free := places.acquire(blocking=False):
+            arrivals.put((name, station.line_to(name)))
+        return free
+
+    station = Station(
+        broker, SIMULATION, key, {"describe": lambda _: (roleml.__version__, code), "join": join}
+    )
+    with station:
+        joined = []
+        for missing in range(count, 0, -1):
+            sys.stderr.write(f"waiting for {missing} of {count} remote workers: roleml worker --broker URL\n")
+            joined.append(take(arrivals))
+        yield joined
+
+
+class RemoteWorker(BaseWorker):
+    """A worker that has joined through the broker."""
+
+    def __init__(
+        self,
+        name: str,
+        line: Line,
+        setup: Setup,
+        returned: Returned,
+        on_lost: Callable[[WorkerEndedError], object],
+        logged: Logged,
+    ) -> None:
+        super().__init__(name, setup, returned, on_lost, logged)
+        self._connect(line, setup._replace(broker=""))  # it has its own URL, and needs no password
+
+    def stop(self, stopped: Answer, *, failed: bool) -> None:
+        try:
+            with suppress(queue.Empty, WorkerEndedError):  # it ends by itself when this process leaves
+                stopped.get(LAST_S if failed else None)
+        finally:
+            self._control.close()
+            self._listener.join()
+
+    def _reason(self) -> str:
+        return f"{self._title} with {some_of(self.names)} has left the broker; its last output may tell why"
+
+
+# on another machine
+
+
+def work(broker: str, folder: Path, say: Callable[[str], object]) -> None:
+    """Wait for a simulation, and host a share of its actors until it ends. `folder` has the application.
+
+    Raises:
+        CommandError: the key, the version of RoleML or a module is not that of the simulation.
+        MsgConnectionError: the broker cannot be reached, or the simulation was lost.
+    """
+    if not folder.is_dir():
+        raise CommandError(f"there is no folder {folder}; name the one with the modules of the application")
+    source, machine = os.path.abspath(folder), re.sub(r"[^A-Za-z0-9]", "-", socket.gethostname())[:40]
+    name = f"worker-{machine}-{secrets.token_hex(4)}"
+    with importing_from([source]), Station(broker, name, _key_for(broker), {}) as station:
+        say("waiting for a simulation")
+        while (line := _join(station, folder)) is None:
+            time.sleep(LOOK_S)
+        try:
+            experiment, configs, _ = line.receive()
+            say(f"hosting {some_of([each['name'] for each in configs])}")
+            here = [{**each, "src": source, "workdir": os.getcwd()} for each in configs]
+            _serve(_RemoteHost(experiment, here, broker), line)
+        except (EOFError, BrokenPipeError) as error:
+            raise MsgConnectionError("the simulation has left the broker before its end") from error
+        line.close(LAST_S)
+    say("the simulation has ended")
+
+
+def _join(station: Station, folder: Path) -> Line | None:
+    """Return the line to a simulation, if there is one that needs a worker."""
+    try:
+        _require_same(folder, *station.ask(SIMULATION, "describe"))
+        line = station.line_to(SIMULATION)
+        if station.ask(SIMULATION, "join"):
+            return line
+        line.close()
+    except MsgConnectionError:
+        pass  # there is none yet
+    except MessagingError as error:
+        raise CommandError(f"cannot join the simulation: {error}") from error
+    return None
+
+
+def _require_same(folder: Path, version: str, code: Mapping[str, str]) -> None:
+    if version != roleml.__version__:
+        raise CommandError(
+            f"the simulation has RoleML {version}, not {roleml.__version__}; install that here"
+        )
+    for path, digest in code.items():
+        if not (folder / path).is_file() or _digest((folder / path).read_bytes()) != digest:
+            raise CommandError(
+                f"{folder / path} is missing, or differs from that of the simulation; copy the folder of the "
+                "application to this machine, and start the worker in it"
+            )
+
+
+def _serve(host: Host, line: Line) -> None:
+    try:
+        carry_out_calls(host, line)
+    except BaseException:
+        host.stop(0.0)
+        raise
+
+
+class _RemoteHost(Host):
+    def begin(self, begin_s: float) -> None:
+        super().begin(time.monotonic())  # each machine has its own clock
+
+
+def _key_for(broker: str) -> bytes:
+    if broker.startswith(("embedded:", "disabled:")):
+        raise CommandError("remote workers need RabbitMQ: add --broker amqp://user:password@host/vhost")
+    try:
+        key = load_key(None)
+    except ValueError as error:
+        raise CommandError(str(error)) from error
+    if key is None:
+        raise CommandError(
+            f"a simulation and its remote workers run each other's code, so they need the same secret in "
+            f"{KEY_VARIABLE}; create one with python -c 'import secrets; print(secrets.token_hex(32))'"
+        )
+    return key
+
+
+def _digest(content: bytes) -> str:
+    return hashlib.sha256(content.replace(b"\r\n", b"\n")).hexdigest()
