@@ -248,10 +248,15 @@ def shared_pool() -> ElasticPool:
     return _pool
 
 
+#: A timer that is later than this shows a busy machine, which may have suspended the job before its first
+#: line. So a job that follows a short one gets four times the delay in addition, up to the longest extension.
+_PUNCTUAL_S, _LONGEST_EXTENSION_S = 0.0005, 0.1
+
+
 class _Queue:
     """The jobs of one key. The executor's lock protects all fields."""
 
-    __slots__ = ("driver", "due", "jobs", "overlap_after_s", "run", "timed")
+    __slots__ = ("driver", "due", "extended", "jobs", "overlap_after_s", "run", "timed")
 
     def __init__(self, run: Callable[[Work], None], overlap_after_s: float) -> None:
         #: gives work to the pool
@@ -263,6 +268,8 @@ class _Queue:
         self.overlap_after_s = overlap_after_s
         #: the moment from which the next job may begin; None until the driver's job has called `started`
         self.due: float | None = None
+        #: true if the driver's job has got more time, because the timer was late
+        self.extended = False
         #: true if the timer is going to check this queue
         self.timed = False
 
@@ -315,7 +322,7 @@ class OrderedExecutor:
             with self._lock:
                 if queue.driver is not me or queue.due is not None:
                     return
-                delay_s = queue.overlap_after_s
+                delay_s, queue.extended = queue.overlap_after_s, False
                 if not queue.jobs or queue.timed:
                     queue.due = time.monotonic() + delay_s
                     return
@@ -351,7 +358,7 @@ class OrderedExecutor:
             if queue.driver is not driver:
                 return None
             if queue.due is not None:  # a job has returned before it was overtaken
-                queue.due, queue.overlap_after_s = None, self._overlap_after_s
+                queue.due, queue.overlap_after_s = None, self._overlap_after_s / (2 if queue.extended else 1)
             if not queue.jobs:
                 del self._queues[key]
                 return None
@@ -360,20 +367,22 @@ class OrderedExecutor:
     def _on_timer(self, key: Hashable, queue: _Queue) -> None:
         with self._lock:
             queue.timed = False
+            if queue.due is not None and queue.due != _AT_ONCE and not queue.extended:
+                now = time.monotonic()
+                if now - queue.due > _PUNCTUAL_S and queue.overlap_after_s == self._overlap_after_s:
+                    queue.extended, queue.due = True, now + min(4 * (now - queue.due), _LONGEST_EXTENSION_S)
         self._overtake_when_due(key, queue)
 
     def _overtake_when_due(self, key: Hashable, queue: _Queue) -> None:
         """Let another thread take the next job if that is due, or else set the timer."""
         with self._lock:
-            if queue.due is None or not queue.jobs:
+            if queue.due is None or not queue.jobs or (queue.timed and queue.due != _AT_ONCE):
                 return
             left_s = queue.due - time.monotonic()
             if left_s <= 0:
                 if queue.due != _AT_ONCE:
                     queue.overlap_after_s /= 2
                 queue.driver = queue.due = None
-            elif queue.timed:
-                return
             else:
                 queue.timed = True
         if left_s <= 0:

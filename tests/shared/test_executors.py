@@ -257,11 +257,11 @@ class Timers:
     def after(self, seconds: float, function: Callable[[], Any]) -> None:
         self._set.put((seconds, function))
 
-    def fire(self, executor: OrderedExecutor) -> float:
+    def fire(self, executor: OrderedExecutor, late_s: float = 1e-12) -> float:
         """Wait until a timer is set, run it, and return its delay."""
         seconds, function = self._set.get(timeout=DEADLINE_S)
         wait_until(lambda: executor._queues["key"].due != math.inf)  # the job has read the clock
-        self._now += seconds + 1e-12
+        self._now += seconds + late_s
         function()
         return seconds
 
@@ -285,6 +285,18 @@ def test_the_time_halves_with_each_long_job_in_a_row_and_a_short_one_restores_it
         0.01
     )  # the short job had set the first one
     assert begun.acquire(timeout=DEADLINE_S)
+    go_on.set()
+
+
+def test_a_late_timer_gives_the_job_more_time_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    timers, go_on, overtaken = Timers(monkeypatch), threading.Event(), threading.Event()
+    executor = OrderedExecutor(pool(), timers.after)
+    executor.submit("key", lambda started: (started(), go_on.wait(DEADLINE_S)))
+    executor.submit("key", lambda _: overtaken.set())
+    timers.fire(executor, late_s=0.002)
+    assert not overtaken.is_set()
+    assert timers.fire(executor, late_s=0.002) == pytest.approx(0.008)
+    assert overtaken.wait(DEADLINE_S)
     go_on.set()
 
 
