@@ -311,23 +311,14 @@ def test_the_federated_run_in_fifteen_lines_learns(tmp_path: Path) -> None:
 
 @pytest.fixture
 def own_application(tmp_path: Path) -> Path:
-    """The application at the beginning of the guide to own data."""
-    assert "roleml new torch ../my-app\n" in code_blocks(DOCS / "own-data.md", "console")[0]
     create("torch", tmp_path / "my-app")
     return tmp_path / "my-app"
 
 
-def accuracy_with_clients_of_the_guide(application: Path, block: str) -> float:
-    """Replace the model and the data of the clients like in the guide, and run it."""
-    config = (application / "config.yaml").read_text(encoding="utf-8")
-    (clients,) = re.findall(r"      impl:\n        model: &model.*?\n(?=\n)", config, re.DOTALL)
-    (block,) = [each for each in code_blocks(DOCS / "own-data.md", "yml") if block in each]
-    config = config.replace(clients, block).replace("rounds: 30 ", "rounds: 6 ")
-    (application / "config.yaml").write_text(config, encoding="utf-8")
-    code, said = run_program(application, "roleml", "simulate", "config.yaml", "--json")
+def accuracy_of(application: Path, command: str) -> float:
+    code, said = run_program(application, *shlex.split(command), "--json")
     assert code == 0, said
-    assert list(application.glob("runs/*/model.safetensors"))
-    return float(re.findall(r'"clients.accuracy": (\d\.\d+)', said)[0])
+    return float(re.findall(r'"test_accuracy": (\d\.\d+)', said)[0])
 
 
 def test_the_guide_to_own_data_trains_on_images_in_a_folder(own_application: Path) -> None:
@@ -338,18 +329,16 @@ def test_the_guide_to_own_data_trains_on_images_in_a_folder(own_application: Pat
             photo = Image.new("RGB", (90, 70), (number, 2 * number, 3 * number))
             photo.paste(colour, (20, 10, 70, 60))
             photo.save(folder / f"{number}.jpg")
-    assert accuracy_with_clients_of_the_guide(own_application, "constructor: images") > 0.9
+    (own_application / "config.yaml").write_text(code_blocks(DOCS / "own-data.md", "yml")[0])
+    assert accuracy_of(own_application, "roleml simulate config.yaml") > 0.9
 
 
-def test_the_guide_to_own_data_trains_a_custom_network_on_a_table(own_application: Path) -> None:
-    (own_application / "my_app.py").write_text(
-        "\n\n".join(code_blocks(DOCS / "own-data.md", "python")), encoding="utf-8"
-    )
+def test_the_guide_to_own_data_trains_on_a_table(own_application: Path) -> None:
     draw = random.Random(1)
-    rows = [[draw.gauss(3 * (label == i), 0.5) for i in range(4)] + [label] for label in [0, 1, 2] * 100]
-    text = "".join(",".join(map(str, row)) + "\n" for row in rows)
-    (own_application / "data.csv").write_text(text, encoding="utf-8")
-    assert accuracy_with_clients_of_the_guide(own_application, "my_app.table") > 0.9
+    rows = [f"{'abc'[at % 3]},{('ill', 'well')[at % 2]},{draw.gauss(at % 2, 0.1)}\n" for at in range(300)]
+    (own_application / "patients.csv").write_text("clinic,diagnosis,marker\n" + "".join(rows))
+    (command,) = re.findall("roleml train .*", code_blocks(DOCS / "own-data.md", "console")[0])
+    assert accuracy_of(own_application, command) > 0.9
 
 
 def test_the_files_of_the_systemd_unit_in_the_manual_exist() -> None:

@@ -196,7 +196,7 @@ def _labels(samples: _Samples) -> Array:
         names = map(name_of, labels) if labels.ndim == 1 else names
         return np.array([None if name in ("", "nan", "<NA>") else name for name in names], object)
     if samples.classes and labels.ndim == 1:
-        return np.array([*samples.classes, None], object)[np.nan_to_num(labels, nan=-1).astype(int)]
+        labels = np.array([*samples.classes, None], object)[np.nan_to_num(labels, nan=-1).astype(int)]
     return labels
 
 
@@ -213,7 +213,7 @@ def _stacked(samples: Any, options: ReadOptions) -> Array:
     x = as_array(samples)
     x = x[:, None] if x.ndim == 1 else x
     if x.dtype == np.uint8 and x.ndim > 2:
-        return x / np.float32(255)
+        x = x / np.float32(255)
     try:
         return x.astype(np.int64 if x.dtype.kind in "iu" else np.float32, copy=False)
     except (TypeError, ValueError) as error:

@@ -127,7 +127,7 @@ def _scaled(image: Image.Image, options: ReadOptions, name: object) -> Array:
     elif image.mode == "LAB":  # Pillow cannot make it grey directly
         image = image.convert("RGB")
     pixels = np.asarray(ImageOps.fit(image.convert("L" if options.grey else "RGB"), size), np.uint8)
-    return np.atleast_3d(pixels).transpose(2, 0, 1)
+    return np.moveaxis(np.atleast_3d(pixels), 2, 0)
 
 
 def _range_of(image: Image.Image, values: Array, name: object) -> tuple[float, float]:

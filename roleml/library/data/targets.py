@@ -85,7 +85,8 @@ class Targets:
             return "classification" if labels.ndim > 2 and labels.dtype.kind != "f" else "regression"
         if labels.dtype == object:
             names = set(labels)
-            if any(re.search("[|;]", name) for name in names - set(self.classes)):
+            lists = [re.split(" ?[|;] ?", name) for name in names - set(self.classes)]
+            if any(count > 1 for count in Counter(each for own in lists for each in own).values()):
                 return "multilabel"
             if any("," in name and set(re.split(", ?", name)) <= names for name in names):
                 return "multilabel"

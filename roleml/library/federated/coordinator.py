@@ -528,7 +528,10 @@ class FLCoordinator(Role):
         if self.dataset_validation.implemented and self.dataset.implemented and not self.algorithm.partial:
             tested = self._measuring.here(self.model(), self.dataset(), "test")
         if self.test_at_clients or progress.clients_validate:
-            tested |= self._evaluate("test")
+            try:
+                tested |= self._evaluate("test")
+            except RuntimeError as error:  # the trained model is still a result
+                self.logger.warning("the result lacks the test on the clients' 'dataset_test': %s", error)
         return tested
 
     def _evaluate(self, part: str | None = None) -> dict[str, Any]:

@@ -133,7 +133,7 @@ class BaseModelMaintainer(Role):
         data = self.dataset_validation if validates else self.dataset_test
         answer: dict[str, Any] = {"part": part or "validation"} if part or validates else {}
         with self.lock, self._tested(update):
-            if count_samples(data()) == 0 if data.implemented else self.dataset_validation.implemented:
+            if data.implemented and count_samples(data()) == 0:
                 return {"data_size": 0, "metrics": {}, **answer}
             metrics, size = self._test(data)
             if scores:

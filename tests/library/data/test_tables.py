@@ -106,6 +106,7 @@ def test_other_formats_and_objects_have_the_same_values() -> None:
         (["2 Jan 1970", "February 1, 1970 6:00 PM", "1970-01-01T14:00+02:00"], {}, [1, 31.75, 0.5]),
         (["EU", "NA", "None", "N/A"], {}, ["EU", "NA", "None", None]),
         (["Paris", "paris", "Paris", "a", "A"], {}, ["Paris", "Paris", "Paris", "a", "A"]),
+        (["cat", "ｃａｔ", "cat.", "cat"], {}, ["cat"] * 4),
         (["01", "1"], {"types": {"a": "category"}}, ["01", "1"]),
         (["1", "3+", "2", "3+"], {}, ["1", "3+", "2", "3+"]),
         (['"say ""no"" ; go"', "x"], {}, ['say "no" ; go', "x"]),
@@ -214,6 +215,10 @@ def test_several_labels_are_lists_or_columns() -> None:
     ):
         data = read(source, target=target, **WHOLE)
         assert (data.schema.classes, data.arrays()[1].tolist()) == (["sea", "sun"], expected)
+
+
+def test_a_semicolon_in_the_name_of_a_class_is_not_a_list() -> None:
+    assert read({"a": [1, 2], "y": ["R&amp;D", "sales"]}).schema.task == "classification"
 
 
 def test_texts_stay_strings() -> None:

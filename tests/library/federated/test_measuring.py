@@ -63,6 +63,12 @@ def test_validation_chooses_the_model_and_the_test_is_made_once(host: Host, metr
     assert "loss" not in result
 
 
+def test_a_run_has_a_result_if_clients_have_no_test_part(host: Host, caplog: Any) -> None:
+    trainers: Any = [(EpochTrainer(), {"model": Walker(), "dataset": [0], "dataset_validation": [3]})]
+    assert Federation(host, trainers, metric="clients.loss", evaluate_every=1).run()["clients.val_loss"] == 2
+    assert "the result lacks the test on the clients' 'dataset_test'" in caplog.text
+
+
 def test_the_scores_of_all_clients_are_those_of_all_samples(host: Host) -> None:
     data = read("digits", clients=3, alpha=0.3, batch_size=200)
     own = [

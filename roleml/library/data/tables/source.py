@@ -157,7 +157,7 @@ def _is_identifier(table: Table, name: str) -> bool:
 
 
 def _names_images(table: Table, name: str) -> bool:
-    values = table.values(name, slice(20)) if table.columns[name].kind in ("text", "category") else []
+    values: Any = table.values(name, slice(20)) if table.columns[name].kind in ("text", "category") else []
     found = [each for each in values if each and each.lower().endswith(IMAGE_SUFFIXES) and "://" not in each]
     return 2 * len(found) > len(values)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import unicodedata
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -94,7 +95,7 @@ class Table:
         column = self.columns[name]
         found: Array = self.rows[indices, column.place].reshape(-1, *column.shape)
         if column.kind == "category":
-            return np.array([*column.categories, None], object)[np.nan_to_num(found, nan=-1).astype(int)]
+            found = np.array([*column.categories, None], object)[np.nan_to_num(found, nan=-1).astype(int)]
         if column.kind == "text":
             places = np.nan_to_num(found).astype(int).tolist()
             return np.array(
@@ -137,8 +138,8 @@ class Table:
         for word in column.codes:
             usual = word in (word.lower(), word.upper(), word.title(), word.capitalize())
             key = word.lower() if usual and (len(word) > 2 or word.lower() == "no") else word
-            alike[key.removesuffix(".")].append(word)
-        meant = {}
+            alike[unicodedata.normalize("NFKC", key).removesuffix(".")].append(word)
+        meant: dict[str, str] = {}
         for key, words in alike.items():
             best = key if key in ("true", "false") else max(sorted(words), key=column.counts.__getitem__)
             meant |= dict.fromkeys(words, best)
@@ -149,7 +150,7 @@ class Table:
 
 def _coded(cells: Any, column: Column, missing: Collection[str], texts: Store) -> Array:
     """Return the numbers of categories, or the places of texts."""
-    if isinstance(cells, np.ndarray):
+    if isinstance(cells, np.ndarray) or column.kind == "text":
         cells = list(map(as_cell, cells))
     if column.kind == "text":
         nothing = (np.nan, np.nan)

@@ -1,0 +1,92 @@
+"""`roleml data`: tells how data are understood, without training."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from typing import TYPE_CHECKING, Any
+
+from roleml.cli.flags import add_flags, given_flags
+from roleml.shared.printable import printable
+from roleml.shared.usage import CommandError
+
+if TYPE_CHECKING:
+    from roleml.library.data.data import Data
+
+__all__ = ["register", "run"]
+
+DESCRIPTION = """\
+Read data as a run would, and show their samples, classes, parts and columns, all guesses, and who has
+what. For example: 'roleml data photos --clients 10 --alpha 0.3', or 'roleml data config.yaml'."""
+
+EXIT_CODES = "exit codes: 0 success; 2 usage error, or the data cannot be read or are ambiguous"
+
+
+def register(commands: Any) -> None:
+    """Add `data` to the command line."""
+    parser = commands.add_parser(
+        "data",
+        help="show how your data are understood and divided",
+        usage="%(prog)s FILE_OR_CONFIG [options]",
+        description=DESCRIPTION,
+        epilog=EXIT_CODES,
+    )
+    add = parser.add_argument
+    add(
+        "sources",
+        metavar="FILE_OR_CONFIG",
+        nargs="+",
+        help="folder or file, one for each client, or a YAML file",
+    )
+    add("--json", action="store_true", help="print the classes, columns and scales, for the option 'schema'")
+    parser.set_defaults(run=run)
+    parser.later = lambda own: add_flags(own.add_argument_group("the data"), _options())
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Describe the data, and return the exit code."""
+    try:
+        from roleml.library.data.description import aligned, plot
+        from roleml.library.data.schema import Schema
+
+        found, others = _read(arguments.sources, given_flags(arguments, _options()))
+        if arguments.json:
+            if not found:
+                raise CommandError("--json needs datasets with the constructor data, table or images")
+            print(json.dumps(Schema.merged(data.schema.to_dict() for data in found).to_dict(), indent=1))
+            return 0
+    except (OSError, ValueError, TypeError, ImportError) as error:
+        raise CommandError(str(error), of=error) from error
+    encoding = sys.stdout.encoding or "utf-8"
+    marks = "·▁▂▃▄▅▆▇█" if "utf" in encoding.lower() else " .:+#"
+    blocks = [
+        each for data in found for each in (aligned(data.describe()), plot(data.targets, data.parts, marks))
+    ]
+    text = "\n\n".join("\n".join(lines) for lines in [*blocks, aligned(others)] if lines)
+    print(printable(text, indent="").encode(encoding, "backslashreplace").decode(encoding))
+    return 0
+
+
+def _options() -> Any:
+    from roleml.core.builders.value_types import Record
+    from roleml.library.data.options import DataOptions
+
+    return Record.of(DataOptions, "data", "data").fields
+
+
+def _read(sources: list[str], options: dict[str, Any]) -> tuple[list[Data], list[tuple[str, str]]]:
+    if not sources[0].lower().endswith((".yaml", ".yml")):
+        from roleml.library.data.data import read
+
+        return [read(sources if sources[1:] else sources[0], **options)], []
+    from roleml.simulation.datasets import data_of, other_datasets
+    from roleml.simulation.launching import read_experiment
+
+    if options or sources[1:]:
+        raise CommandError(f"{sources[0]} is a configuration; write the data and their options there")
+    experiment = read_experiment(sources[0])
+    found = data_of(experiment), other_datasets(experiment)
+    if not any(found):
+        raise CommandError(f"no role in {sources[0]} has an element whose name begins with 'dataset'")
+    return found
