@@ -7,7 +7,7 @@ import sys
 from collections.abc import Sequence
 
 import roleml
-from roleml.cli import batch, completion, run, runs, show, simulate, stats, train, worker
+from roleml.cli import batch, completion, data, run, runs, show, simulate, stats, train, worker
 from roleml.cli.broker import command as broker
 from roleml.cli.check import command as check
 from roleml.cli.command import INTERRUPTED, notes
@@ -33,6 +33,7 @@ __all__ = ["main"]
 
 COMMANDS = [
     demo,
+    data,
     train,
     stats,
     new,

@@ -181,8 +181,12 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
 
 
 def _introduce(experiment: Experiment, arguments: argparse.Namespace) -> Overview | None:
-    """Check an experiment in the short form, and print what was understood."""
+    """Print what was understood. An experiment in the short form is also checked."""
     if experiment.short is None:
+        from roleml.simulation.datasets import first_lines
+
+        for line in () if arguments.quiet else first_lines(experiment):
+            _say(line)
         return None
     from roleml.federated.tables import overview_of
 
