@@ -128,7 +128,7 @@ class Data:
         """Return labelled lines that say what was understood, guessed and left out."""
         notes = [*self.source.notes[:10], *self.targets.notes]
         return [
-            *describe(self.name, self.source, self.schema, self.parts),
+            *describe(Path(self.name).name or self.name, self.source, self.schema, self.parts),
             *(("note", note) for note in notes),
             *(("warning", warning) for warning in (*self.warnings, self._unfit) if warning),
         ]
