@@ -122,7 +122,7 @@ format: $(VENV)/.dev ## format the code, and fix lint errors automatically
 examples: $(VENV)/.dev broker ## run all examples on both brokers, and print the results
 	@$(BIN)/python examples/table.py $(ARGS)
 
-bench: $(VENV)/.dev broker ## run all benchmarks, compare them with the last run, and write docs/benchmarks.md
+bench: $(VENV)/.dev broker ## run all benchmarks, compare them with the last run, and write docs/measurements.md
 	$(BIN)/python benchmarks/all.py $(ARGS)
 
 docs: $(VENV)/.docs ## build the manual as HTML in docs/_build

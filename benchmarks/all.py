@@ -1,4 +1,4 @@
-"""Run all benchmarks, compare them with the last run on a similar machine, and write docs/benchmarks.md.
+"""Run all benchmarks, compare them with the last run on a similar machine, and write docs/measurements.md.
 
     python benchmarks/all.py [--quick] [--only NAME] [--strict]
 
@@ -23,7 +23,7 @@ from rows import machine, write_between
 
 HERE = Path(__file__).resolve().parent
 HISTORY = HERE / "history.jsonl"
-PAGE = HERE.parent / "docs" / "benchmarks.md"
+PAGE = HERE.parent / "docs" / "measurements.md"
 BEGIN, END = "<!-- made by make bench: begin -->", "<!-- made by make bench: end -->"
 
 #: Name -> whether it has the option --quick.

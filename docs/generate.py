@@ -69,7 +69,7 @@ SECTIONS = [
         replace(STUDY, fields={name: each for name, each in STUDY.fields.items() if name not in DATA_KEYS}),
     ),
     ("An experiment", "The section `experiment` of a run, for [simulations](simulation.md).", SECTION),
-    ("A sweep", "The section `sweep` of a file for a [search](howto-sweep.md#search).", SWEEP),
+    ("A sweep", "The section `sweep` of a file for a [search](sweeps.md#search).", SWEEP),
     ("A device", "An entry of an experiment's `devices`.", DEVICE),
     ("A fleet", "The section `fleet` of a run, for `roleml submit`.", FLEET),
     ("A standing device", "The file of [`roleml join`](standing-devices.md).", DEVICE_FILE),

@@ -1,4 +1,4 @@
-"""Takes the pictures of RabbitMQ's management pages in management.md: `python docs/pictures.py`.
+"""Takes the pictures of RabbitMQ's management pages in observation.md: `python docs/pictures.py`.
 
 It runs `roleml demo --processes` on a broker of its own, and an actor that dies with each task. It needs
 RabbitMQ and Chromium.

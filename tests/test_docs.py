@@ -286,7 +286,7 @@ def test_the_classes_and_functions_that_the_manual_names_exist() -> None:
 
 
 def test_the_peers_of_the_guide_to_architectures_run_and_pass_their_test(tmp_path: Path) -> None:
-    page = DOCS / "howto-architecture.md"
+    page = DOCS / "own-architecture.md"
     python, (config,) = code_blocks(page, "python"), code_blocks(page, "yml")
     (peers,) = [block for block in python if "class Peer(" in block]
     (test,) = [block for block in python if "def test_" in block]
@@ -342,7 +342,7 @@ def test_the_guide_to_own_data_trains_on_a_table(own_application: Path) -> None:
 
 
 def test_the_files_of_the_systemd_unit_in_the_manual_exist() -> None:
-    page = DOCS / "howto-edge.md"
+    page = DOCS / "deployment.md"
     unit = configparser.ConfigParser(interpolation=None)
     unit.optionxform = str  # type: ignore[assignment,method-assign]
     unit.read_string(code_blocks(page, "ini")[0])
