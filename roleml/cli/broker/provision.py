@@ -54,7 +54,7 @@ def register(actions: Any) -> None:
     add("--users", type=Path, metavar="FILE", default=Path(DEFAULT_USERS),
         help="password file (default: %(default)s)")  # fmt: skip
     add("--keys", type=Path, metavar="FOLDER",
-        help="also write the keys with which clients sign in secure sums; existing ones are kept")  # fmt: skip
+        help="also write the keys that clients sign with in secure sums; keep existing ones")  # fmt: skip
     add(
         "--observer",
         metavar="NAME",
