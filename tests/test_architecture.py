@@ -43,8 +43,8 @@ CORE_LAYER_OF_MODULE = {
 # Facades and the table of legacy names may import the library. No other layer imports them.
 FACADES = {"roleml.essentials": "library", "roleml.kits": "library", "roleml.legacy": "library"}
 
-# packages on the level of the library
-EQUAL_TO = {**FACADES, "roleml.extensions": "library"}
+# packages on the level of a layer
+EQUAL_TO = {**FACADES, "roleml.extensions": "library", "roleml.names": "shared", "roleml.scripts": "cli"}
 
 # package -> path prefixes of the files that may import it
 HEAVY = {
@@ -104,6 +104,15 @@ def core_layer(module: str) -> int | None:
 
 def is_facade(module: str) -> bool:
     return any(module == facade or module.startswith(facade + ".") for facade in FACADES)
+
+
+def test_every_package_has_a_place_in_the_layers() -> None:
+    found = {module_name(path).partition(".")[2].partition(".")[0] for path in source_files()}
+    assert {name for name in found if layer(f"roleml.{name}") is None} == {"", "__main__"}
+
+
+def test_the_manual_has_the_order_of_the_layers() -> None:
+    assert "  <-  ".join(LAYERS) in (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
 
 
 def test_every_module_of_the_core_has_a_place_in_the_layers() -> None:

@@ -54,6 +54,7 @@ class Line:
     def receive(self) -> Any:
         """Return the next object; for one thread. Raises `EOFError` at the end."""
         if (pickled := take(self._incoming)) is None:
+            self._incoming.put(None)  # for the next call
             raise EOFError
         return pickle.loads(pickled)
 

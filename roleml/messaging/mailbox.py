@@ -17,7 +17,6 @@ from typing import Any
 
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.messaging.codec import Body, Codec
-from roleml.messaging.embedded import EmbeddedTransport
 from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
 from roleml.messaging.exceptions import (
     CodecError,
@@ -375,10 +374,6 @@ class Mailbox:
     def unwatch(self, actor: str) -> None:
         """Stop following an actor that is down, unless it is still needed."""
         self._watched.unwatch(actor, self._is_needed)
-
-    def is_dormant(self, address: Address) -> bool:
-        """Return True if a role counts as in service, and its actor is made when it gets a message."""
-        return isinstance(self.transport, EmbeddedTransport) and self.transport.is_dormant(address)
 
     def watched_while(self, needs: Callable[[str], bool]) -> None:
         """Let `unwatch` ignore actors for which ``needs(actor)`` is true."""

@@ -249,6 +249,10 @@ class Transport(ABC):
     def announce(self, state: Presence) -> None:
         """Tell the watchers of this actor its new state."""
 
+    def is_dormant(self, address: Address) -> bool:
+        """Return True if a role counts as in service, but its actor is only made when it gets a message."""
+        return False
+
     def stats(self) -> Stats:
         """Return the current counters. Callable from any thread."""
         overridden = [name for name in Stats._fields if isinstance(getattr(type(self), name), property)]

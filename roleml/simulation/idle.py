@@ -23,7 +23,6 @@ from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
-from roleml.core.actor import rng_state
 from roleml.core.actor.actor import BaseActor
 from roleml.core.actor.elements import ElementInstance, Get
 from roleml.core.role.base import Role
@@ -206,11 +205,7 @@ def _filled(model: Any, fill: Callable[[Any], None], read: Get) -> Any:
 
 
 def _constructed(again: Get, read: Get) -> Any:
-    generators = rng_state.capture()  # otherwise, the constructor would change the random numbers of others
-    try:
-        model = again()
-    finally:
-        rng_state.restore(generators)
+    model = again()
     model.load_state_dict(read())
     return model
 

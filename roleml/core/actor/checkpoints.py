@@ -153,7 +153,8 @@ class Checkpoints:
         if (self._roles[name].configured_rounds or 0) > (part.get("rounds") or math.inf):
             self._once.forget(name)  # with more rounds, its finished tasks have more to do
         self._waiting.pop(name, None)  # only now: until its state is loaded, a save must not replace it
-        rng_state.restore(self._random)
+        with rng_state.exclusive():  # another actor of this process may be drawing its seeded numbers
+            rng_state.restore(self._random)
         logger.info("role %s continues from the checkpoint", name)
 
     def _load(self, what: str, target: Stateful, state: Any) -> None:
@@ -243,9 +244,9 @@ class Checkpoints:
             }
             if isinstance(role, Stateful):
                 part["state"] = role.state_dict()
-        return number, {**part, "rounds": role.configured_rounds} if any(
-            part.values()
-        ) or "state" in part else {}
+        if not any(part.values()) and "state" not in part:
+            return number, {}
+        return number, {**part, "rounds": role.configured_rounds}
 
     def _other_parts(self, path: Path, parts: Mapping[str, Any]) -> dict[str, Any]:
         """Return the data of all other roles in the last checkpoint."""

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import io
-import itertools
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from os import PathLike
 from pathlib import Path
 from typing import IO, Any
@@ -38,9 +37,8 @@ class Recipe:
     options: ElementImplementation
     #: the folder at which relative paths start
     workdir: str | PathLike[str] | None = None
-    #: seeds the global random generators for the constructor, if the element's name has `model` or `data`
+    #: the seed of the actor: see `is_seeded`
     seed: str | None = None
-    _made: Iterator[int] = field(default_factory=itertools.count, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         declared = self.declaration.cls
@@ -59,6 +57,15 @@ class Recipe:
         """The narrowest known type of the objects."""
         return self.options.cls if self.options.narrowed else self.declaration.cls
 
+    @property
+    def is_seeded(self) -> bool:
+        """True if the seed and the `number` of an object decide the global random numbers that make it.
+
+        Only models and data are seeded. Seeded code runs one at a time, and other elements may wait.
+        """
+        element = self.name.rpartition(".")[2]
+        return self.seed is not None and ("model" in element or "data" in element)
+
     def require_constructor(self) -> Callable[..., Any]:
         """Return the constructor. Raises RuntimeError if there is none."""
         if self.options.constructor is None:
@@ -67,31 +74,31 @@ class Recipe:
             )
         return self.options.constructor
 
-    def construct(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
+    def construct(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], number: int) -> Any:
         """Return a new object that is not initialised. Given arguments replace all configured ones."""
         constructor = self.require_constructor()
-        with noted(f"this constructed the element {self.name}"), self._seeded():
+        with noted(f"this constructed the element {self.name}"), self._seeded(str(number)):
             made = constructor(*args, **(kwargs if args or kwargs else self.options.constructor_args))
         if made is None:
             raise RuntimeError(f"the constructor of element {self.name} returned None instead of an object")
         return self.checked(made, "the constructed object")
 
-    def _seeded(self) -> AbstractContextManager[None]:
-        element = self.name.rpartition(".")[2]
-        if self.seed is None or not ("model" in element or "data" in element):
-            return nullcontext()  # seeded constructors run one at a time, and others may wait for something
-        return rng_state.seeded(f"{self.seed}/{self.name}/{next(self._made)}")
-
-    def construct_again(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
-        """Return a replacement for an object that was in use."""
-        made = self.construct(args, kwargs)
-        if self.options.initialize_strategy is InitializeStrategy.ONCE:
-            self.initialise(made)
+    def construct_again(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], number: int) -> Any:
+        """Return a replacement for an object that was in use, without an effect on later random numbers."""
+        with rng_state.preserved():
+            made = self.construct(args, kwargs, number)
+            if self.options.initialize_strategy is InitializeStrategy.ONCE:
+                self.initialise(made, number)
         return made
 
-    def initialise(self, obj: Any) -> None:
+    def initialise(self, obj: Any, number: int | None = None) -> None:
+        """Run the initializer. Only its first run on an object has a `number`, and is seeded."""
         if self.options.initializer is not None:
-            self.options.initializer(obj)
+            with nullcontext() if number is None else self._seeded(f"{number}/initializer"):
+                self.options.initializer(obj)
+
+    def _seeded(self, step: str) -> AbstractContextManager[None]:
+        return rng_state.seeded(f"{self.seed}/{self.name}/{step}") if self.is_seeded else nullcontext()
 
     def write(self, obj: Any, file: IO[Any] | None) -> None:
         """Write an object to `file`, or replace the configured destination by it."""

@@ -66,6 +66,8 @@ class ElementInstance(Generic[T]):
         self._recipe = Recipe(self.name, element, options, workdir, seed)
         self._holder = Holder()
         self._turns = Turns(f"constructing element {self.name}")
+        #: the number of objects that were constructed; each has its own random numbers
+        self._made, self._counting = 0, threading.Lock()
         if options.impl is not None:
             origin = "the default object" if impl.impl is None else "the object given as 'impl'"
             self._hold(Held(self._recipe.checked(options.impl, origin)))
@@ -195,7 +197,7 @@ class ElementInstance(Generic[T]):
 
         If the element has a serializer and a deserializer, the state is the serialized object. Otherwise it
         is the object's own state, if the object is `Stateful`. The state of a `Stateful` constructor is
-        included, too.
+        included, too, and the number of earlier seeded objects, whose random numbers must not come again.
         """
         state: dict[str, Any] = {}
         obj = self._existing()
@@ -207,6 +209,8 @@ class ElementInstance(Generic[T]):
         constructor: object = self._options.constructor
         if isinstance(constructor, Stateful) and not isinstance(constructor, type):
             state["constructor"] = constructor.state_dict()
+        if self._recipe.is_seeded and (earlier := self._made - self._in_use) > 0:
+            state["earlier"] = earlier
         return state
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
@@ -222,7 +226,9 @@ class ElementInstance(Generic[T]):
             )
         if "file" in state:
             self.deserialize(self._recipe.as_file(state["file"]))
-        elif "object" in state:
+        if "earlier" in state:
+            self._made = state["earlier"] + self._in_use
+        if "object" in state:
             found = _stateful(self(), f"the object of element {self.name}")
             found.load_state_dict(state["object"])
 
@@ -237,18 +243,29 @@ class ElementInstance(Generic[T]):
         """Construct without a turn: each call gets its own object, so calls need not wait for each other."""
         self._recipe.require_constructor()
         self._destruct(self._holder.replace(None))
-        made: T = self._recipe.construct(args, kwargs)
+        number = self._take_number()
+        made: T = self._recipe.construct(args, kwargs, number)
         self._destruct(self._holder.replace(Held(made, initialised=True)))  # that of a concurrent call
-        self._recipe.initialise(made)
+        self._recipe.initialise(made, number)
         return made
 
     def _construct(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Held:
-        replaceable = self._options.destructor is None
-        again = partial(self._recipe.construct_again, args, kwargs) if replaceable else None
-        return self._hold(Held(self._recipe.construct(args, kwargs), again=again))
+        number, replaceable = self._take_number(), self._options.destructor is None
+        again = partial(self._recipe.construct_again, args, kwargs, number) if replaceable else None
+        return self._hold(Held(self._recipe.construct(args, kwargs, number), again=again))
+
+    def _take_number(self) -> int:
+        with self._counting:
+            self._made += 1
+            return self._made - 1
+
+    @property
+    def _in_use(self) -> int:
+        """The number of objects that a later call gets again."""
+        return int(not self._constructs_always and self._holder.get() is not None)
 
     def _initialise(self, held: Held) -> Held:
-        self._recipe.initialise(held.object)
+        self._recipe.initialise(held.object, self._made - 1)
         return self._hold(held._replace(initialised=True))
 
     def _existing(self) -> Any:

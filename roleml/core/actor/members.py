@@ -278,7 +278,7 @@ class Members:
         *,
         tells_all: bool = True,
     ) -> None:
-        is_dormant = self._mailbox.is_dormant
+        is_dormant = self._mailbox.transport.is_dormant
         with self._lock:
             new = [
                 member
@@ -310,7 +310,7 @@ class Members:
         So only this thread waits for them, instead of one thread for each member. A question would wake a
         dormant member, so that is only watched.
         """
-        deadline, is_dormant = Deadline(ANSWERS_S), self._mailbox.is_dormant
+        deadline, is_dormant = Deadline(ANSWERS_S), self._mailbox.transport.is_dormant
         try:
             for member in filter(is_dormant, unknown):
                 self._mailbox.watch(member.actor_name)

@@ -16,7 +16,7 @@ from typing import Any
 
 from roleml.core.logs import warn_once
 
-__all__ = ["capture", "own_seed", "restore", "seed", "seeded"]
+__all__ = ["capture", "exclusive", "own_seed", "preserved", "restore", "seed", "seeded"]
 
 logger = logging.getLogger("roleml.actor")
 
@@ -64,11 +64,11 @@ def seed(text: str) -> None:
 
 
 @contextmanager
-def seeded(text: str) -> Iterator[None]:
-    """Draw the numbers that belong to a text within the block, and restore the generators afterwards.
+def exclusive() -> Iterator[bool]:
+    """Run a block that changes the generators. All threads share them, so such blocks run one at a time.
 
-    All threads share the generators, so such blocks run one at a time. If another block waits instead of
-    computing, perhaps for this one, this block runs without its seed, and a warning says so.
+    If another block waits instead of computing, perhaps for this one, this block runs anyway. It then gets
+    False, and a warning says so.
     """
     used_s = time.process_time()
     while not _in_use.acquire(timeout=IDLE_S):
@@ -77,19 +77,36 @@ def seeded(text: str) -> Iterator[None]:
             warn_once(
                 logger, "this run may not be reproducible: a model waits while it has the random generators"
             )
-            yield
+            yield False
             return
-    token = _within.set(True)
     try:
-        before = capture()
-        seed(text)
+        yield True
+    finally:
+        _in_use.release()
+
+
+@contextmanager
+def preserved() -> Iterator[bool]:
+    """Run a block as `exclusive` does, and restore the generators afterwards."""
+    with exclusive() as alone:
+        before = capture() if alone else {}
+        try:
+            yield alone
+        finally:
+            restore(before)
+
+
+@contextmanager
+def seeded(text: str) -> Iterator[None]:
+    """Draw the numbers that belong to a text within a block of `preserved`."""
+    with preserved() as alone:
+        if alone:
+            seed(text)
+        token = _within.set(alone)
         try:
             yield
         finally:
-            restore(before)
-    finally:
-        _within.reset(token)
-        _in_use.release()
+            _within.reset(token)
 
 
 def own_seed() -> int | None:
