@@ -10,7 +10,7 @@ import pika.exceptions
 from pika.adapters.utils.connection_workflow import AMQPConnectorException
 
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.messaging.rabbitmq.url import BrokerURL
+from roleml.messaging.rabbitmq.url import ESCAPES, BrokerURL
 
 __all__ = [
     "CONNECTION_ERRORS",
@@ -125,6 +125,8 @@ def explain(url: BrokerURL, *errors: BaseException) -> str:
     If all hosts of the URL have been tried, there is one error for each, in their order.
     """
     reasons = [_reason(url, error) for error in errors]
+    if url.ambiguous:
+        return f"cannot connect to {url}: {reasons[0]}. The URL has an '@' after a '/': {ESCAPES}"
     if len(set(reasons)) > 1:
         hosts = [f"{host}:{port}" for host, port in url.hosts]
         reasons = [". ".join(f"{host}: {reason}" for host, reason in zip(hosts, reasons, strict=True))]

@@ -21,18 +21,18 @@ from roleml.shared.build import build_id
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.text_files import read_text
 
-__all__ = ["BrokerURL"]
+__all__ = ["ESCAPES", "BrokerURL"]
 
 #: Less than the broker's default of 60 s, so that a frozen peer is noticed within half a minute.
 HEARTBEAT_S = 8
 CONNECT_TIMEOUT_S = 10.0
 
 _OPTIONS = ("heartbeat", "cafile", "certfile", "keyfile", "password_file", "server_name", "identity")
-_ESCAPES = (
+ESCAPES = (
     "in a user name or password, write '#' as %23, '/' as %2F, '?' as %3F, '@' as %40, '[' as %5B "
     "and '{' as %7B"
 )
-_MISPLACED = f"the broker URL has a '/' or '?' before its host; {_ESCAPES}"
+_MISPLACED = f"the broker URL has a '/' or '?' before its host; {ESCAPES}"
 _IDENTITY = ("required", "claimed")
 _TLS_FILES = ("cafile", "certfile", "keyfile")
 _DEFAULT_PORTS = {"amqp": 5672, "amqps": 5671}
@@ -70,6 +70,8 @@ class BrokerURL:
     user: str
     given_password: str = field(repr=False)
     options: Mapping[str, str] = field(default_factory=dict)
+    ambiguous: bool = False
+    """True if the supposed host and vhost may be parts of the password, as in ``user:a@b/c@host``."""
 
     @staticmethod
     def parse(url: str, actor: str = "") -> BrokerURL:
@@ -109,6 +111,7 @@ class BrokerURL:
             user or "guest",
             password,
             options,
+            ambiguous="@" in parts.path,
         )
         _ = parsed.password  # raises for a file that cannot be used
         return parsed
@@ -158,6 +161,8 @@ class BrokerURL:
         self.tls()
 
     def __str__(self) -> str:
+        if self.ambiguous:
+            return f"{self.scheme}://{self.user}@..."
         hosts = ",".join(f"{host}:{port}" for host, port in self.hosts)
         return f"{self.scheme}://{self.user}@{hosts}/{self.vhost.strip('/')}"
 
@@ -269,10 +274,10 @@ def _split(url: str) -> SplitResult:
     except ValueError:  # its text may have a part of the password
         raise ValueError(
             "the broker URL is not valid: it has an incomplete IPv6 address, or unusual characters; "
-            f"{_ESCAPES}"
+            f"{ESCAPES}"
         ) from None
     if parts.fragment:
-        raise ValueError(f"there is a '#' in the broker URL; {_ESCAPES}")
+        raise ValueError(f"there is a '#' in the broker URL; {ESCAPES}")
     # A vhost may have an '@'. With a port or a further vhost behind it, it is the end of a password.
     if re.search("@.*[/:]" if "@" in parts.netloc else "@", parts.path):
         raise ValueError(_MISPLACED)
@@ -280,7 +285,7 @@ def _split(url: str) -> SplitResult:
         if name != "actor":
             secret = (url.partition("://")[2].rpartition("@")[0] or parts.netloc).partition(":")[2]
             shown = "placeholder" if name in secret else f"{{{name}}}"
-            raise ValueError(f"unknown {shown} in the broker URL; only {{actor}} can be used; {_ESCAPES}")
+            raise ValueError(f"unknown {shown} in the broker URL; only {{actor}} can be used; {ESCAPES}")
     return parts
 
 

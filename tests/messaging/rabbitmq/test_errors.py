@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import socket
 import ssl
 
 import pika.exceptions
 import pytest
 
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from roleml.messaging.rabbitmq.errors import explain
 from roleml.messaging.rabbitmq.url import BrokerURL
 
@@ -48,3 +51,22 @@ def test_a_broker_that_refuses_a_certificate_is_distinguished_from_one_without_t
     assert "does not know the authority that signed the URL's certfile" in said
     plain = explain(BrokerURL.parse("amqp://alice:x@localhost/"), error)
     assert "try amqps://" in plain
+
+
+@pytest.mark.parametrize("password", ["a@SEC/RET", "a@SEC,SEC2/RET", "a@SEC:12/RET"])
+def test_a_password_that_looks_like_a_host_and_a_vhost_is_not_shown(
+    password: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unknown = socket.gaierror(-2, "Name or service not known")
+
+    def no_host(*_: object) -> None:
+        raise unknown
+
+    monkeypatch.setattr(socket, "getaddrinfo", no_host)
+    url = BrokerURL.parse(f"amqp://u:{password}@host")
+    text = explain(url, *[unknown] * len(url.hosts))
+    assert "this host name is unknown" in text
+    assert "'@' as %40" in text
+    with pytest.raises(MsgConnectionError, match="cannot reach") as raised:
+        ManagementAPI.beside(url).alarms()
+    assert not any(part in f"{text} {raised.value}".upper() for part in ("SEC", "RET"))

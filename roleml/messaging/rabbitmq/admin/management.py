@@ -58,6 +58,8 @@ class ManagementAPI:
         self._user = unquote(parts.username or "guest")
         given = password if parts.password is None else unquote(parts.password)
         self._login = base64.b64encode(f"{self._user}:{given or 'guest'}".encode()).decode()
+        #: true if the supposed host may be a part of a password
+        self._hides_host = False
 
     def __str__(self) -> str:
         return self._bases[0]
@@ -83,6 +85,7 @@ class ManagementAPI:
         login = f"{quote(broker.user, safe='')}:{quote(broker.password, safe='')}"
         api = cls(f"{scheme}://{login}@{places[0]}")
         api._bases = [f"{scheme}://{place}/api" for place in places]
+        api._hides_host = broker.ambiguous
         api._opener = _opener(
             through_proxy=False, tls=broker.tls(), server_name=broker.options.get("server_name")
         )
@@ -142,7 +145,7 @@ class ManagementAPI:
                 reason = "this URL, or that of the proxy in http_proxy or https_proxy, is not valid"
             except http.client.HTTPException:
                 reason = "the answer is not complete HTTP; this may be the port for AMQP or TLS"
-            errors.append(f"cannot reach {target}: {reason}")
+            errors.append(f"cannot reach {'the management API' if self._hides_host else target}: {reason}")
             self._bases.append(self._bases.pop(0))
         tls = " with TLS (management.ssl.* in rabbitmq.conf)" if str(self).startswith("https:") else ""
         raise MsgConnectionError(
