@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.library.federated.algorithm import Algorithm
@@ -111,6 +112,8 @@ class SummedMerging(Merging):
         this.votes.add(others)
         this.forms = integers_in(merged, None)
         count, weight = len(total.clients), float(total.values["weight"])
+        if warning := self._step.coarseness(total.values, count):
+            warn_once(self._role.logger, warning)
         samples = float(total.values.get(SAMPLES, count))
         metrics = {name: mean for name, (mean, _) in means_of(total.values).items()}
         if SAMPLES in total.values:

@@ -63,7 +63,7 @@ class SecureSums:
     def __init__(self, role: Role, threshold: int = 2, timeout_s: float | None = 300.0) -> None:
         """
         Args:
-            threshold: the least number of clients in a sum. It also needs more than half of those that begin.
+            threshold: the least number of clients in a sum. It also needs two thirds of those that begin.
             timeout_s: a phase continues without the missing clients if no answer has arrived for this long.
         """
         self._role, self.threshold, self.timeout_s = role, threshold, timeout_s
@@ -192,7 +192,7 @@ def _is_complete(receipt: Receipt) -> bool:
         [type(each) for each in vars(receipt).values()] == [PublicKeys, tuple, int, int]
         and receipt.bits in BITS
         and all(type(key) is bytes for key in receipt.keys)
-        and all(len(key) == KEY_BYTES for key in receipt.keys[:3])
+        and all(len(key) == KEY_BYTES for key in receipt.keys[:-1])
         and all(type(each) is Field and [*map(type, each)] == [str, tuple, bool] for each in receipt.fields)
         and all(type(side) is int and side >= 0 for each in receipt.fields for side in each.shape)
     )

@@ -23,6 +23,8 @@ from roleml.library.secure.vector import Arrays, Vector
 
 __all__ = ["ClientSide"]
 
+KEY = "the key in its name"
+
 
 class ClientSide:
     """The secrets of a client for one sum.
@@ -32,12 +34,20 @@ class ClientSide:
     """
 
     def __init__(
-        self, name: str, fields: tuple[Field, ...], bits: int, threshold: int, identity: Identity | None
+        self,
+        name: str,
+        fields: tuple[Field, ...],
+        bits: int,
+        threshold: int,
+        identity: Identity | None,
+        request: bytes = bytes(KEY_BYTES),
     ) -> None:
         self._name, self._identity = name, identity
         self._seed, self._mask_secret = new_secret(), new_secret()
         self._for_shares, self._for_masks = KeyPair(new_secret()), KeyPair(self._mask_secret)
-        keys = PublicKeys(self._for_shares.public, self._for_masks.public, digest("seed", self._seed))
+        keys = PublicKeys(
+            self._for_shares.public, self._for_masks.public, digest("seed", self._seed), request
+        )
         signed = keys._replace(signature=self._sign(keys.statement(name)))
         self.receipt = Receipt(signed, fields, bits, threshold)
         self._next = "share"
@@ -55,7 +65,7 @@ class ClientSide:
         holders = graph.holders(self._name)
         self._neighbours = {name: plan.keys[name] for name in holders if name != self._name}
         for name, keys in self._neighbours.items():
-            self._verify(name, keys.signature, keys.statement(name), "the key in its name")
+            self._check_keys(name, keys)
             self._common[name] = self._for_shares.agree(name, keys.for_shares)
         points = [graph.points[name] for name in holders]
         of_seed, of_key = (split(secret, points, graph.needed) for secret in (self._seed, self._mask_secret))
@@ -66,15 +76,27 @@ class ClientSide:
 
     def _check(self, plan: Plan) -> None:
         own = self.receipt
-        if plan.keys.get(self._name) != own.keys:
-            raise ForgeryError(f"the key of {self._name} was replaced on its way")
         if self._identity is not None:
             self._identity.require_known(plan.keys)
+        if (listed := plan.keys.get(self._name)) != own.keys:
+            if listed is not None:
+                self._verify(self._name, listed.signature, listed.statement(self._name), KEY)
+            # no forgery: a task that is delivered again after a restart makes new keys
+            raise ValueError("the sum does not have the latest keys of this client")
         least = max(own.threshold, least_threshold(len(plan.keys)))
         if not least <= plan.threshold <= len(plan.keys):
             raise ValueError(f"the threshold is {plan.threshold} of {len(plan.keys)}; the least is {least}")
         if plan.bits != own.bits or len(set(plan.fields) & set(own.fields)) != len(plan.fields):
             raise ValueError("the sum has other arrays than this client")
+
+    def _check_keys(self, client: str, keys: PublicKeys) -> None:
+        self._verify(client, keys.signature, keys.statement(client), KEY)
+        # a forger could ask all others for zeros, and the sum would be the values of this client
+        if self._identity is not None and keys.request != self.receipt.keys.request:
+            raise ForgeryError(
+                f"{client} has answered another request than {self._name}: a message was forged, or the "
+                "server gives its clients different models or options, which signing keys forbid"
+            )
 
     def mask(self, arrays: Arrays, sharers: Collection[str], boxes: Mapping[str, bytes]) -> Masked:
         """Return the masked arrays. `boxes` has the shares of all neighbours among the `sharers`."""
@@ -88,7 +110,7 @@ class ClientSide:
             secret = self._for_masks.agree(name, self._neighbours[name].for_masks)
             streams.append((1 if self._name < name else -1, mask_stream(secret, session)))
         vector = Vector(self._fields, self.receipt.bits)
-        vector.fill(arrays)
+        vector.fill(arrays, len(self._sharers))
         vector.mask(streams)
         self._next = "unmask" if self._identity is None else "confirm"
         return Masked(*vector.packed(), self._sign(self._statement("sharers", self._sharers)))

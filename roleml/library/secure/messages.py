@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from roleml.core.context import RoleInstanceID
-from roleml.messaging.codec import register_dataclass, register_named_tuple
+from roleml.messaging.codec import Codec, register_dataclass, register_named_tuple
 from roleml.shared.errors import RoleMLError
 
 __all__ = [
@@ -34,6 +34,7 @@ __all__ = [
     "TooFewClientsError",
     "digest",
     "least_threshold",
+    "request_digest",
     "require_cryptography",
 ]
 
@@ -75,12 +76,14 @@ class PublicKeys(NamedTuple):
     for_masks: bytes
     #: the digest of the seed of its own mask, with which the server detects wrong shares
     commitment: bytes
+    #: the digest of the request that the client has answered: see `request_digest`
+    request: bytes
     #: empty if the client has no signing key
     signature: bytes = b""
 
     def statement(self, client: str) -> bytes:
         """Return the text that the client signs."""
-        return digest("keys", client, self.for_shares, self.for_masks, self.commitment)
+        return digest("keys", client, self.for_shares, self.for_masks, self.commitment, self.request)
 
 
 @register_dataclass
@@ -132,9 +135,18 @@ def digest(*values: Any) -> bytes:
     return hashlib.sha256(msgpack.packb(["roleml secure-sum 1", *values])).digest()
 
 
+def request_digest(request: Any) -> bytes:
+    """Return the SHA-256 of values that came in a message, such as a model and options."""
+    return hashlib.sha256(Codec().encode(request).to_frame()).digest()
+
+
 def least_threshold(clients: int) -> int:
-    """Return a majority of the clients, so that a server cannot tell two groups different stories."""
-    return max(clients // 2 + 1, 2)
+    """Return two thirds of the clients, rounded down, but at least a majority.
+
+    A server gets both secrets of a client if two groups of this size confirm different lists of clients. The
+    clients in both groups must help it. With a bare majority, one such client can be enough.
+    """
+    return max(2 * clients // 3, clients // 2 + 1, 2)
 
 
 def require_cryptography() -> None:

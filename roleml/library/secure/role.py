@@ -13,7 +13,8 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Task
 from roleml.core.role.exceptions import CallerError
-from roleml.library.secure.messages import Alarm, ForgeryError, Receipt, require_cryptography
+from roleml.core.role.helpers import check_cancelled
+from roleml.library.secure.messages import Alarm, ForgeryError, Receipt, request_digest, require_cryptography
 from roleml.library.secure.vector import BITS, Arrays, checked, fields_of
 
 if TYPE_CHECKING:
@@ -44,14 +45,23 @@ class Summand(Role):
         return bool(os.environ.get(KEYS))
 
     def hold(
-        self, caller: RoleInstanceID, values: Mapping[str, Any], *, bits: int = 64, threshold: int = 2
+        self,
+        caller: RoleInstanceID,
+        values: Mapping[str, Any],
+        *,
+        request: Any = None,
+        bits: int = 64,
+        threshold: int = 2,
     ) -> Receipt:
         """Keep arrays or numbers for one sum of the caller, in place of earlier ones.
 
         Their names and shapes are public. Floats take 24 bytes each, so convert large arrays to integers.
 
         Args:
-            bits: the size of the signed integers, which must also hold their sum.
+            request: all that the caller has sent, and on which the values depend. Clients with signing keys
+                form a sum only if all have the same: a forger could ask all but one for zeros.
+            bits: the size of the signed integers. A client leaves the sum if one of its integers, times the
+                number of clients, does not fit.
             threshold: the least number of clients in the sum.
 
         Raises:
@@ -65,8 +75,10 @@ class Summand(Role):
             raise ValueError(f"'bits' is {bits!r}; write one of {BITS}")
         identity = read_identity(Path(os.environ[KEYS]), self.profile.name) if self.has_keys else None
         arrays, held = checked(values), self._held()
-        side = ClientSide(str(self.id), fields_of(arrays), bits, threshold, identity)
+        asked = request_digest([str(caller), request] if identity else None)
+        side = ClientSide(str(self.id), fields_of(arrays), bits, threshold, identity, asked)
         with held.lock:
+            check_cancelled()  # a late task must not replace the values of the task that followed it
             held.caller, held.side, held.arrays = caller, side, arrays
         return side.receipt
 

@@ -63,12 +63,20 @@ class Vector:
         self._words = np.zeros(ends[True], f"<u{8 if bits > 32 else bits // 8}")
         self._wide, self._wide_bytes = 0, ends[False] * SLOT_BYTES
 
-    def fill(self, arrays: Arrays) -> None:
-        """Set the values of a client, which `checked` has returned."""
-        slots = []
+    def fill(self, arrays: Arrays, terms: int) -> None:
+        """Set the values of a client, which `checked` has returned.
+
+        Raises ValueError if a sum of this many terms could overflow. The server could not notice that.
+        """
+        slots, most = [], 2 ** (self._bits - 1) // terms
         for field, place in self._places.items():
             flat = arrays[field.name].reshape(-1)
             if field.whole:
+                if int(flat.min(initial=0)) < -most or int(flat.max(initial=0)) * terms >> self._bits - 1:
+                    raise ValueError(
+                        f"{field.name!r} exceeds {most}, so a sum of {terms} clients may not fit in "
+                        f"{self._bits} bits; use more 'bits', or smaller integers"
+                    )
                 self._words[place] = flat
             else:
                 scaled = np.ldexp(flat.astype(np.float64), FRACTION_BITS).tolist()

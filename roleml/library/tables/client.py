@@ -49,7 +49,7 @@ class TableClient(Summand):
             self.require_plain()
         with self.lock:
             row = self.ask_self(question, 0, **details)
-            return self.hold(caller, {"row": row}) if secure else pack(row)
+            return self.hold(caller, {"row": row}, request=[question, details]) if secure else pack(row)
 
     def require_plain(self) -> None:
         """Raise CallerError if this client answers only in secure sums."""

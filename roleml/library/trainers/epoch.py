@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -204,8 +205,11 @@ class EpochTrainer(SummingTrainer):
             algorithm.require_hooks(type(model))
             self._accept_steps(caller, steps)
             self.round_memory().updates = self.updates.pipeline
+            # the steps compare with `update`, and a model may change the arrays that it gets
+            start = copy.deepcopy(update) if self.updates.pipeline else update
             # a server that sends these parameters will do so again
-            self.replaced_params = frozenset() if update is None else self._receive(caller, update)
+            self.replaced_params = frozenset() if start is None else self._receive(caller, start)
+            del start
             local = LocalTraining(self.id, model, lambda prefix: self._train(num_epochs, options, prefix))
             with self._fixed_statistics(model):
                 trained, told = algorithm.train(local, state)
@@ -221,7 +225,8 @@ class EpochTrainer(SummingTrainer):
                     told is None, f"'secure-sum' cannot hide the state of {algorithm.spec['type']!r}"
                 )
                 samples = 1 if self.private else self._data_size(caller)
-                receipt = self._hold_update(caller, trained, update, samples, local.metrics)
+                settings = [num_epochs, spec, steps, state, options]
+                receipt = self._hold_update(caller, trained, update, samples, local.metrics, settings)
                 return {"update": receipt, "data_size": 1, **self._schema_digest()}
             packed = self.updates.pack(trained, update)
             answer = {"update": packed, **({"algorithm": spec["type"]} if spec else {})}

@@ -52,7 +52,8 @@ class SummingTrainer(BaseModelMaintainer, Summand):
             tally = Tally(args.get("scores", ()))
             tally.add(answer.get("tally", {}))
             terms = metric_terms(samples, metrics) | tally.to_terms()
-            receipt = self.hold(caller, terms, threshold=self.updates.threshold) if samples else None
+            request, threshold = ["evaluate", dict(args), dict(payloads)], self.updates.threshold
+            receipt = self.hold(caller, terms, request=request, threshold=threshold) if samples else None
         return {"part": answer.get("part"), "receipt": receipt}
 
     def _report_test(self, metrics: dict[str, Any]) -> None:
@@ -67,9 +68,18 @@ class SummingTrainer(BaseModelMaintainer, Summand):
         self.updates.prepare(caller, steps)
 
     def _hold_update(
-        self, caller: RoleInstanceID, trained: Any, update: Any, samples: float, metrics: Mapping[str, Any]
+        self,
+        caller: RoleInstanceID,
+        trained: Any,
+        update: Any,
+        samples: float,
+        metrics: Mapping[str, Any],
+        settings: Any,
     ) -> Receipt:
-        """Keep the update, the number of samples and the metrics for a secure sum."""
+        """Keep the update, the number of samples and the metrics for a secure sum.
+
+        `update` is the caller's model, and `settings` are the rest of its request.
+        """
         self.require(update is not None, "'secure-sum' needs the server's model in the payload 'update'")
         pipeline = self.updates.pipeline
         assert pipeline.secure is not None
@@ -78,4 +88,5 @@ class SummingTrainer(BaseModelMaintainer, Summand):
             if failed_loss({"loss": as_number(metrics.get("loss"))}):
                 raise ValueError("the loss of its training is not finite")
             terms |= metric_terms(samples, metrics)
-        return self.hold(caller, terms, bits=pipeline.secure.bits, threshold=self.updates.threshold)
+        request, bits = ["train", update, settings], pipeline.secure.bits
+        return self.hold(caller, terms, request=request, bits=bits, threshold=self.updates.threshold)

@@ -98,6 +98,11 @@ class Noise(Step):
         """True if each update has all of the noise, so that the server may know it."""
         return self.at == "clients" and self.together == 1
 
+    @property
+    def partial_deviation(self) -> float:
+        """The standard deviation of a client's noise if it protects only `together`, or else 0."""
+        return self._deviations()[0] / math.sqrt(self.together) if self.together > 1 else 0.0
+
     def _deviations(self) -> tuple[float, float]:
         """Return the standard deviations of the noise in the sum of the updates, and in that of the votes."""
         assert self.multiplier is not None, "the server chooses one before the first round"

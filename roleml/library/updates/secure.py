@@ -13,10 +13,16 @@ from roleml.library.models.entries import in_form
 from roleml.library.secure.messages import require_cryptography
 from roleml.library.secure.vector import BITS
 from roleml.library.updates.clip import Clip
+from roleml.library.updates.gaussian import length
 from roleml.library.updates.layout import Layout
+from roleml.library.updates.noise import Noise
 from roleml.library.updates.step import Array, Cohort, Stage, Step
 
 __all__ = ["SecureSum"]
+
+#: the least standard deviation of a client's part of the noise, in units
+UNITS_OF_NOISE = 4
+FINER = "give it more 'bits' or a smaller 'limit'"
 
 
 class SecureSum(Step):
@@ -36,7 +42,7 @@ class SecureSum(Step):
         """
         Args:
             threshold: the least number of clients in a sum. It also needs the coordinator's `at_least`, and
-                more than half of the clients that have trained.
+                two thirds of the clients that have trained.
             bits: the size of each number: 16, 32, 48 or 64.
             limit: the largest change of a parameter, times the client's weight (its number of samples). A
                 client with more is left out, with a warning. A smaller limit gives a finer `unit`. The
@@ -63,6 +69,7 @@ class SecureSum(Step):
     def connect(self, steps: Sequence[Step]) -> None:
         self._adaptive = next((step for step in steps if isinstance(step, Clip) and step.quantile), None)
         self._private = any(step.private for step in steps)
+        self._noise = next((step for step in steps if isinstance(step, Noise) and step.at == "clients"), None)
 
     # at the clients
 
@@ -78,7 +85,7 @@ class SecureSum(Step):
                 "training has diverged, give 'secure-sum' more 'bits' or a larger 'limit'"
             )
         units = np.multiply(change, weight / self.unit, dtype=np.float64)
-        if not self._private:  # else towards zero, since the noise counts on the norm
+        if self._noise or not self._private:  # else towards zero, since the server's noise counts on the norm
             np.rint(units, out=units)
         terms = {"update": units.astype(np.int64 if self.bits > 32 else np.int32), "weight": weight}
         for (name, kind, known), value in zip(layout.untrained(), others, strict=False):
@@ -103,7 +110,24 @@ class SecureSum(Step):
         if levels < 16:
             raise ValueError(f"{self.bits} bits are too few for {cohort.wanted} clients; write more 'bits'")
         self.unit = 2.0 ** (math.ceil(math.log2(self.limit)) - levels.bit_length() + 1)
+        # the sum of noise that was rounded to a coarse grid is not Gaussian, and may be 0
+        if self._noise and 0 < (deviation := self._noise.partial_deviation) < UNITS_OF_NOISE * self.unit:
+            raise ValueError(
+                f"'secure-sum' rounds to multiples of {self.unit:.2g}, which would remove a client's noise "
+                f"of {deviation:.2g}; {FINER}"
+            )
         return None
+
+    def coarseness(self, total: Mapping[str, Array], clients: int) -> str:
+        """Return a warning if rounding makes up about a tenth of a sum, or more. Otherwise, return ""."""
+        units = total["update"]
+        # each client's rounding adds the variance 1/12. Zeros may be parameters that nobody has changed
+        if not units.size or length(units) ** 2 > 100 * clients / 12 * np.count_nonzero(units):
+            return ""
+        return (
+            f"'secure-sum' rounds the clients' changes to multiples of {self.unit:.2g}, and loses much of "
+            f"them; unless the model has stopped changing, {FINER}"
+        )
 
     def like(self, layout: Layout) -> dict[str, Any]:
         """Return values with the form of the terms that every client must have."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -50,8 +51,10 @@ class Sender:
 
     @property
     def threshold(self) -> int:
-        """The least number of clients in a secure sum that this role requires."""
-        return next((spec.arguments["threshold"] for spec in self.required if spec.name == "secure-sum"), 2)
+        """The least number of clients in a secure sum that this role requires, also for its noise."""
+        options = {"secure-sum": "threshold", "noise": "together"}
+        asked = (spec.arguments[options[spec.name]] for spec in self.required if spec.name in options)
+        return math.ceil(max([2, *asked]))
 
     def prepare(self, caller: RoleInstanceID, request: Sequence[Mapping[str, Any]] | None) -> None:
         """Use the steps that a caller asks for.

@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from roleml.library.secure.ciphers import KeyPair
 from roleml.library.secure.client import ClientSide
 from roleml.library.secure.identity import Identity
+from roleml.library.secure.messages import digest
 from roleml.library.secure.server import ServerSide
 from roleml.library.secure.vector import Arrays, fields_of
 
@@ -27,7 +28,7 @@ class Sum:
             name: {"counts": random.integers(-most, most, size), "loss": random.normal(size=2) * [1e-3, 1e20]}
             for name in self.names
         }
-        keys = {name: Ed25519PrivateKey.generate() for name in self.names}
+        keys = {name: Ed25519PrivateKey.from_private_bytes(digest(name)) for name in self.names}
         trusted = {name.split("/")[0]: key.public_key().public_bytes_raw() for name, key in keys.items()}
         self.clients = {}
         for name, key in keys.items():

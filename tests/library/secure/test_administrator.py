@@ -162,9 +162,31 @@ def test_a_swapped_key_ends_the_round_with_the_name_of_the_client(
             value.keys["client2/trainer"] = value.keys["client2/trainer"]._replace(for_shares=own)
 
     administrator.forge = swap
-    with pytest.raises(rml.HandlerError, match=r"client2/trainer (has not signed the key|was replaced)"):
+    with pytest.raises(rml.HandlerError, match="client2/trainer has not signed the key"):
         Study(actors).run()
     assert not administrator.seen(Masked)
+
+
+@pytest.mark.usefixtures("keys")
+@pytest.mark.parametrize("changed", ["epochs", "weight", "model", "tested model"])
+def test_a_forger_cannot_isolate_a_client_by_asking_the_others_for_zeros(
+    changed: str, administrator: Administrator, actors: Actors
+) -> None:
+    channel = "evaluate-for-sum" if changed == "tested model" else "train2"
+
+    def silence(envelope: Envelope, value: Any) -> None:
+        if isinstance(value, dict) and envelope.channel == channel and envelope.target[0] in silenced:
+            if changed == "epochs" and "num_epochs" in value:
+                value["num_epochs"] = 0
+            elif changed == "weight" and "told" in value:
+                value["told"][1] = 0
+            elif "model" in changed and "w" in value:
+                value["w"] = value["w"] + 1
+
+    silenced, administrator.forge = {"client1", "client2", "client3"}, silence
+    with pytest.raises(rml.HandlerError, match=r"client\d/trainer has answered another request than client"):
+        Study(actors, evaluate_every=1).run()
+    assert len(administrator.seen(Masked)) == (4 if changed == "tested model" else 0)
 
 
 @pytest.mark.parametrize("by", ["keys", "option"])
@@ -202,6 +224,6 @@ def test_below_the_threshold_a_round_begins_again_with_others_and_new_secrets(
     )
     first, second = (server.plan.keys for server in administrator.memory)
     assert len(second.keys() - first.keys()) == 2
-    assert len({key for keys in (*first.values(), *second.values()) for key in keys}) == 8 * 4
+    assert len({key for keys in (*first.values(), *second.values()) for key in keys[:3]}) == 8 * 3
     study.models = [study.models[i] for i, each in enumerate(study.trainers) if not each.dies_in]
     assert np.array_equal(params["w"], study.mean("change"))

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from scipy.stats import hypergeom
 
 from roleml.library.secure.graph import Graph, sparse_sizes
-from roleml.library.secure.messages import Field, ForgeryError, TooFewClientsError
+from roleml.library.secure.messages import Field, ForgeryError, TooFewClientsError, least_threshold
 from roleml.library.secure.server import ServerSide
 from roleml.library.secure.shares import combine, new_secret, split
 from roleml.library.secure.vector import checked
@@ -36,7 +36,7 @@ def assert_exact(each: Sum, leaving: dict[str, int]) -> None:
 
 @pytest.mark.parametrize("bits", [16, 32, 48, 64])
 def test_the_sum_is_exact_while_clients_leave_in_all_phases(bits: int) -> None:
-    assert_exact(Sum(9, bits=bits, size=70_001), dict.fromkeys(PHASES, 1))
+    assert_exact(Sum(10, bits=bits, size=70_001), dict.fromkeys(PHASES, 1))
 
 
 def test_the_sum_of_a_sparse_graph_is_exact_without_a_third_of_the_clients() -> None:
@@ -46,10 +46,31 @@ def test_the_sum_of_a_sparse_graph_is_exact_without_a_third_of_the_clients() -> 
 
 
 @pytest.mark.parametrize("phase", PHASES)
-def test_a_sum_needs_a_majority_in_each_phase(phase: str) -> None:
-    assert_exact(Sum(6), {phase: 2})
-    with pytest.raises(TooFewClientsError, match=f"3 of 6 clients are left in the phase '{phase}'.*needs 4"):
-        Sum(6).run({phase: 3})
+def test_a_sum_needs_two_thirds_in_each_phase(phase: str) -> None:
+    assert_exact(Sum(9), {phase: 3})
+    with pytest.raises(TooFewClientsError, match=f"5 of 9 clients are left in the phase '{phase}'.*needs 6"):
+        Sum(9).run({phase: 4})
+
+
+def test_a_third_may_leave_and_a_tenth_cannot_help_to_confirm_two_lists() -> None:
+    for clients in range(5, 2000):
+        assert clients - least_threshold(clients) >= math.ceil(clients / 3)
+        assert 2 * least_threshold(clients) - clients > clients // 10  # the clients that confirm both
+
+
+@pytest.mark.parametrize("bits", [16, 32, 48, 64])
+def test_integers_whose_sum_may_overflow_are_refused(bits: int) -> None:
+    def total(value: int) -> Any:
+        each = Sum(4, bits=bits, size=1, signed=False)
+        for values in each.values.values():
+            values["counts"] = np.array([value])
+        return each.run()["counts"].item()
+
+    most = 2 ** (bits - 3)
+    assert (total(most - 1), total(-most)) == (4 * most - 4, -4 * most)
+    for value in (most, -most - 1, 2**64 - 1):
+        with pytest.raises(ValueError, match=f"'counts' exceeds {most}, so a sum of 4 clients may not fit"):
+            total(value)
 
 
 def test_one_client_is_not_a_sum() -> None:
@@ -150,7 +171,7 @@ def test_a_sparse_graph_is_secure_and_survives_a_third_that_leaves(clients: int)
 
 
 def test_a_client_refuses_a_list_without_its_neighbours() -> None:
-    each = Sum(200, signed=False)
+    each = Sum(300, signed=False)
     each.run(until="share")
     graph = Graph(each.server.plan)
     alone = {A} | set(each.names) - set(graph.holders(A))
@@ -164,13 +185,26 @@ def test_a_client_refuses_a_list_without_its_neighbours() -> None:
 # a server that lies
 
 
-@pytest.mark.parametrize("key", ["for_shares", "for_masks", "commitment"])
+@pytest.mark.parametrize("key", ["for_shares", "for_masks", "commitment", "request"])
 def test_each_client_notices_a_swapped_key(key: str) -> None:
     each = Sum(3).swap(B, key)
     each.run(until="share")
     for name in each.names:
         with pytest.raises(ForgeryError, match=B):
             each.call(name, "share")
+
+
+def test_the_keys_of_an_earlier_sum_reveal_nothing() -> None:
+    earlier, each = Sum(4), Sum(4)
+    earlier.run({"mask": 1})  # the server learns A's key for masks
+    each.receipts[A] = earlier.receipts[A]
+    each.run(until="share")
+    with pytest.raises(ValueError, match="does not have the latest keys"):  # as after a restart: no alarm
+        each.call(A, "share")
+    boxes = {name: each.call(name, "share")[B] for name in (C, D)} | {A: earlier.answers["share"][A][B]}
+    each.call(B, "share")
+    with pytest.raises(ForgeryError, match=f"the shares of {A} were changed"):
+        each.clients[B].mask(each.values[B], each.names, boxes)
 
 
 @pytest.mark.parametrize(("name", "text"), [("ghost/trainer", "has no key"), ("client1/twin", "is a second")])

@@ -20,6 +20,7 @@ from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCo
 from roleml.library.federated.scores import Tally
 from roleml.library.mergers.numpy import ArrayDictAverager
 from roleml.library.mergers.robust import CoordinateMedian
+from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.trainers.memory import Memory
 from roleml.library.updates import noise
 from roleml.library.updates.pipeline import Pipeline
@@ -83,6 +84,47 @@ def test_steps_in_front_give_the_model_of_a_plain_run(
     np.testing.assert_allclose(got["variance"], wanted["variance"], rtol=1e-14)
     assert (got["steps"], got["steps"].dtype, got["name"]) == (wanted["steps"], np.int64, "net")
     assert secure.result == plain.result
+
+
+@pytest.mark.parametrize("steps", [["delta"], ["secure-sum"], ["delta", "half"]], ids=str)
+def test_a_model_may_train_the_arrays_that_it_gets_in_place(
+    steps: list[str], actors: Actors, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def train(model: Model, dataset: Any, **options: Any) -> dict[str, float]:
+        model.params["w"] += model.change
+        return {}
+
+    monkeypatch.setattr(Model, "train", train)
+    study = Study(actors, steps)
+    np.testing.assert_allclose(study.run()["w"], study.mean("change"), atol=1e-3)
+
+
+@pytest.mark.parametrize(("scale", "warns"), [(1e-11, True), (1e-8, True), (1e-6, False)])
+def test_a_run_warns_if_the_rounding_loses_the_changes(
+    scale: float, warns: bool, actors: Actors, caplog: pytest.LogCaptureFixture
+) -> None:
+    logged_warnings.clear()
+    study = Study(actors, [{"secure-sum": {"bits": 32, "limit": 2**15}}])
+    for model in study.models:
+        model.change *= scale
+    error = np.linalg.norm(study.run()["w"] - study.mean("change")) / np.linalg.norm(study.mean("change"))
+    assert ("loses much of them" in caplog.text, error > 0.1) == (warns, warns)
+
+
+def test_rounding_keeps_the_noise_of_the_clients(actors: Actors) -> None:
+    steps = [*CLIP, {"noise": {"multiplier": 4, "at": "clients", "together": 4}}]
+    study = Study(actors, [*steps, {"secure-sum": {"bits": 16, "limit": 4096}}], at_least=4)  # unit: 1
+    study.model.params["w"] = np.zeros(size := 100_000)
+    for model in study.models:
+        model.change, model.params["w"] = np.zeros(size), np.zeros(size)
+    assert study.run()["w"].std() == pytest.approx(4 * 2.0 / 4, rel=0.03)  # towards zero, it loses 9%
+
+
+def test_a_client_that_requires_noise_of_many_requires_a_sum_of_as_many() -> None:
+    steps = [*CLIP, {"noise": {"multiplier": 1, "at": "clients", "together": 20}}]
+    for asked, required in ((2, 20), (30, 30)):
+        trainer = EpochTrainer(updates=[*steps, {"secure-sum": {"threshold": asked}}])
+        assert trainer.updates.threshold == required
 
 
 @pytest.mark.parametrize(("bits", "unit"), [(16, 2**1), (32, 2**-15), (48, 2**-31), (64, 2**-47)])
@@ -229,6 +271,11 @@ def test_a_simulation_can_put_a_held_update_away() -> None:
         ("updates: [secure-sum: {threshold: 0.5}]", "error 'threshold' is 0.5"),
         ("updates: [secure-sum: {limit: 0}]", "error 'limit' is 0"),
         ("updates: [secure-sum: {threshold: 101}]", "error needs 101 clients"),
+        (
+            "updates: [delta, clip: {norm: 1}, noise: {multiplier: 1, at: clients, together: 50}, "
+            "secure-sum: {bits: 16, limit: 100}]",
+            "error would remove a client's noise",
+        ),
         ("clients: 1", "error 'clients' allows 1"),
         ("enough: 1", "error 'enough' allows 1"),
         ("sampling: poisson", "error may select too few"),

@@ -12,6 +12,7 @@ import roleml.essentials as rml
 from roleml.library.federated.sums import SecureSums
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.secure.role import Summand
+from tests.actors import DEADLINE_S
 from tests.library.conftest import Caller, Host, host
 
 __all__ = ["host"]
@@ -60,6 +61,29 @@ def test_a_client_with_an_invalid_receipt_is_left_out(host: Host, change: dict[s
     receipts = {each: caller.call_task(each, "count").result() for each in ids}
     total = SecureSums(caller).add_up({**receipts, ids[0]: replace(receipts[ids[0]], **change)})
     assert (total.values, list(total.failed)) == ({"n": 6}, ids[:1])
+
+
+def test_a_cancelled_task_does_not_replace_the_values_of_a_later_one(host: Host) -> None:
+    began, resume, ended = (threading.Event() for _ in range(3))
+
+    class Slow(Site):
+        @rml.Task(expand=True)
+        def slowly(self, caller: rml.RoleInstanceID) -> Any:
+            began.set()
+            try:
+                assert resume.wait(DEADLINE_S)
+                return self.hold(caller, {"n": 100})
+            finally:
+                ended.set()
+
+    caller, ids = start(host, Slow(n=1), Site(n=2))
+    late = caller.call_task(ids[0], "slowly")
+    assert began.wait(DEADLINE_S)
+    late.cancel()
+    receipts = {each: caller.call_task(each, "count").result() for each in ids}
+    resume.set()
+    assert ended.wait(DEADLINE_S)
+    assert SecureSums(caller).add_up(receipts).values == {"n": 3}
 
 
 def test_a_sum_does_not_wait_for_silent_clients_for_ever(host: Host) -> None:
