@@ -210,7 +210,7 @@ def test_every_finding_of_the_doctor_has_a_code() -> None:
     subjects = set()
     for file in (
         "roleml/messaging/rabbitmq/admin/diagnostics.py",
-        "roleml/cli/doctor/overview.py",
+        "roleml/runs/diagnosis.py",
         "roleml/runs/problems.py",
     ):
         for node in ast.walk(ast.parse((ROOT / file).read_text(encoding="utf-8"))):

@@ -44,6 +44,9 @@ class DisabledTransport(Transport):
     def unwatch(self, actor: str) -> None: ...
     def announce(self, state: Presence) -> None: ...
 
+    def is_dormant(self, address: Address) -> bool:
+        return False
+
     def stats(self) -> Stats:
         return super().stats()
 

@@ -332,6 +332,9 @@ class LinkedTransport(Transport):
         if self._number:
             self.link.tell(self._number, "announce", state)
 
+    def is_dormant(self, address: Address) -> bool:
+        return False
+
     def stats(self) -> Stats:
         return Stats()
 

@@ -166,6 +166,9 @@ class SimulatedTransport(Transport):
     def announce(self, state: Presence) -> None:
         self._transport.announce(state)
 
+    def is_dormant(self, address: Address) -> bool:
+        return self._transport.is_dormant(address)
+
     def stats(self) -> Stats:
         return self._transport.stats()
 

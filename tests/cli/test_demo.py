@@ -51,7 +51,7 @@ def test_every_round_is_recorded_with_its_participants(run: Path) -> None:
         assert set(record) == {"round", "accuracy", "loss", "participants", "seconds"}
         assert len(record["participants"]) == 3
         assert set(record["participants"]) <= {f"client{number}" for number in range(1, 6)}
-        assert record["seconds"] >= 0
+        assert record["seconds"] > 0
 
 
 def test_a_run_leaves_metrics_plot_configuration_and_model(run: Path) -> None:

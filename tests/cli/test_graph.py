@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
+from roleml.checks.calls import calls_of
 from roleml.checks.files import read
+from roleml.checks.topology import Topology
 from roleml.cli.graph import draw
-from roleml.cli.graph.channels import calls_of
-from roleml.cli.graph.topology import Topology
 from roleml.cli.main import main
 from roleml.runs.topology import Edge
 from tests.cli.graph_roles import Asks, Listens, Silent

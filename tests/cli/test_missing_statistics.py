@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from roleml.cli.doctor.overview import findings
 from roleml.cli.prometheus.collector import families
 from roleml.cli.status.table import lines
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
+from roleml.runs.diagnosis import findings
 from roleml.runs.survey import Surveyor
 
 NODE = {"name": "rabbit@one", "running": True}

@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 
 import roleml.essentials as rml
-from roleml.cli.doctor.overview import silent_actors
 from roleml.cli.main import main
 from roleml.messaging.exceptions import MsgConnectionError
+from roleml.runs.diagnosis import silent_actors
 from roleml.runs.problems import DAY_S, problems
 from roleml.runs.survey import Backlog, Sight, Survey, Surveyor
 from roleml.shared.build import build_id

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote, urlsplit, urlunsplit
 
 from roleml.cli.broker.load import ADMIN_PASSWORD, administering, apply
-from roleml.cli.broker.passwords import read_passwords, write_passwords
 from roleml.cli.command import at_least
+from roleml.messaging.rabbitmq.admin.passwords import read_passwords, write_passwords
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:

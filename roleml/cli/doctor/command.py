@@ -76,12 +76,12 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _examine(broker: BrokerURL, arguments: argparse.Namespace) -> Iterator[Finding]:
-    from roleml.cli.doctor.overview import findings, silent_actors
     from roleml.messaging.exceptions import MsgConnectionError
     from roleml.messaging.observers import OBSERVER_ROLE
     from roleml.messaging.rabbitmq.admin.diagnostics import Finding, probe
     from roleml.messaging.rabbitmq.admin.management import ManagementAPI
     from roleml.messaging.rabbitmq.admin.tls import certificate_ends
+    from roleml.runs.diagnosis import findings, silent_actors
     from roleml.runs.problems import problems
     from roleml.runs.survey import Survey
 

@@ -61,7 +61,7 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.live:
         return _run_live(arguments)
     from roleml.checks.files import read_or_refuse
-    from roleml.cli.graph.topology import Topology
+    from roleml.checks.topology import Topology
 
     if arguments.config is None:
         raise CommandError("nothing to draw: name a configuration, or use --live for the running actors")

@@ -176,6 +176,9 @@ class RabbitTransport(Transport):
         if self._started:
             self._process.monitor.announce(self.name, state.value)
 
+    def is_dormant(self, address: Address) -> bool:
+        return False
+
     def stats(self) -> Stats:
         process = self._process
         rejected = Counter[str]()

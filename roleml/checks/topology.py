@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from roleml.checks.calls import calls_of
 from roleml.checks.fitting import ActorView
-from roleml.cli.graph.channels import calls_of
 from roleml.runs import topology
 from roleml.runs.topology import Drawing, Edge, Group, Party
 

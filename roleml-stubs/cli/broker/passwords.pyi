@@ -1,0 +1,1 @@
+from roleml.messaging.rabbitmq.admin.passwords import *

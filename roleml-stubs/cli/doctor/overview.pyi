@@ -1,0 +1,1 @@
+from roleml.runs.diagnosis import *

@@ -1,0 +1,1 @@
+from roleml.checks.calls import *

@@ -1,0 +1,1 @@
+from roleml.checks.topology import *
