@@ -171,6 +171,12 @@ class DatasetBatchView(DatasetView):
         self.joins_single = False
         self.combiner = combiner
 
+    @property
+    def number_of_batches(self) -> int:
+        """The number of batches in a pass over all samples."""
+        whole, rest = divmod(len(self), self.batch_size)
+        return whole + (not self.drop_last and rest > (1 if whole and self.joins_single else 0))
+
     def __iter__(self) -> Iterator[Any]:
         return _Pass(self._batches())
 

@@ -12,7 +12,6 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.role.helpers import check_cancelled
-from roleml.library.data.views import DatasetBatchView
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
@@ -113,11 +112,10 @@ class TensorBatches:
             yield tuple(self._converted(part) for part in batch)
 
     def __len__(self) -> int:
-        view = self._batches
-        if not isinstance(view, DatasetBatchView):
-            return len(view)
-        whole, rest = divmod(len(view), view.batch_size)
-        return whole + (not view.drop_last and rest > (1 if whole and view.joins_single else 0))
+        number: int | None = getattr(
+            self._batches, "number_of_batches", None
+        )  # a view's length is in samples
+        return len(self._batches) if number is None else number
 
     def _converted(self, part: Any) -> Any:
         is_text = getattr(part.dtype, "kind", None) in ("O", "U")
