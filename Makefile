@@ -92,13 +92,13 @@ test-brokers: $(VENV)/.dev broker ## run the broker tests on each of ROLEML_TEST
 	  ROLEML_TEST_BROKER="$$broker" $(BIN)/python -m pytest -m broker $(ARGS) || failed="$$failed $$name"; \
 	done; [ -z "$$failed" ] || { echo "broker tests failed on:$$failed"; exit 1; }
 
-faults: $(VENV)/.dev broker ## test faults of processes, the broker and the network, and write docs/reliability.md (half an hour)
+faults: $(VENV)/.dev broker ## test faults of processes, the broker and the network, and write tests/faults/RESULTS.md (half an hour)
 	@rm -f .faults.jsonl
 	ROLEML_FAULTS=.faults.jsonl $(BIN)/python -m pytest tests/faults $(ARGS)
-	$(BIN)/python tests/faults/table.py .faults.jsonl docs/reliability.md
+	$(BIN)/python tests/faults/table.py .faults.jsonl tests/faults/RESULTS.md
 
-soak: $(VENV)/.dev broker ## an hour of calls, events and restarts into docs/reliability.md, or ARGS="--minutes 5"
-	@$(BIN)/python -m tests.faults.soak --page docs/reliability.md $(ARGS)
+soak: $(VENV)/.dev broker ## an hour of calls, events and restarts into tests/faults/RESULTS.md, or ARGS="--minutes 5"
+	@$(BIN)/python -m tests.faults.soak --page tests/faults/RESULTS.md $(ARGS)
 
 fuzz: $(VENV)/.dev $(VENV)/.fuzz ## coverage-guided fuzzing of all decoders (three minutes, or ARGS="--seconds 60 header")
 	$(BIN)/python -m tests.fuzz.run $(ARGS)
@@ -122,7 +122,7 @@ format: $(VENV)/.dev ## format the code, and fix lint errors automatically
 examples: $(VENV)/.dev broker ## run all examples on both brokers, and print the results
 	@$(BIN)/python examples/table.py $(ARGS)
 
-bench: $(VENV)/.dev broker ## run all benchmarks, compare them with the last run, and write docs/measurements.md
+bench: $(VENV)/.dev broker ## run all benchmarks, compare them with the last run, and write benchmarks/README.md
 	$(BIN)/python benchmarks/all.py $(ARGS)
 
 docs: $(VENV)/.docs ## build the manual as HTML in docs/_build

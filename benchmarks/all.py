@@ -1,4 +1,4 @@
-"""Run all benchmarks, compare them with the last run on a similar machine, and write docs/measurements.md.
+"""Run all benchmarks, compare them with the last run on a similar machine, and write benchmarks/README.md.
 
     python benchmarks/all.py [--quick] [--only NAME] [--strict]
 
@@ -23,7 +23,7 @@ from rows import machine, write_between
 
 HERE = Path(__file__).resolve().parent
 HISTORY = HERE / "history.jsonl"
-PAGE = HERE.parent / "docs" / "measurements.md"
+PAGE = HERE / "README.md"
 BEGIN, END = "<!-- made by make bench: begin -->", "<!-- made by make bench: end -->"
 
 #: Name -> whether it has the option --quick.
@@ -38,7 +38,7 @@ BENCHMARKS = {
     "batching": True,
     "scale": True,
 }
-#: Benchmarks with separate pages for their figures.
+#: Benchmarks that write their own tables.
 OWN_PAGE = {"scale"}
 WORSE = 1.15
 
@@ -117,7 +117,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--quick", action="store_true", help="less work in each; the manual is not changed")
+    parser.add_argument("--quick", action="store_true", help="less work in each; the table is not changed")
     parser.add_argument(
         "--only", choices=BENCHMARKS, action="append", metavar="NAME", help=", ".join(BENCHMARKS)
     )

@@ -29,7 +29,7 @@ from runtime_broker import bytes_sent
 
 from tests.broker.node import Node
 
-PAGE = Path(__file__).resolve().parent.parent / "docs" / "scale.md"
+PAGE = Path(__file__).resolve().with_name("README.md")
 BEGIN, END = "<!-- made by benchmarks/scale.py: begin -->", "<!-- made by benchmarks/scale.py: end -->"
 VHOST = "scale"
 SMALL_BUFFERS = {f"tcp_listen_options.{name}": "32768" for name in ("sndbuf", "recbuf")}
@@ -296,7 +296,7 @@ def main() -> int:
     )
     parser.add_argument("--quick", action="store_true", help="up to 24 actors with 22 subscriptions")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the rows to this file")
-    parser.add_argument("--page", action="store_true", help="write the tables into docs/scale.md")
+    parser.add_argument("--page", action="store_true", help="write the tables into benchmarks/README.md")
     options = parser.parse_args()
     sizes, neighbours, others, processes, events, count = (
         ((6, 12, 24), 5, ((24, 0), (12, 11)), 2, 50, 50)

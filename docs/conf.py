@@ -64,6 +64,8 @@ def help_of(*command):
 def complete(app, name, source):
     """Add to a page what only the manual has."""
     source[0] = source[0].replace("../roleml/cli/explain/pages/", "errors/")
+    # Sphinx cannot link to Markdown outside of the manual
+    source[0] = re.sub(r"\[([^]]+)\]\(\.\./([^)#]+\.md)[^)]*\)", r"\1 (`\2`)", source[0])
     if name == "cli":
         os.environ["COLUMNS"] = "100"
         source[0] += help_of()

@@ -111,6 +111,11 @@ AUDIENCES = {
 
 #: file of the API reference -> title, introduction, and packages with their modules
 PAGES: dict[str, tuple[str, str, dict[str, str]]] = {
+    "federated": (
+        "Training in one call",
+        "The names in `from roleml import federated`.",
+        {"roleml.federated": "training", "roleml.library.scripts": "loop"},
+    ),
     "roles": (
         "Writing roles",
         "The names in `import roleml.essentials as rml`, and a few others for role authors.",
@@ -142,8 +147,7 @@ PAGES: dict[str, tuple[str, str, dict[str, str]]] = {
         "Ready-made roles",
         "Trainers, federated averaging, groups without a server, the Conductor, initiators, the recorder.",
         {
-            "roleml.federated": "training",
-            "roleml.library.scripts": "loop roles",
+            "roleml.library.scripts": "roles",
             "roleml.library.trainers": "epoch gradient",
             "roleml.library.federated": "algorithm selector configurator schedules aggregator "
             "coordinator round",
@@ -171,6 +175,8 @@ WRITTEN = "<!-- written by docs/generate.py from its list: edit that, then `make
 
 MODULE = """
 ## {name}
+
+[Source](../../{file}): {names}
 
 ```{{eval-rst}}
 .. automodule:: {name}
@@ -247,14 +253,30 @@ def reference(page: str) -> str:
     """Return a page of the reference, as Markdown."""
     title, introduction, packages = PAGES[page]
     names = [f"{package}.{module}" for package, modules in packages.items() for module in modules.split()]
-    return f"# {title}\n\n{WRITTEN}\n\n{introduction}\n" + "".join(MODULE.format(name=name) for name in names)
+    return f"# {title}\n\n{WRITTEN}\n\n{introduction}\n" + "".join(map(module_section, names))
+
+
+def module_section(name: str) -> str:
+    """Return the section of a module. Its names and its link serve readers who have not built the manual."""
+    path = Path(*name.split("."))
+    file = path / "__init__.py" if (HERE.parent / path).is_dir() else path.with_suffix(".py")
+    (public,) = (
+        ast.literal_eval(line.value)
+        for line in ast.parse((HERE.parent / file).read_text(encoding="utf-8")).body
+        if isinstance(line, ast.Assign) and ast.unparse(line.targets[0]) == "__all__"
+    )
+    return MODULE.format(name=name, file=file.as_posix(), names=", ".join(f"`{each}`" for each in public))
 
 
 def contents() -> str:
     """Return the page that lists the pages of the reference."""
     listed = "\n".join(f"api/{page}" for page in PAGES)
-    about = "The classes and functions for users, with their docstrings."
-    return f"# API reference\n\n{WRITTEN}\n\n{about}\n\n```{{toctree}}\n:maxdepth: 1\n\n{listed}\n```\n"
+    rows = "".join(f"| [{title}](api/{page}.md) | {about} |\n" for page, (title, about, _) in PAGES.items())
+    return (
+        f"# API reference\n\n{WRITTEN}\n\nThese pages list the public names, and link to their source. "
+        f"`make docs` adds the docstrings.\n\n| page | content |\n|---|---|\n{rows}\n"
+        f"```{{toctree}}\n:hidden:\n\n{listed}\n```\n"
+    )
 
 
 def declared(cls: type) -> dict[str, str]:

@@ -80,8 +80,9 @@ def certificates(broker_server: Server) -> Iterator[Path]:
 def start(server: Server, certificates: Path, *, demanded: bool) -> Iterator[Secured]:
     (port,) = free_ports(1)
     seen = server.inside(certificates)
-    page = "security.md" if demanded else "howto-secure.md"
-    manual = (ROOT / "docs" / page).read_text(encoding="utf-8").partition("```ini\n")[2].partition("```")[0]
+    _, *blocks = (ROOT / "docs" / "security.md").read_text(encoding="utf-8").split("```ini\n")
+    tls, _, logins = (block.partition("```")[0] for block in blocks)
+    manual = tls + logins if demanded else tls
     settings = dict(line.split(" = ") for line in manual.replace("/etc/rabbitmq", str(seen)).splitlines())
     settings["listeners.ssl.default"] = f"127.0.0.1:{port}"
     settings.pop("listeners.tcp", None)  # the port for the tests

@@ -1,4 +1,4 @@
-"""Takes the pictures of RabbitMQ's management pages in observation.md: `python docs/pictures.py`.
+"""Take the pictures of the management pages in brokers/README.md: `python brokers/pictures/take.py`.
 
 It runs `roleml demo --processes` on a broker of its own, and an actor that dies with each task. It needs
 RabbitMQ and Chromium.
@@ -17,7 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parent))
+sys.path.insert(0, str(HERE.parents[1]))
 
 import roleml.essentials as rml  # noqa: E402
 from roleml.core.context import ActorProfile, Context  # noqa: E402
@@ -103,7 +103,7 @@ def take_pictures(browser: Browser, pages: str) -> None:
             headers = "[...document.querySelectorAll('h2')]"
             browser.run(f"{headers}.find(each => each.innerText.startsWith('{section}')).scrollIntoView()")
             browser.run(f"scrollBy(0, -{BAR_HEIGHT})")
-        browser.picture(HERE / f"management-{name}.png")
+        browser.picture(HERE / f"{name}.png")
 
     browser.open(pages)
     browser.wait_for("document.querySelector('input[name=username]') !== null")
