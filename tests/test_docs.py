@@ -5,32 +5,32 @@ from __future__ import annotations
 import builtins
 import configparser
 import importlib.util
-import random
 import re
 import shlex
 import signal
-import textwrap
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 import jsonschema
 import pytest
 import yaml
-from PIL import Image
 
 import roleml.essentials as rml
 from roleml.checks.files import check_file
 from roleml.cli.main import parser
 from roleml.cli.new.project import create
+from roleml.core.builders.errors import Problems
 from roleml.core.builders.keys import json_schema
+from roleml.hub.settings import DEVICE_FILE, HUB_FILE
+from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.types import validate_run_spec_template
+from roleml.library.short_form.options import TRAINING
 from roleml.shared.yaml_files import load_yaml
 from roleml.simulation import Experiment
 from roleml.simulation.devices import check_devices
-from tests.programs import Program, run_program
-
-ROOT = Path(__file__).resolve().parent.parent
-DOCS = ROOT / "docs"
+from roleml.simulation.sweep.options import SWEEP
+from tests.manual import DOCS, NOT_RUN, PAGES, code_blocks, command_lines, commands_to_run, prepare, type_in
+from tests.programs import ROOT, run_program
 
 
 def load_generator() -> object:
@@ -51,10 +51,6 @@ def test_the_schema_of_runs_reaches_the_keys_of_devices() -> None:
     validator = jsonschema.Draft202012Validator(load_generator().run_schema())
     assert validator.is_valid({"experiment": {"devices": {"a": {"speed": [0.1, 1]}}}})
     assert not validator.is_valid({"experiment": {"devices": {"a": {"speed": "fast"}}}})
-
-
-def code_blocks(page: Path, language: str) -> list[str]:
-    return re.findall(rf"```{language}\n(.*?)```", page.read_text(encoding="utf-8"), flags=re.DOTALL)
 
 
 @pytest.mark.parametrize("page", sorted(DOCS.glob("*.md")), ids=lambda page: page.name)
@@ -89,14 +85,6 @@ def test_the_broken_configuration_in_the_manual_is_refused_as_shown(
     assert str(raised.value).split() == shown.split()
 
 
-#: Code around incomplete examples.
-SURROUNDINGS = {
-    ("README.md", 0): "Model = Dataset = object\n{code}",
-}
-#: Pages whose code does not end by itself, with its last output.
-SAYS = {
-    "configuration.md": "role instance (coordinator) is READY",
-}
 #: Files that the reader creates.
 WRITTEN_BY_READERS = {"my_app.py"}
 #: Names from Flower, pandas, RoleML 0.3 and Python's library that are in the manual.
@@ -110,51 +98,64 @@ OF_OTHERS = {
     "SuperLink",
     "SuperNode",
 }
-PAGES = [*sorted(DOCS.glob("*.md")), ROOT / "README.md"]
 WITH_CODE = [page for page in PAGES if code_blocks(page, "python")]
+#: The commands of these pages need RabbitMQ, and test_readme.py runs them.
+WITH_BROKER = {"deployment.md", "observation.md", "security.md"}
+WITH_COMMANDS = [page for page in PAGES if commands_to_run(page) and page.name not in WITH_BROKER]
+#: Patterns that the output of a page's commands must contain.
+PRINTS = {
+    "README.md": [r"result +accuracy 0\.9"],
+    "quickstart.md": [r"result +accuracy 0\.9", r"2 classes \(cat, dog\)", r"result +accuracy 1\.0"],
+    "own-data.md": [r"result +accuracy (0\.9|1\.0)"],
+    "own-architecture.md": [r"worker1/worker wants 1, and", r"worker2/worker wants 3, and"],
+    "conductor.md": [r"round 20/20 +accuracy 0\.(8[5-9]|9)"],
+    "peers.md": [r"'round': 10, 'total': array\(\[20\., 20\., 20\.\]\)"],
+    "checkpoints.md": [r"round 3/3", r"round 5/5"],
+}
 
 
 def program_of(page: Path) -> str:
     """Return all Python code of a page."""
-    parts = []
-    for number, code in enumerate(code_blocks(page, "python")):
-        around = textwrap.dedent(SURROUNDINGS.get((page.name, number), "{code}"))
-        (indent,) = re.findall(r"^( *)\{code\}", around, re.MULTILINE)
-        parts.append(around.format(code=textwrap.indent(code, indent).lstrip(" ")))
-    program = "\n".join(parts)
-    return program.replace("amqp://user:password@host/app", "embedded://manual")  # the broker of the reader
+    return "\n".join(code_blocks(page, "python"))
 
 
 @pytest.mark.parametrize("page", WITH_CODE, ids=lambda page: page.name)
 def test_the_python_of_a_page_runs_from_top_to_bottom(page: Path, tmp_path: Path) -> None:
-    folder = tmp_path / "fedavg"  # pages assume this folder, with the examples beside it
-    folder.mkdir()
-    for each in (ROOT / "examples" / "fedavg").iterdir():
-        (folder / each.name).symlink_to(each)
-    (folder / "examples").symlink_to(ROOT / "examples")
-    (tmp_path / "digits.yaml").symlink_to(ROOT / "examples" / "digits.yaml")
-    if page.name == "configuration.md":
-        (folder / "server.yaml").unlink()
-        (folder / "server.yaml").write_text(code_blocks(page, "yaml")[0], encoding="utf-8")
-    (folder / "page.py").write_text(program_of(page), encoding="utf-8")
-    with Program(folder, "page", PYTHONWARNINGS="error") as program:
-        if page.name in SAYS:
-            program.line_with(SAYS[page.name])
-        else:
-            assert program.end() == 0, program.text
+    prepare(tmp_path, page)
+    (tmp_path / "page.py").write_text(program_of(page), encoding="utf-8")
+    code, said = run_program(tmp_path, "page", PYTHONWARNINGS="error")
+    assert code == 0, said
+
+
+@pytest.mark.parametrize("page", WITH_COMMANDS, ids=lambda page: page.name)
+def test_the_commands_of_a_page_run_from_top_to_bottom(page: Path, tmp_path: Path) -> None:
+    prepare(tmp_path, page)
+    if page.name == "coming-from-flower.md":  # the reader's script: the page without its call of `train`
+        script = re.sub(r"(?m)^run = .*", "", program_of(page))
+        (tmp_path / "train.py").write_text(script, encoding="utf-8")
+    lines = [  # the id of a run is that of one of the reader's runs
+        re.sub(r"^roleml logs [0-9a-f]{4}$", "roleml logs last", line) for line in commands_to_run(page)
+    ]
+    if page.name == "privacy.md":  # the reader's configurations
+        lines = [line.replace("server.yaml clients.yaml", "examples/fedavg/config.yaml") for line in lines]
+    said = type_in(tmp_path, lines)
+    for pattern in PRINTS.get(page.name, []):
+        assert re.search(pattern, said), said
+
+
+def test_each_reason_not_to_run_a_command_and_each_expected_output_is_used() -> None:
+    shown = [f"{page.name}: {line}" for page in PAGES for line in command_lines(page)]
+    for reason, pattern in NOT_RUN.items():
+        assert any(re.search(pattern, line) for line in shown), reason
+    assert set(PRINTS) <= {page.name for page in WITH_COMMANDS}
 
 
 def commands_of(page: Path) -> list[list[str]]:
     """Return the words of each command on a page, without redirections."""
-    lines = [line for block in code_blocks(page, "console") for line in block.splitlines()]
-    shown = [line[2:] for line in lines if line.startswith("$ ")]
-    shown += [line for block in code_blocks(page, "bash") for line in block.splitlines() if line]
-    if page.name == "cli.md":
-        table = [line for line in page.read_text(encoding="utf-8").splitlines() if line.startswith("|")]
-        shown += re.findall(r"`(roleml [^`]+)`", "".join(table))
-    plain = [re.sub(r'eval "\$\((.*)\)"', r"\1", line) for line in shown]
+    plain = [re.sub(r'eval "\$\((.*)\)"', r"\1", line) for line in command_lines(page)]
+    plain = [line.replace("$ROLEML_BROKER", "amqp://host") for line in plain]
     parts = [part for line in plain for part in line.split(" && ")]
-    return [shlex.split(re.sub(r" [<>] .*", "", part), comments=True) for part in parts]
+    return [shlex.split(re.sub(r" [<>] .*", "", part)) for part in parts]
 
 
 def test_every_command_in_the_manual_is_valid() -> None:
@@ -170,6 +171,7 @@ def test_every_command_in_the_manual_is_valid() -> None:
             elif program == "make":
                 assert arguments[0] in targets, f"{page.name}: make {arguments[0]}"
             elif program == "pip":
+                assert not re.search(r"(^| |\./)roleml", " ".join(arguments)), "that is not this version"
                 for extra in re.findall(r"\[(\w+)\]", " ".join(arguments)):
                     assert extra in extras, f"{page.name}: there is no extra {extra}"
             elif "/" in program:
@@ -182,6 +184,9 @@ def tomllib_extras() -> set[str]:
     text = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
     section = text.split("[project.optional-dependencies]")[1].split("\n[")[0]
     return set(re.findall(r"^(\w+) = ", section, re.MULTILINE))
+
+
+SECTIONS = {"federated": TRAINING, "fleet": FLEET, "sweep": SWEEP}
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
@@ -199,8 +204,15 @@ def test_parts_of_configurations_in_the_manual_are_yaml(page: Path, tmp_path: Pa
             assert not Experiment.load(file).conducted  # a list of actors
             continue
         known = set(json_schema()["properties"])
-        of_devices = all(isinstance(value, dict) for value in content.values())
-        if of_devices:
+        problems = Problems()
+        if sections := SECTIONS.keys() & content.keys():
+            for name in sections:
+                SECTIONS[name].check(content[name], (name,), problems)
+            problems.raise_if_any()
+        elif page.name == "standing-devices.md":
+            (HUB_FILE if "users" in content else DEVICE_FILE).check(content, (), problems)
+            problems.raise_if_any()
+        elif all(isinstance(value, dict) for value in content.values()):
             check_devices(content)
         elif page.name != "configuration.md":  # that page has an invalid example, see below
             assert set(content) <= known
@@ -233,10 +245,38 @@ def test_every_page_is_in_the_table_of_contents() -> None:
     assert pages - {"index.md"} == {page for page in listed if (DOCS / page).exists()}
 
 
+def test_the_index_has_a_sentence_for_each_page() -> None:
+    rows = re.findall(
+        r"^\| \[.+\]\((\S+)\) \| .+\. \|$", (DOCS / "index.md").read_text("utf-8"), re.MULTILINE
+    )
+    assert sorted(["index.md", *rows]) == sorted(page.name for page in DOCS.glob("*.md"))
+
+
+def anchors_of(page: Path) -> set[str]:
+    headings = re.findall(r"^#+ (.+)", page.read_text(encoding="utf-8"), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
 def test_links_between_pages_are_valid() -> None:
-    for page in [*DOCS.glob("*.md"), ROOT / "README.md", *ROOT.glob("examples/*/README.md")]:
-        for target in re.findall(r"\]\(([^)#:]+)(?:#[^)]*)?\)", page.read_text(encoding="utf-8")):
-            assert (page.parent / target).exists(), f"{page.name} links to {target}"
+    beside_programs = [*ROOT.glob("examples/*/README.md"), *ROOT.glob("b*/*.md"), *ROOT.glob("tests/*/*.md")]
+    for page in [*PAGES, *DOCS.glob("api/*.md"), ROOT / "CONTRIBUTING.md", *beside_programs]:
+        for name, anchor in re.findall(r"\]\(([^)#:]*)(?:#([^)]*))?\)", page.read_text(encoding="utf-8")):
+            target = page.parent / name if name else page
+            assert target.exists(), f"{page.name} links to {name}"
+            assert not anchor or anchor in anchors_of(target), f"{page.name} links to {name}#{anchor}"
+
+
+def test_the_pages_that_messages_and_comments_name_exist() -> None:
+    files = [ROOT / "Makefile", *ROOT.glob("*.*ml"), *ROOT.glob("brokers/*.*")]
+    files += [
+        file
+        for kind in ("py", "md", "yaml")
+        for each in ("roleml", "examples")
+        for file in (ROOT / each).rglob(f"*.{kind}")
+    ]
+    for file in files:
+        for name in re.findall(r"docs/[\w/.-]+\.md", file.read_text(encoding="utf-8")):
+            assert (ROOT / name).exists(), f"{file} names {name}"
 
 
 def test_the_python_files_that_the_manual_names_exist() -> None:
@@ -285,60 +325,26 @@ def test_the_classes_and_functions_that_the_manual_names_exist() -> None:
     assert seen > 100
 
 
-def test_the_peers_of_the_guide_to_architectures_run_and_pass_their_test(tmp_path: Path) -> None:
-    page = DOCS / "own-architecture.md"
-    python, (config,) = code_blocks(page, "python"), code_blocks(page, "yml")
-    (peers,) = [block for block in python if "class Peer(" in block]
-    (test,) = [block for block in python if "def test_" in block]
-    (tmp_path / "my_peers.py").write_text(peers, encoding="utf-8")
-    (tmp_path / "peers.yaml").write_text(config, encoding="utf-8")
-    (tmp_path / "test_peers.py").write_text(test, encoding="utf-8")
-    code, text = run_program(tmp_path, "pytest", "-q", "test_peers.py", "-p", "no:cacheprovider")
-    assert code == 0, text
-
-
-def test_the_federated_run_in_fifteen_lines_learns(tmp_path: Path) -> None:
-    (config,) = [block for block in code_blocks(DOCS / "configuration.md", "yaml") if "count: 20" in block]
-    assert len(config.splitlines()) <= 15
-    (tmp_path / "config.yaml").write_text(config, encoding="utf-8")
-    code, said = run_program(tmp_path, "roleml", "check", "config.yaml")
+def test_the_roles_of_the_page_about_architectures_pass_their_tests(tmp_path: Path) -> None:
+    prepare(tmp_path, DOCS / "own-architecture.md")
+    code, said = run_program(tmp_path, "pytest", "-q", "test_roles.py", "-p", "no:cacheprovider")
     assert code == 0, said
-    code, said = run_program(tmp_path, "roleml", "simulate", "config.yaml")
-    assert code == 0, said
-    accuracy = re.findall(r"accuracy (0\.\d+)", said)[-1]  # the earlier ones show the progress
-    assert float(accuracy) > 0.85
+    assert "2 passed" in said
 
 
-@pytest.fixture
-def own_application(tmp_path: Path) -> Path:
-    create("torch", tmp_path / "my-app")
-    return tmp_path / "my-app"
+def test_a_complete_federated_run_has_fifteen_lines() -> None:
+    (config,) = [block for block in code_blocks(DOCS / "conductor.md", "yaml") if "count: 20" in block]
+    _name, *lines = config.splitlines()
+    assert len(lines) <= 15
 
 
-def accuracy_of(application: Path, command: str) -> float:
-    code, said = run_program(application, *shlex.split(command), "--json")
-    assert code == 0, said
-    return float(re.findall(r'"test_accuracy": (\d\.\d+)', said)[0])
-
-
-def test_the_guide_to_own_data_trains_on_images_in_a_folder(own_application: Path) -> None:
-    for name, colour in (("cat", "orange"), ("dog", "blue")):
-        folder = own_application / "photos" / name
-        folder.mkdir(parents=True)
-        for number in range(50):
-            photo = Image.new("RGB", (90, 70), (number, 2 * number, 3 * number))
-            photo.paste(colour, (20, 10, 70, 60))
-            photo.save(folder / f"{number}.jpg")
-    (own_application / "config.yaml").write_text(code_blocks(DOCS / "own-data.md", "yml")[0])
-    assert accuracy_of(own_application, "roleml simulate config.yaml") > 0.9
-
-
-def test_the_guide_to_own_data_trains_on_a_table(own_application: Path) -> None:
-    draw = random.Random(1)
-    rows = [f"{'abc'[at % 3]},{('ill', 'well')[at % 2]},{draw.gauss(at % 2, 0.1)}\n" for at in range(300)]
-    (own_application / "patients.csv").write_text("clinic,diagnosis,marker\n" + "".join(rows))
-    (command,) = re.findall("roleml train .*", code_blocks(DOCS / "own-data.md", "console")[0])
-    assert accuracy_of(own_application, command) > 0.9
+def test_the_guide_to_own_data_trains_on_images_in_a_folder(tmp_path: Path) -> None:
+    page, application = DOCS / "own-data.md", tmp_path / "my-app"
+    create("torch", application)
+    prepare(application, page)
+    (application / "config.yaml").write_text(code_blocks(page, "yml")[0])
+    said = type_in(application, ["roleml simulate config.yaml --json"])
+    assert float(re.findall(r'"test_accuracy": (\d\.\d+)', said)[0]) > 0.9
 
 
 def test_the_files_of_the_systemd_unit_in_the_manual_exist() -> None:

@@ -1,4 +1,4 @@
-"""The commands of the README for newcomers, run unchanged in a fresh copy of the repository."""
+"""The commands of the README for newcomers, in a fresh copy of the repository, and those with a broker."""
 
 from __future__ import annotations
 
@@ -17,10 +17,12 @@ import pytest
 
 from roleml.cli.progress.live import SPARKS
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
+from roleml.messaging.rabbitmq.private.broker import MANAGEMENT_OFFSET
 from roleml.messaging.rabbitmq.private.server import Server
 from tests.actors import DEADLINE_S, wait_until
 from tests.cli.test_broker_up import port_for_both
-from tests.programs import ROOT
+from tests.manual import DOCS, commands_to_run, prepare, type_in
+from tests.programs import ROOT, Program
 
 ACTORS = {"server", "conductor", *(f"client{number}" for number in range(1, 6))}
 
@@ -113,16 +115,53 @@ def data(tree: Path, broker_server: Server) -> Iterator[Path]:
     )
 
 
+def on_a_free_port(command: str, server: Server) -> str:
+    """Return a command with `broker up` for a test, which needs a free port, and perhaps another server."""
+    here = f"broker up --port {port_for_both()}"
+    if server != Server.installed():
+        here += f" --server {server.root or server.programs}"
+    return command.replace("broker up", here)
+
+
+@pytest.mark.broker
+def test_the_commands_of_the_pages_that_need_a_broker_run(
+    tmp_path: Path, data: Path, broker_server: Server
+) -> None:
+    prepare(tmp_path, DOCS / "deployment.md")
+    up, *rest, down = commands_to_run(DOCS / "deployment.md")
+    script = [on_a_free_port(up, broker_server), 'echo "URL $ROLEML_BROKER"', *rest]
+    said = type_in(tmp_path, script, XDG_DATA_HOME=str(data))
+    assert "round 15/15" in said
+    (url,) = re.findall(r"^URL (amqp://\S+)", said, re.MULTILINE)
+
+    with Program(tmp_path, "roleml", "demo", "--broker", url, "--rounds", "100000") as demo:
+        demo.line_with("round ")
+        said = type_in(tmp_path, commands_to_run(DOCS / "observation.md"), ROLEML_BROKER=url)
+    assert re.search(r"client1/trainer +READY", said), said
+    assert (tmp_path / "runs" / "live" / "record.jsonl").stat().st_size > 0
+
+    # this broker's administrator instead of the reader's
+    pages = re.search(r"amqp://(\w+):(\S+)@([\w.]+):(\d+)", url)
+    assert pages is not None
+    user, password, host, port = pages.groups()
+    lines = [
+        line.replace("=...", f"={password}").replace(
+            "admin@localhost:15672", f"{user}@{host}:{int(port) + MANAGEMENT_OFFSET}"
+        )
+        for line in commands_to_run(DOCS / "security.md")
+    ]
+    assert not any("localhost" in line for line in lines)
+    assert "users in vhost 'app'" in type_in(tmp_path, lines)
+    assert len((tmp_path / "pickle.key").read_text(encoding="utf-8").strip()) == 64
+    type_in(tmp_path, [down], XDG_DATA_HOME=str(data))
+
+
 @pytest.mark.broker
 def test_the_commands_show_a_curve_and_then_the_run_on_the_management_pages(
     tree: Path, data: Path, broker_server: Server
 ) -> None:
     first, second, third = commands("three commands")
-    # The only change: the test needs a free port, and perhaps another server.
-    here = f"broker up --port {port_for_both()}"
-    if broker_server != Server.installed():
-        here += f" --server {broker_server.root or broker_server.programs}"
-    second = second.replace("broker up", here)
+    second = on_a_free_port(second, broker_server)
     script = f"{first}\necho; echo step two\n{second}\necho step three\n{third}"
     terminal = Terminal(tree, script, PYTHONPATH=str(tree), XDG_DATA_HOME=str(data))
     try:

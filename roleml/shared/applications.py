@@ -213,7 +213,8 @@ class _Application:
             others = [
                 each.origin for each in found if each and each.origin and not same_file(each.origin, place)
             ]
-            if others:
+            is_clone = top == "roleml" and spec.submodule_search_locations is not None
+            if others and not is_clone:
                 self.hidden[top] = f"{top!r} is {place}, which hides {others[0]}; rename that file"
 
     def _owns(self, module: ModuleType) -> bool:

@@ -1,6 +1,6 @@
 """Constant calls under each fault: no task is lost, no call hangs, and nothing runs twice that must not.
 
-`make test` runs a few faults. `make faults` runs all of them several times, and updates tests/faults/RESULTS.md.
+`make test` runs a few faults. `make faults` runs all of them several times, and updates RESULTS.md.
 """
 
 from __future__ import annotations

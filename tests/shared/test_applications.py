@@ -146,6 +146,16 @@ def test_applications_without_common_names_run_side_by_side(tmp_path: Path) -> N
         assert (load_definition("things.X"), load_definition("helper.X")) == (1, 2)
 
 
+def test_a_clone_of_roleml_in_the_folder_is_not_a_hidden_module(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / "roleml").mkdir()
+    (tmp_path / "roleml" / "__init__.py").touch()
+    with importing_from([tmp_path]):
+        load_definition("roleml.essentials.Role")
+    assert not caplog.records
+
+
 def test_a_hidden_module_is_named_with_both_paths(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     write(tmp_path, statistics="def accuracy(): ...", queue="class Queue: ...")
     write(tmp_path, things="from statistics import accuracy", helper="import statistics")
