@@ -169,7 +169,9 @@ def recorded(
         recording: Recording | Unrecorded = Unrecorded()
         if folder is not None or on_progress is not None:
             try:
-                recording = stack.enter_context(Recording(broker, folder, on_progress=on_progress))
+                recording = stack.enter_context(
+                    Recording(broker, folder, from_start=True, on_progress=on_progress)
+                )
             except (MsgConnectionError, ValueError) as error:
                 if folder is not None:
                     raise

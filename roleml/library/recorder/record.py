@@ -23,7 +23,7 @@ from roleml.library.recorder.progress import OnProgress, Tracker
 from roleml.library.recorder.writers import DEFAULT_FORMATS, Writers
 from roleml.shared.system_errors import explain, require_writable
 
-__all__ = ["ACTORS", "NOT_WHOLE", "Record", "gaps_of"]
+__all__ = ["ACTORS", "NOT_WHOLE", "Record", "gaps_of", "reports_in"]
 
 logger = logging.getLogger("roleml.recorder")
 
@@ -41,6 +41,13 @@ SURVEY_S, SURVEY_EACH_S = 1.0, 0.1
 def gaps_of(folder: Path) -> list[str]:
     """Return a sentence for each part that is known to be missing in the record of a folder."""
     return (folder / GAPS).read_text(encoding="utf-8").splitlines() if (folder / GAPS).exists() else []
+
+
+def reports_in(folder: Path) -> dict[str, Any]:
+    """Return the last report of each actor in the record of a folder."""
+    if not (folder / ACTORS).is_file():
+        return {}
+    return dict(json.loads((folder / ACTORS).read_text(encoding="utf-8")).get("actors", {}))
 
 
 class Record:

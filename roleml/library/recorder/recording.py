@@ -23,7 +23,7 @@ from roleml.library.recorder.base import MetricsRecorder
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogRecorder
 from roleml.library.recorder.progress import OnProgress
-from roleml.library.recorder.record import ACTORS, SURVEY_S, Record
+from roleml.library.recorder.record import ACTORS, SURVEY_S, Record, reports_in
 from roleml.library.recorder.writers import DEFAULT_FORMATS
 from roleml.messaging.exceptions import MessagingError
 
@@ -44,8 +44,9 @@ class Recording:
     needed, and then :meth:`finish`. A thread of the recording looks for new roles of these actors, and
     updates their reports.
 
-    If entries are missing at the end, the log and the folder say so: see `gaps_of`. For ``folder``,
-    ``on_progress`` and ``on_entry``, see `Record`.
+    If entries are missing at the end, the log and the folder say so: see `gaps_of`. Entries from before
+    the first :meth:`follow` count as missing with ``from_start``, and if they were logged after an earlier
+    recording in the folder. For ``folder``, ``on_progress`` and ``on_entry``, see `Record`.
 
     Raises:
         MsgConnectionError: the broker cannot be used, or has an actor with this ``name`` already.
@@ -59,6 +60,7 @@ class Recording:
         formats: Sequence[str] = DEFAULT_FORMATS,
         *,
         name: str | None = None,
+        from_start: bool = False,
         on_progress: OnProgress | None = None,
         on_entry: Callable[[Entry], object] | None = None,
     ) -> None:
@@ -67,6 +69,10 @@ class Recording:
         self.actor = BaseActor(Context.build(ActorProfile(name or f"recorder-{os.getpid()}")), broker=broker)
         self._lock = threading.RLock()  # held while actors are asked for reports
         self._begun = False
+        self._from_start = from_start
+        #: the last reports of an earlier recording in the folder, and the sources that have logged since
+        self._earlier: dict[str, Any] = {}
+        self._between: set[RoleInstanceID] = set()
         self._names: set[str] = set()
         self._silent: set[str] = set()
         self._counts: dict[RoleInstanceID, _Count] = {}
@@ -78,6 +84,7 @@ class Recording:
             files = stack.enter_context(ExitStack())  # they are closed after the last handler
             stack.callback(self.actor.stop)
             stack.callback(self._record.stop_watching)
+            self._earlier = {} if self.folder is None else reports_in(self.folder)
             files.enter_context(self._record)
             self.actor.add_role(ROLE, _Recorder(self._record))
             if self._record.folder is not None:
@@ -128,6 +135,8 @@ class Recording:
         if missing := due - self._record.numbers + early:
             expected = missing.total() + self.entries
             self._record.add_gap(f"it lacks {missing.total()} of {expected} entries, from {_some(missing)}")
+        if self._between:
+            self._record.add_gap(f"it lacks entries of {_some(self._between)} from between two recordings")
         if self._silent:
             self._record.add_gap(f"{_some(self._silent)} did not answer at the end, and may have logged more")
         self._record.finish({})
@@ -151,7 +160,10 @@ class Recording:
                 if emitted is None:
                     continue
                 if source not in self._counts:
-                    self._counts[source] = _Count(report["pid"], emitted, early=emitted if self._begun else 0)
+                    early = emitted if self._begun or self._from_start else 0
+                    self._counts[source] = _Count(report["pid"], emitted, early)
+                    if not early and self._has_logged_since_earlier(source, report["pid"], emitted):
+                        self._between.add(source)
                     self._record.tracker.expect(source)
                     recorded.append(source)
                 self._counts[source].update(report["pid"], emitted)
@@ -160,6 +172,13 @@ class Recording:
             if members:
                 self.actor.ctx.relationships.add_to_relationship(relationship, *members)
         return sources
+
+    def _has_logged_since_earlier(self, source: RoleInstanceID, pid: int, emitted: int) -> bool:
+        if not self._earlier:
+            return False
+        report = self._earlier.get(source.actor_name, {})
+        role = report["roles"].get(source.instance_name) if report.get("pid") == pid else None
+        return emitted > (role["events"].get(METRICS, 0) if role else 0)
 
     def _not_subscribed(self, sources: Collection[RoleInstanceID]) -> int:
         return len(set(map(str, sources)) - {each["source"] for each in self.actor.report()["subscriptions"]})

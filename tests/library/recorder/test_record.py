@@ -15,6 +15,7 @@ from roleml.library.recorder import recording as module
 from roleml.library.recorder.entries import RECORD, Entry, RecordReader, read_record
 from roleml.library.recorder.record import Record, gaps_of
 from roleml.library.recorder.recording import Recording
+from roleml.simulation.session import recorded
 from tests.actors import DEADLINE_S, Actors, at
 
 
@@ -66,6 +67,29 @@ def test_lost_entries_and_those_of_a_late_actor_are_counted(
         recording.finish()
     assert gaps_of(tmp_path) == ["it lacks 2 of 3 entries, from first/learner, late/learner"]
     assert "the record is not whole: it lacks 2 of 3" in caplog.text
+
+
+def test_entries_between_two_recordings_are_a_gap(actors: Actors, tmp_path: Path) -> None:
+    actors.start("a", {"learner": (role := Learner())})
+    role.metrics.log(1, loss=1.0)
+    for logs_between in (False, False, True):
+        assert gaps_of(tmp_path) == []
+        if logs_between:
+            role.metrics.log(3, loss=1.0)
+        with Recording(actors.broker, tmp_path) as recording:
+            recording.follow(["a"])
+            role.metrics.log(2, loss=1.0)
+            recording.finish()
+    assert gaps_of(tmp_path) == ["it lacks entries of a/learner from between two recordings"]
+
+
+def test_entries_before_the_recording_of_a_simulation_are_a_gap(actors: Actors, tmp_path: Path) -> None:
+    with recorded(actors.broker, tmp_path) as recording:
+        actors.start("a", {"learner": (role := Learner())})
+        role.metrics.log(1, loss=1.0)
+        recording.follow(["a"])
+        recording.finish()
+    assert gaps_of(tmp_path) == ["it lacks 1 of 1 entries, from a/learner"]
 
 
 def test_a_silent_actor_is_a_gap(actors: Actors, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
