@@ -14,7 +14,7 @@ import roleml.essentials as rml
 from roleml.cli.main import main
 from roleml.library.recorder.entries import Entry
 from roleml.runs.compare.comparison import Comparison, Group, Value, compare
-from roleml.runs.compare.runs import find_runs, read_run
+from roleml.runs.compare.runs import Curves, find_runs, read_run
 from roleml.runs.compare.table import to_latex, to_text
 from roleml.shared.yaml_files import save_yaml
 
@@ -188,3 +188,39 @@ def test_a_run_that_has_diverged_does_not_end_with_its_last_good_value(
         ["0.9", "2", "nan", "1.000", "±", "0.000"],
         ["9", "1", "nan", "nan"],
     ]
+
+
+def test_steps_that_are_repeated_replace_the_earlier_ones() -> None:
+    curves, server = Curves(), rml.RoleInstanceID("server", "own")
+    for step, loss in ((1, 9.0), (2, 8.0), (3, 7.0), (2, 5.0), (2, 3.0)):
+        curves.add(Entry(0, server, step, {"loss": loss}))
+    assert curves.means()[0]["loss"] == {1: 9.0, 2: 4.0}
+
+
+def test_a_continued_run_has_only_its_last_test() -> None:
+    curves, server = Curves(), rml.RoleInstanceID("server", "coordinator")
+    for begin, end in ((0, 2), (2, 4)):
+        curves.add(Entry(0, server, begin, {"steps": end, "participants": []}))
+        curves.add(Entry(0, server, end, {"val_loss": 1.0}))
+        curves.add(Entry(0, server, end, {"test_loss": 1 / end, "chosen_step": end}))
+    found, _ = curves.means()
+    assert (found["test_loss"], found["val_loss"]) == ({4: 0.25}, {2: 1.0, 4: 1.0})
+
+
+def test_a_large_value_does_not_round_the_others_away(tmp_path: Path) -> None:
+    losses = {1: (0.31, 0.33), 2: (100.0, 300.0), 3: (0.3512,), 4: (2e-8,), 5: (3e30,)}
+    for lr, ends in losses.items():
+        for seed, end in enumerate(ends):
+            record(tmp_path / f"{lr},{seed}", {"cost": [end]}, config(lr, seed))
+    comparison = compare([read_run(folder) for folder in find_runs([tmp_path])])
+    cells = [line.split(maxsplit=2)[2] for line in to_text(comparison).splitlines()[1:]]
+    assert cells == ["0.320 ± 0.014", "200 ± 141", "0.3512", "2.00e-08", "3.00e+30"]
+    assert r"$2.00 \cdot 10^{-8}$" in to_latex(comparison)
+
+
+@pytest.mark.parametrize(("devices", "rows"), [(("cpu", "cuda:1"), 1), (("phone", "watch"), 2), ((1, 2), 2)])
+def test_only_a_device_of_torch_is_the_same_setting(
+    tmp_path: Path, devices: tuple[Any, Any], rows: int
+) -> None:
+    folders = [record(tmp_path / str(i), {"loss": [i]}, config(0.1, device=devices[i])) for i in (0, 1)]
+    assert len(compare([read_run(folder) for folder in folders]).groups) == rows

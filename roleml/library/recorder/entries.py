@@ -99,6 +99,11 @@ class Entry(NamedTuple):
             return []
         return [RoleInstanceID.of(text) for text in members if isinstance(text, str) and text.count("/") == 1]
 
+    @property
+    def begins_rounds(self) -> bool:
+        """True if a coordinator begins or continues with this step. Its later steps no longer count."""
+        return STEPS in self.values and self.values.get(PARTICIPANTS) == []
+
     def numbers(self) -> Iterator[tuple[str, float]]:
         """Yield the values that are numbers, with their names."""
         for name, value in self.values.items():

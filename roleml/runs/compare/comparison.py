@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import statistics
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -99,6 +99,8 @@ class Comparison:
     modes: Mapping[str, Mode] = field(default_factory=dict)
     #: a line for each run that is in no group
     left_out: Sequence[str] = ()
+    #: a line for each set of runs that are not the repetitions which their row takes them for
+    warnings: Sequence[str] = ()
 
 
 def compare(
@@ -146,7 +148,26 @@ def compare(
     }
     if any("chosen_step" in run.curves for run in runs):  # only the chosen model was tested
         modes = {name: mode for name, mode in modes.items() if not is_test(name)}
-    return Comparison(_sorted(compared), list(columns), names, others, modes, left_out)
+    warnings = [line for group in compared for line in _warnings(group, names)]
+    return Comparison(_sorted(compared), list(columns), names, others, modes, left_out, warnings)
+
+
+def _warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:
+    """Yield a line if the deviation of a group is not that of its seeds."""
+    by_seed: dict[str, list[str]] = {}
+    for each in group.runs:
+        if each.run is not None and each.run.seed is not None:
+            by_seed.setdefault(identity([relevant(each.config), each.run.seed]), []).append(each.run.id)
+    for ids in by_seed.values():
+        if len(ids) > 1:
+            yield (
+                f"the runs {', '.join(ids)} have the same settings, code and seed, and other numbers. They "
+                "are in one mean: check whether their data or packages differ"
+            )
+    numbers = {identity([run.curves.get(name) for name in metrics]) for run in group.runs}
+    if len(by_seed) > 1 and len(numbers) == 1:
+        ids = [each for same in by_seed.values() for each in same]
+        yield f"the runs {', '.join(ids)} have other seeds, and the same numbers: their seed has no effect"
 
 
 def _counting(runs: Sequence[RecordedRun], labels: Mapping[Path, Any]) -> tuple[list[RecordedRun], list[str]]:
@@ -175,7 +196,7 @@ def _configs(runs: Sequence[RecordedRun]) -> dict[Path, Any]:
             with reading(run.folder / CONFIG):
                 config = load_yaml(run.folder / CONFIG)
         if isinstance(config, Mapping) and run.run is not None:
-            config = {**config, "starts_from": "a saved model" if "starts_from" in run.run.details else None}
+            config = {**config, "after": run.run.details.get("after")}
         configs[run.folder] = without_seeds(relevant(config), run.folder)
     return configs
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -19,7 +20,9 @@ MISSING: Any = object()
 #: Keys that do not change a result: those of an experiment, of an actor, and of any object.
 _OF_EXPERIMENT = ("workers", "remote_workers", "batch", "idle_models_mb", "track")
 _OF_ACTOR = "broker src checkpoint resume debug tracing address contacts allow_pickle pickle_key_file".split()
-_OF_ANY = ("device", "num_threads", "serializer_destination")
+_OF_ANY = ("num_threads", "serializer_destination")
+#: An argument `device` may also be a sensor or a phone, whose data change the result.
+_TORCH_DEVICE = re.compile(r"None|((auto|cpu|cuda|mps|xpu)(:\d+)?,? ?)+")
 
 
 def relevant(config: Any, path: tuple[Any, ...] = ()) -> Any:
@@ -29,6 +32,8 @@ def relevant(config: Any, path: tuple[Any, ...] = ()) -> Any:
     if not isinstance(config, Mapping):
         return config
     left_out = {*_OF_ANY, *(_OF_EXPERIMENT if path == ("experiment",) else ())}
+    if _TORCH_DEVICE.fullmatch(str(config.get("device"))):
+        left_out.add("device")
     if path == ("experiment", "actor") or (len(path) == 2 and path[0] == "profiles"):
         left_out |= {*_OF_ACTOR, *(key for key in config if key.startswith("log_"))}
     return {key: relevant(each, (*path, key)) for key, each in config.items() if key not in left_out}

@@ -11,6 +11,7 @@ from typing import Any
 from roleml.library.federated.evaluation import MODES, Mode, mode_of
 from roleml.library.federated.stopping import Goal
 from roleml.library.recorder.entries import (
+    CHOSEN_STEP,
     OF_THE_WORK,
     PARTICIPANTS,
     RECORD,
@@ -123,10 +124,17 @@ def read_run(folder: Path) -> RecordedRun:
 
 
 class Curves:
-    """The values of each role, metric and step, over all actors."""
+    """The values of each role, metric and step, over all actors.
+
+    If an actor goes back to an earlier step, as after a restart or a second command, its new values replace
+    those from that step on. A mean of both would belong to no model.
+    """
 
     def __init__(self) -> None:
-        self._values: dict[tuple[str, str], dict[float, list[float]]] = {}
+        #: by role and metric, actor, and step; the steps ascend
+        self._values: dict[tuple[str, str], dict[str, dict[float, list[float]]]] = {}
+        #: the names in the last test of a chosen model, by its source
+        self._tested: dict[tuple[str, str], list[str]] = {}
         self._actors: dict[str, dict[str, int]] = {}
         self._in_rounds: set[str] = set()
 
@@ -138,30 +146,60 @@ class Curves:
         if PARTICIPANTS in entry.values:
             self._in_rounds.add(role)
         step = float(logged[actor]) if entry.step_number is None else entry.step_number
+        if entry.begins_rounds:
+            self._begin(actor, role, step)
+        if CHOSEN_STEP in entry.values:
+            self._tested[actor, role] = list(entry.values)
         for name, value in entry.numbers():
-            self._values.setdefault((role, name), {}).setdefault(step, []).append(value)
+            steps = self._values.setdefault((role, name), {}).setdefault(actor, {})
+            if _drop_after(steps, step):
+                steps.pop(step, None)
+            steps.setdefault(step, []).append(value)
+
+    def _begin(self, actor: str, role: str, step: float) -> None:
+        tested = self._tested.pop((actor, role), ())
+        for (owner, name), actors in self._values.items():
+            if owner == role and actor in actors:
+                _drop_after(actors[actor], -math.inf if name in tested else step)
+
+    def _means(self) -> dict[tuple[str, str], Curve]:
+        means: dict[tuple[str, str], Curve] = {}
+        for key, actors in self._values.items():
+            values: dict[float, list[float]] = {}
+            for steps in actors.values():
+                for step, own in steps.items():
+                    values.setdefault(step, []).extend(own)
+            if values:
+                means[key] = {step: _mean(values[step]) for step in sorted(values)}
+        return means
 
     def steps(self) -> Iterator[tuple[str, float, dict[str, float]]]:
         """Yield each role and step, with the means of its metrics."""
         rows: dict[tuple[str, float], dict[str, float]] = {}
-        for (role, name), steps in self._values.items():
-            for step, values in steps.items():
-                rows.setdefault((role, step), {})[name] = _mean(values)
+        for (role, name), curve in self._means().items():
+            for step, mean in curve.items():
+                rows.setdefault((role, step), {})[name] = mean
         return ((role, step, rows[role, step]) for role, step in sorted(rows))
 
     def means(self) -> tuple[dict[str, Curve], list[str]]:
         """Return the curve of each metric, and the names of the main metrics, those of the test first."""
-        curves: dict[str, Curve] = {
-            f"{role}.{name}": {step: _mean(steps[step]) for step in sorted(steps)}
-            for (role, name), steps in self._values.items()
-        }
+        means = self._means()
+        curves = {f"{role}.{name}": curve for (role, name), curve in means.items()}
         leading = leading_role(self._actors, self._in_rounds)
-        main = [name for role, name in self._values if role == leading]
+        main = [name for role, name in means if role == leading]
         curves |= {name: curves[f"{leading}.{name}"] for name in main}
         shown = [
-            name for name in main if name not in (*OF_THE_WORK, "chosen_step") and not _is_detail(name, main)
+            name for name in main if name not in (*OF_THE_WORK, CHOSEN_STEP) and not _is_detail(name, main)
         ]
         return curves, sorted(shown, key=lambda name: not name.startswith("test_"))
+
+
+def _drop_after(steps: dict[float, Any], step: float) -> bool:
+    """Remove the steps after this one, and tell whether there were any."""
+    before = len(steps)
+    while steps and next(reversed(steps)) > step:
+        steps.popitem()
+    return len(steps) < before
 
 
 def _mean(values: Iterable[float]) -> float:

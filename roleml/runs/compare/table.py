@@ -16,6 +16,8 @@ from roleml.shared.printable import as_cell, printable
 __all__ = ["Table", "aligned", "to_csv", "to_latex", "to_text"]
 
 _MOST_DECIMALS = 6
+#: Other numbers are written with an exponent.
+_SMALLEST, _LARGEST = 1e-4, 1e9
 _NEGATIVE = re.compile(r"-[\d.]+(e[-+]\d+)?")
 _ESCAPES = str.maketrans(
     {
@@ -51,8 +53,7 @@ class Table:
         return to_latex(self.comparison, self.last)
 
     def __repr__(self) -> str:
-        left_out = (printable(f"left out: {each}") for each in self.comparison.left_out)
-        return "\n".join([to_text(self.comparison, self.last), *left_out])
+        return "\n".join([to_text(self.comparison, self.last), *_remarks(self.comparison)])
 
 
 class _Column(NamedTuple):
@@ -63,24 +64,41 @@ class _Column(NamedTuple):
     #: the number of runs in each mean, if only some runs of the group have the metric
     fewer: Sequence[int | None]
 
-    @property
-    def decimals(self) -> int:
-        """Two significant digits of the largest deviation, or four of the largest value."""
-        deviations = [value.deviation for value in self.values if value is not None and value.deviation]
-        values = [abs(value.mean) for value in self.values if value is not None and abs(value.mean) > 0]
-        largest, digits = (max(deviations), 2) if deviations else (max(values, default=1.0), 4)
-        return max(0, min(_MOST_DECIMALS, digits - 1 - math.floor(math.log10(largest))))
-
     def cells(self, plus_minus: str) -> list[str]:
-        """Return the values as text, with the same number of decimals."""
+        """Return the values as text, with the same number of decimals where that keeps their digits."""
+        usual = _decimals([value for value in self.values if value is not None])
         return [
             ""
             if value is None
-            else f"{value.mean:.{self.decimals}f}"
-            + ("" if value.deviation is None else f"{plus_minus}{value.deviation:.{self.decimals}f}")
-            + ("" if count is None else f" (n={count})")
+            else plus_minus.join(_numbers(value, usual)) + ("" if count is None else f" (n={count})")
             for value, count in zip(self.values, self.fewer, strict=True)
         ]
+
+
+def _decimals(values: Sequence[Value]) -> int:
+    """Return the decimals for two digits of the largest deviation, or four of the largest mean."""
+    deviations = [value.deviation for value in values if value.deviation]
+    means = [abs(value.mean) for value in values if abs(value.mean) > 0]
+    largest, digits = (max(deviations), 2) if deviations else (max(means, default=1.0), 4)
+    return max(0, min(_MOST_DECIMALS, digits - 1 - math.floor(math.log10(largest))))
+
+
+def _numbers(value: Value, decimals: int) -> list[str]:
+    """Return the mean and the deviation as text. A row that has diverged must not round the others to 0."""
+    numbers, size = [each for each in value if each is not None], abs(value.mean)
+    if size >= _LARGEST or 0 < max(size, value.deviation or 0) < _SMALLEST:
+        return [f"{each:.2e}" for each in numbers]
+    unit = 10.0**-decimals
+    vanishes = value.deviation < unit if value.deviation else 0 < size < 10 * unit
+    if vanishes:
+        decimals = _decimals([value])
+    return [f"{each:.{decimals}f}" for each in numbers]
+
+
+def _remarks(comparison: Comparison) -> list[str]:
+    """Return the lines below a table."""
+    left_out = (f"left out: {each}" for each in comparison.left_out)
+    return [printable(each) for each in (*left_out, *(f"warning: {each}" for each in comparison.warnings))]
 
 
 def to_text(comparison: Comparison, last: int = 1) -> str:
@@ -100,7 +118,7 @@ def to_latex(comparison: Comparison, last: int = 1) -> str:
     """Return the table for the package booktabs."""
     header, *rows = _rows(comparison, last, r" \pm ", escaped)
     texts = len(comparison.settings)
-    lines = [[*row[: texts + 1], *(f"${cell}$" if cell else "" for cell in row[texts + 1 :])] for row in rows]
+    lines = [[*row[: texts + 1], *map(_formula, row[texts + 1 :])] for row in rows]
     columns = "l" * texts + "r" * (len(header) - texts)
     return "\n".join(
         [
@@ -113,9 +131,14 @@ def to_latex(comparison: Comparison, last: int = 1) -> str:
             r"  \bottomrule",
             r"\end{tabular}",
             *(f"% runs of row {i}: {_ids(group)}" for i, group in enumerate(comparison.groups, 1)),
+            *(f"% {each}" for each in _remarks(comparison)),
             "",
         ]
     )
+
+
+def _formula(cell: str) -> str:
+    return cell and "$" + re.sub(r"e\+?(-?)0*(\d+)", r" \\cdot 10^{\1\2}", cell) + "$"
 
 
 def to_csv(comparison: Comparison, last: int = 1) -> str:

@@ -121,6 +121,11 @@ class Values:
         else:
             self._left_out += 1
 
+    def drop_after(self, actor: str, step: float) -> None:
+        """Forget the values of an actor after this step, unless they are part of a mean."""
+        if (line := self._lines.get(actor)) is not None:
+            line.bins = {key: each for key, each in line.bins.items() if each.steps / each.number <= step}
+
     def curve(self, role: str, name: str) -> Curve:
         lines = {actor: self._lines[actor].points() for actor in in_order(self._lines)}
         different = {value for _, low, high in lines.values() for _, value in (*low, *high)}

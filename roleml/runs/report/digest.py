@@ -129,6 +129,9 @@ class Digester:
         if self._tested is not None and self._tested.source == entry.source:  # the run was continued
             self._tested = None
         self._tracker.add(entry)
+        if entry.begins_rounds and step is not None:
+            for values in self._values.get(role, {}).values():
+                values.drop_after(actor, step)
         for name, value in entry.numbers():
             if name not in (SECONDS, STEPS):
                 self._values[role][name].add(actor, step, value)
