@@ -130,6 +130,8 @@ def run(arguments: argparse.Namespace) -> int:
         track=arguments.track,
         actor=checkpoints_of(arguments),
     )
+    if arguments.seed is not None and not experiment.short and (written := experiment.written_seeds()):
+        _say(f"--seed does not change the seeds that the configuration has: {', '.join(written)}")
     return carry_out(experiment, arguments)
 
 

@@ -10,13 +10,13 @@ from roleml.library.federated.algorithm import ALGORITHMS
 from roleml.names import SHORT_NAMES
 from roleml.shared.importing import as_definition
 
-__all__ = ["with_defaults", "with_run_seed"]
+__all__ = ["with_defaults", "with_run_seed", "with_shared_seeds"]
 
 _CALLED = ("constructor", "class", "type")
 _SHORT = {dotted: short for short, dotted in SHORT_NAMES.items()}
 
-#: Gets a class or function and its arguments, and returns the arguments to use instead.
-_Change = Callable[[Any, Mapping[str, Any]], Mapping[str, Any]]
+#: Gets a class or function, its arguments and its key, and returns the arguments to use instead.
+_Change = Callable[[Any, Mapping[str, Any], Any], Mapping[str, Any]]
 
 
 def with_defaults(config: Any) -> Any:
@@ -25,28 +25,40 @@ def with_defaults(config: Any) -> Any:
     Configurations that say the same in other words become equal. Call this where the application's modules
     can be imported. Objects that cannot be imported stay as they are.
     """
-    return _Walk(lambda target, given: {**_defaults(target), **given}, rename=True).over(config)
+    return _Walk(lambda target, given, _: {**_defaults(target), **given}, rename=True).over(config)
 
 
 def with_run_seed(config: Any, seed: int) -> Any:
     """Return a configuration in which `seed` is added to each argument `seed` whose default is a number.
 
-    If the configuration gives a class or function a seed in one place, it keeps its default in the others:
-    the parts of a dataset must agree on how it is divided.
+    The seeds of `with_shared_seeds` keep their defaults.
+    """
+    return _Walk(lambda target, given, _: _with_seed(target, given, seed)).over(with_shared_seeds(config))
+
+
+def with_shared_seeds(config: Any) -> Any:
+    """Return a configuration in which a class or function that has a seed in one place has one everywhere.
+
+    The other places get the default. So the parts of a dataset agree on how it is divided, whether the seeds
+    are raised or left alone. Models do not need to agree.
     """
     pinned = []
 
-    def find(target: Any, given: Mapping[str, Any]) -> Mapping[str, Any]:
+    def find(target: Any, given: Mapping[str, Any], _: Any) -> Mapping[str, Any]:
         if "seed" in given:
             pinned.append(target)
         return given
 
-    def add(target: Any, given: Mapping[str, Any]) -> Mapping[str, Any]:
-        default = None if target in pinned else _defaults(target).get("seed")
-        return {**given, "seed": (default + seed) % 2**32} if type(default) is int and default >= 0 else given
+    def add(target: Any, given: Mapping[str, Any], key: Any) -> Mapping[str, Any]:
+        return _with_seed(target, given, 0) if target in pinned and key != "model" else given
 
     _Walk(find).over(config)
     return _Walk(add).over(config)
+
+
+def _with_seed(target: Any, given: Mapping[str, Any], offset: int) -> Mapping[str, Any]:
+    default = None if "seed" in given else _defaults(target).get("seed")
+    return {**given, "seed": (default + offset) % 2**32} if type(default) is int and default >= 0 else given
 
 
 class _Walk:
@@ -80,7 +92,7 @@ class _Walk:
         target, given = self._target(spec.get(called), path), spec.get(key) or {}
         if not callable(target) or not isinstance(given, Mapping):
             return value
-        arguments = self._change(target, given)
+        arguments = self._change(target, given, path[-1] if path else None)
         if not self._rename:
             return value if arguments is given else {**spec, key: arguments}
         dotted = f"{getattr(target, '__module__', '')}.{getattr(target, '__qualname__', '')}"

@@ -11,6 +11,7 @@ from pathlib import Path
 __all__ = [
     "CODE",
     "CONFIG",
+    "IN_RUN",
     "LOG",
     "OUTCOME",
     "PAGE",
@@ -26,6 +27,8 @@ __all__ = [
 
 #: the default parent of all folders
 RUNS = Path("runs")
+#: A path in a configuration that begins with this is in the folder of the run.
+IN_RUN = "$run/"
 #: the description of the run: see `Run`
 RUN = "run.json"
 #: the application's modules, as they were when the run began
@@ -87,10 +90,15 @@ def move_run(folder: Path, suffix: str, span: tuple[float, float], keep: Collect
     for entry in list(folder.iterdir()):
         if entry.name.startswith(".") or any(path.resolve().is_relative_to(entry.resolve()) for path in keep):
             continue
-        written = not is_project and span[0] <= entry.lstat().st_mtime <= span[1] and not holds_run(entry)
+        written = not is_project and span[0] <= entry.lstat().st_mtime <= span[1] and not _has_runs(entry)
         if entry.name in _OWN or written:
             shutil.move(entry, target / entry.name)
     return target
+
+
+def _has_runs(folder: Path) -> bool:
+    """Tell whether a folder is that of another run, or of a sweep."""
+    return holds_run(folder) or any(folder.glob(f"*/{RUN}"))
 
 
 def replace_text(file: Path, text: str) -> None:

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from roleml.runs.compare.comparison import Group
-from roleml.runs.compare.differences import differences, relevant, without_seeds
+from roleml.runs.compare.differences import MISSING, differences, relevant, without_seeds
 from roleml.runs.compare.runs import read_run
 from roleml.runs.compare.table import aligned
 from roleml.runs.finding import shown_path
@@ -41,11 +41,16 @@ def _progress(run: Run) -> tuple[str, str]:
     return f"{max(steps, default=0):.0f}", f"{best} (the record has gaps)" if recorded.gaps else best
 
 
+def _origin(run: Run) -> dict[str, object]:
+    start = run.details.get("starts_from", MISSING)
+    return {"seed": run.seed, "code": run.code_hash, "starts_from": start}
+
+
 def _differences(runs: Sequence[Run]) -> list[str]:
     """Return for each run the settings that differ. If there are many, only its unusual ones."""
     known = {i: run for i, run in enumerate(runs) if run.settings is not None}
     found = differences([without_seeds(relevant(run.settings), run.folder) for run in known.values()])
-    found |= differences([{"seed": run.seed, "code": run.code_hash} for run in known.values()])
+    found |= differences([_origin(run) for run in known.values()])
     many = len(found) > MOST_SETTINGS
     usual = {name: Counter(values).most_common(1)[0][0] if many else None for name, values in found.items()}
     texts = [""] * len(runs)

@@ -16,7 +16,7 @@ import roleml
 from roleml.shared.build import build_id
 from roleml.shared.printable import without_passwords
 
-__all__ = ["changed_modules", "command_line", "describe_code", "own_modules", "save_code", "versions"]
+__all__ = ["command_line", "describe_code", "own_modules", "save_code", "versions"]
 
 _PACKAGES = ("numpy", "scikit-learn", "torch", "torchvision", "transformers", "peft", "xgboost")
 _GIT_TIMEOUT_S = 10.0
@@ -60,7 +60,11 @@ def describe_code(sources: Sequence[str], modules: Mapping[str, bytes]) -> dict[
     folder, changed = sources[0] if sources else ".", None
     commit = _git(folder, "rev-parse", "HEAD")
     if commit is not None:
-        untracked = modules and _git(folder, "ls-files", "--others", "--", *modules)
+        patterns = [f":(top,glob)**/{path}" for path in modules if not Path(folder, path).exists()]
+        here = [path for path in modules if Path(folder, path).exists()]
+        untracked = (here and _git(folder, "ls-files", "--others", "--", *here)) or (
+            patterns and _git(folder, "ls-files", "--others", "--exclude-standard", "--", *patterns)
+        )
         changed = bool(untracked or _git(folder, "status", "--porcelain", "--untracked-files=no"))
     digest = hashlib.sha256(repr(dict(modules)).encode()).hexdigest()[:8] if modules else None
     return {"commit": commit, "changed": changed, "hash": digest}
@@ -72,18 +76,6 @@ def save_code(file: Path, modules: Mapping[str, bytes], digest: str) -> None:
         for path, content in modules.items():
             if f"{digest}/{path}" not in archive.namelist():
                 archive.writestr(f"{digest}/{path}", content)
-
-
-def changed_modules(file: Path, sources: Sequence[str]) -> list[str]:
-    """Return the modules in an archive of `save_code` that have another content in these folders."""
-    if not zipfile.is_zipfile(file):
-        return []
-    with zipfile.ZipFile(file) as archive:
-        saved = {name.partition("/")[2]: archive.read(name) for name in archive.namelist()}
-    found = ((name, Path(folder, name)) for name in saved for folder in sources)
-    return sorted(
-        saved.keys() - {name for name, path in found if path.is_file() and path.read_bytes() == saved[name]}
-    )
 
 
 def _git(folder: str, *arguments: str) -> str | None:

@@ -16,7 +16,7 @@ from roleml.runs.run import Run
 from roleml.runs.settings import Setting
 from roleml.shared.usage import CommandError
 
-__all__ = ["Saved", "commands_of"]
+__all__ = ["NOTE", "Saved", "commands_of"]
 
 NOTE = "settings.json"
 _COMMANDS = ("experiment", "commands")
@@ -35,6 +35,8 @@ class Saved:
     #: the id of the run, and the path from the checkpoints to the folder that contains the run's folder
     run: str | None = None
     parent: str = ""
+    #: the commands of the earlier runs, if the run has begun with their saved state
+    after: Sequence[str] = ()
 
     @staticmethod
     def read(folder: Path) -> Saved | None:

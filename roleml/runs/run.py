@@ -82,12 +82,14 @@ class Run:
         settings: Any = None,
         seed: int | None = None,
         sources: Sequence[str] = (),
+        modules: Mapping[str, bytes] | None = None,
         keep: Collection[Path] = (),
     ) -> Run:
         """Begin a run in `folder`, or in a new one in `runs/`. An earlier run there is moved beside it.
 
         Args:
-            sources: the folders of the application. The modules that were imported from them are saved.
+            sources: the folders of the application.
+            modules: the code to save; by default, the modules that were imported from `sources`.
             keep: paths that this run needs, and that must not move with an earlier run.
 
         Raises:
@@ -100,20 +102,26 @@ class Run:
             # absolute, because actors may change the working directory
             run = Run(folder.absolute(), secrets.token_hex(4), name, seed=seed, settings=plain(settings))
             run.earlier = set_aside(folder, keep)
-            vars(run).update(run._record_origin(sources))
+            vars(run).update(run._record_origin(sources, modules))
             run.save()
             run._held = stack.pop_all()
         return run
 
     @staticmethod
-    def resume(folder: Path, *, settings: Any = None, sources: Sequence[str] = ()) -> Run:
+    def resume(
+        folder: Path,
+        *,
+        settings: Any = None,
+        sources: Sequence[str] = (),
+        modules: Mapping[str, bytes] | None = None,
+    ) -> Run:
         """Continue the run in a folder, perhaps with new settings. Raises as `begin` and `read`."""
         with ExitStack() as stack:
             stack.enter_context(locked(folder))
             run = Run.read(folder.absolute())
             run.state, run.reason, run.ended, run.result = "running", None, None, None
             run.settings = run.settings if settings is None else plain(settings)
-            run.resumed.append(run._record_origin(sources))
+            run.resumed.append(run._record_origin(sources, modules))
             run.save()
             (folder / OUTCOME).unlink(missing_ok=True)
             run._held = stack.pop_all()
@@ -198,8 +206,8 @@ class Run:
         else:
             self.end("failed", with_frames(f"{type(error).__name__}: {error}", error))
 
-    def _record_origin(self, sources: Sequence[str]) -> dict[str, Any]:
-        modules = origin.own_modules(sources)
+    def _record_origin(self, sources: Sequence[str], modules: Mapping[str, bytes] | None) -> dict[str, Any]:
+        modules = origin.own_modules(sources) if modules is None else modules
         code = origin.describe_code(sources, modules)
         if modules:
             origin.save_code(self.folder / CODE, modules, code["hash"])

@@ -24,7 +24,10 @@ from roleml.library.conductor.expansion import expand, outline
 from roleml.library.conductor.helpers import one_by_one
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
 from roleml.library.short_form.options import form_of, is_short
-from roleml.runs.settings import with_settings
+from roleml.runs.defaults import with_shared_seeds
+from roleml.runs.settings import SettingError, with_settings
+from roleml.runs.settings import settings as settings_in
+from roleml.shared.importing import importing_from
 from roleml.simulation.configs import CONDUCTOR, MANAGER, DeployedConfigs
 from roleml.simulation.devices import check_devices
 from roleml.simulation.keys import (
@@ -200,7 +203,10 @@ class Experiment:
         """
         if devices is not None:
             check_devices(devices, device_marks)
-        changed = self._with_settings(settings or {})
+        settings = dict(settings or {})
+        for name in list(filter(self._means_run_seed, settings)):
+            seed = settings.pop(name)
+        changed = self._with_settings(settings)
         config = changed.config
         if actor and not self.conducted:
             config = {**config, "profiles": [{**profile, **actor} for profile in config["profiles"]]}
@@ -216,6 +222,16 @@ class Experiment:
             actor={**self.actor, **actor} if actor else None,
         )
         return replace(changed, config=config)
+
+    def _means_run_seed(self, name: str) -> bool:
+        """Tell whether a setting is the seed of the run, which the configuration does not need to have."""
+        if self.short or name not in ("seed", "experiment.seed"):
+            return False
+        try:
+            with_settings(self, {name: 0})
+        except SettingError:
+            return name != "seed" or not self.written_seeds()
+        return False
 
     def _with_settings(self, settings: Mapping[str, Any]) -> Experiment:
         """Change the options of the short form first. After other settings, that form no longer holds."""
@@ -234,8 +250,17 @@ class Experiment:
         All random choices are then new: initial weights, shares of the data, the order of batches, and who
         is selected.
         """
-        config = _reseeded(self.config, number)
-        return replace(self, config=config).changed(seed=_higher(self.seed, number))
+        config = self.config
+        if number and self.written_seeds():  # otherwise, the modules of the application are not needed
+            with importing_from(self.sources):
+                config = with_shared_seeds(config)
+        return replace(self, config=_reseeded(config, number)).changed(seed=_higher(self.seed, number))
+
+    def written_seeds(self) -> list[str]:
+        """Return the names of the seeds that the configuration gives to actors, roles and elements."""
+        seeds = (each for each in settings_in(self.config) if each.path[-1] == "seed" and each.value != -1)
+        names = (".".join(each.plain) for each in seeds if each.path != ("experiment", "seed"))
+        return list(dict.fromkeys(names))
 
     def quieter(self) -> Experiment:
         """Return an experiment whose console shows only warnings, unless the experiment sets this itself."""

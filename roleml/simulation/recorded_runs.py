@@ -15,16 +15,18 @@ from typing import Any
 from roleml.core.actor import rng_state
 from roleml.core.actor.checkpoints import SUFFIX, CheckpointError
 from roleml.core.builders.value_types import without_empty
+from roleml.runs.code import own_code
 from roleml.runs.defaults import with_defaults, with_run_seed
-from roleml.runs.folder import CONFIG, OUTCOME, RUN, holds_run, replace_text
+from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, holds_run, replace_text
 from roleml.runs.lock import LOCK, locked
-from roleml.runs.resuming import Saved, commands_of
+from roleml.runs.resuming import NOTE, Saved, commands_of
 from roleml.runs.run import Run, set_aside
 from roleml.runs.settings import replaced, settings
 from roleml.runs.tracking import require_trackers, tracked
 from roleml.runs.values import plain
 from roleml.shared.importing import importing_from
-from roleml.shared.yaml_files import YAMLError, save_yaml
+from roleml.shared.usage import CommandError, reading
+from roleml.shared.yaml_files import YAMLError, load_yaml, save_yaml
 from roleml.simulation.experiment import Experiment
 from roleml.simulation.keys import ExperimentOptions
 from roleml.simulation.outcome import Outcome
@@ -33,8 +35,6 @@ __all__ = ["as_run", "begin_run"]
 
 logger = logging.getLogger("roleml.simulation")
 
-#: A path in a configuration that begins with this is in the folder of the run.
-IN_RUN = "$run/"
 _WRITE_MODEL = "roleml.library.recorder.model_file.write_npz"
 
 #: Runs the actors of an experiment, and records them in a folder, if there is one.
@@ -45,32 +45,42 @@ def begin_run(experiment: Experiment, folder: Path | None = None) -> Run:
     """Begin the run of an experiment in `folder` or in `runs/`, or continue the run of its checkpoints.
 
     Raises:
-        CommandError: the checkpoints have other settings, the folder is in use, or a tracker is missing.
+        CommandError: the checkpoints have other settings, the folder is in use or has a configuration of
+            the user, or a tracker is missing.
         CheckpointError: there are checkpoints, and the experiment does not resume.
         OSError: the folder cannot be written.
     """
     require_trackers(experiment.track)
     with importing_from(experiment.sources), ExitStack() as on_error:
-        start = _Start(experiment)
-        now, sources = start.describe(), experiment.sources
-        keep = [] if start.folder is None else [start.folder]
-        if experiment.portable().config != experiment.config:  # the user's own file, not that of a run
+        start = _Start(experiment, folder)
+        now, keep = start.describe(), start.files()
+        if not _is_of_a_run(experiment.config):
             keep.append(experiment.path)
+        if folder is not None:
+            _refuse_other_config(folder, experiment)
+        code = own_code(experiment.sources, experiment.config)
         own, earlier = start.own_folder(now, folder), None
         if own is not None and folder is not None and own.resolve() != folder.resolve():
             own, earlier = folder, _move_back(own, folder, keep)
         if own is None:
             run = Run.begin(
-                folder, name=experiment.name, settings=now.settings, seed=now.seed, sources=sources, keep=keep
+                folder,
+                name=experiment.name,
+                settings=now.settings,
+                seed=now.seed,
+                sources=experiment.sources,
+                modules=code,
+                keep=keep,
             )
         else:
-            run = Run.resume(own, settings=now.settings, sources=sources)
+            run = Run.resume(own, settings=now.settings, sources=experiment.sources, modules=code)
             run.earlier = earlier
         on_error.push(run)
-        if start.folder is not None:
-            run.details["checkpoint"] = os.path.relpath(start.folder, run.folder.parent)
+        if (checkpoints := _checkpoints(experiment, run.folder)) is not None:
+            run.details["checkpoint"] = os.path.relpath(checkpoints, run.folder.parent)
         if start.resumes and own is None:
             run.details["starts_from"] = (start.saved and start.saved.run) or "a checkpoint"
+            run.details["after"] = start.after()
         run.save()
         if (run.folder / CONFIG).resolve() not in [path.resolve() for path in keep]:
             _save_config(start.experiment, run.folder / CONFIG)
@@ -104,16 +114,14 @@ def as_run(experiment: Experiment, record: Path | Run | None, execute: Execute) 
 class _Start:
     """An experiment with a definite seed, and the checkpoints from which it starts."""
 
-    def __init__(self, experiment: Experiment, seed: int | None = None) -> None:
-        profiles = [{}] if experiment.conducted else experiment.config["profiles"]
-        actors = [{**experiment.actor, **each} for each in profiles]
-        actor = next((each for each in actors if each.get("checkpoint") is not None), None)
+    def __init__(self, experiment: Experiment, run_folder: Path | None, seed: int | None = None) -> None:
+        actor = _saving_actor(experiment)
         #: the folder of the checkpoints, and its note if the experiment resumes
-        self.folder: Path | None = None
+        self.folder = _checkpoints(experiment, run_folder)
         self.saved: Saved | None = None
         self.resumes = False
-        if actor is not None:
-            self.folder = Path(os.path.abspath(Path(actor.get("workdir") or "", actor["checkpoint"])))
+        # checkpoints in `$run/` move away with an earlier run
+        if self.folder is not None and (actor.get("resume") or not _is_in_run(actor["checkpoint"])):
             self.resumes = any(
                 os.path.exists(self.folder / f"{name}{SUFFIX}") for name in experiment.actor_names
             )
@@ -145,6 +153,19 @@ class _Start:
             self.saved.require_same(now, self.folder)
         return now
 
+    def files(self) -> list[Path]:
+        """Return the files from which the experiment resumes. They may be in the folder of an earlier run."""
+        if self.folder is None or not self.resumes:
+            return []
+        return [self.folder / NOTE, *self.folder.glob(f"*{SUFFIX}")]
+
+    def after(self) -> list[str]:
+        """Return the commands that have led to the state with which a new run begins."""
+        if self.saved is None:
+            return ["a checkpoint"]
+        last = [" ".join(words) for words in commands_of(self.saved.settings)]
+        return [*self.saved.after, *(last or ["a checkpoint"])]
+
     def own_folder(self, now: Saved, wanted: Path | None) -> Path | None:
         """Return the folder of the run to continue, unless the command or the `wanted` folder is new."""
         run = None
@@ -158,14 +179,49 @@ class _Start:
         return run.folder if wanted is None or wanted.resolve() in (own, own.with_suffix("")) else None
 
 
+def _saving_actor(experiment: Experiment) -> Mapping[str, Any]:
+    """Return the keys of the first actor that has checkpoints, or none."""
+    profiles = [{}] if experiment.conducted else experiment.config["profiles"]
+    actors = [{**experiment.actor, **each} for each in profiles]
+    return next((each for each in actors if each.get("checkpoint") is not None), {})
+
+
+def _checkpoints(experiment: Experiment, run_folder: Path | None) -> Path | None:
+    """Return the folder of the checkpoints, unless it is in the folder of a run that has none yet."""
+    if not (actor := _saving_actor(experiment)):
+        return None
+    if _is_in_run(path := actor["checkpoint"]):
+        return run_folder and Path(os.path.abspath(run_folder / path.removeprefix(IN_RUN)))
+    return Path(os.path.abspath(Path(actor.get("workdir") or "", path)))
+
+
+def _is_in_run(value: Any) -> bool:
+    return isinstance(value, str) and value.startswith(IN_RUN)
+
+
+def _is_of_a_run(config: Any) -> bool:
+    """Tell whether RoleML has saved a configuration: see `Experiment.portable`."""
+    return any(each.path == ("experiment", "actor", "src") for each in settings(config))
+
+
+def _refuse_other_config(folder: Path, experiment: Experiment) -> None:
+    """Raise CommandError if the configuration of a run would replace another file of the user."""
+    file = folder / CONFIG
+    if file.is_file() and file.resolve() != experiment.path.resolve():
+        with reading(file):
+            if not _is_of_a_run(load_yaml(file)) and not (holds_run(folder) and not (folder / RUN).exists()):
+                raise CommandError(f"the run would replace your file {file}; choose another folder for it")
+
+
 def _prepared(experiment: Experiment, run: Run | None) -> Experiment:
     """Return the experiment that the actors get, and leave the note for its checkpoints."""
     with importing_from(experiment.sources):
-        start = _Start(experiment, None if run is None else run.seed)
+        start = _Start(experiment, run and run.folder, run and run.seed)
         if start.folder is not None:
             now = start.describe()
             if run is not None:
-                now = replace(now, run=run.id, parent=os.path.relpath(run.folder.parent, start.folder))
+                parent = os.path.relpath(run.folder.parent, start.folder)
+                now = replace(now, run=run.id, parent=parent, after=run.details.get("after", ()))
             now.write(start.folder)
     config = start.config
     if run is not None:
@@ -175,8 +231,7 @@ def _prepared(experiment: Experiment, run: Run | None) -> Experiment:
 
 
 def _paths_in_run(config: Any) -> dict[Any, str]:
-    texts = (each for each in settings(config) if isinstance(each.value, str))
-    return {each.path: each.value.removeprefix(IN_RUN) for each in texts if each.value.startswith(IN_RUN)}
+    return {each.path: each.value.removeprefix(IN_RUN) for each in settings(config) if _is_in_run(each.value)}
 
 
 def _shared_roles(experiment: Experiment) -> set[str]:

@@ -68,6 +68,7 @@ def test_a_sweep_can_be_continued_and_survives_failed_runs(
     assert "lr=3,seed=0 failed; see runs/1/lr=3,seed=0/run.log" in told
     assert "ValueError: diverged" in told
     assert "0.4000" in table  # the other run
+    assert "left out: runs/1/lr=3,seed=0 (failed" in table
     assert (folder / "runs" / "1" / "lr=0.2,seed=0" / "report.html").exists()
     assert (folder / "runs" / "1" / "comparison.png").exists()
 
@@ -108,12 +109,24 @@ def test_a_run_can_be_repeated_from_its_folder(folder: Path, capsys: pytest.Capt
 
 
 def test_each_run_writes_its_own_files(folder: Path) -> None:
-    model = "{class: mlp, serializer: pickle, serializer_destination: best.pkl}"
+    model = (
+        "{class: mlp, constructor_args: {checkpoint: pretrained.pt}, serializer: pickle, "
+        "serializer_destination: ../best.pkl}"
+    )
     (folder / "config.yaml").write_text(CONFIG.replace("{lr: 0.1}", f"{{lr: 0.1}}, impl: {{model: {model}}}"))
-    experiment = Experiment.load(folder / "config.yaml")
+    experiment = Experiment.load(folder / "config.yaml").changed(actor={"checkpoint": "saved"})
     for run in planned(experiment, {"lr": [0.1, 0.2]}, 1, Path("runs")):
         impl = run.config["profiles"][0]["roles"]["learner"]["impl"]
-        assert impl["model"]["serializer_destination"] == str(run.folder / "best.pkl")
+        assert impl["model"]["serializer_destination"] == "$run/best.pkl"
+        assert impl["model"]["constructor_args"] == {"checkpoint": "pretrained.pt"}
+        assert run.config["profiles"][0]["checkpoint"] == "$run/saved"
+
+
+def test_a_setting_that_another_one_replaces_is_refused(
+    folder: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["sweep", "config.yaml", "--set", "lr=0.1,0.2", "--set", "learner.lr=0.3"]) == 2
+    assert "'lr' has no effect, because a later setting replaces it" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 from roleml.simulation import Experiment, run
 from tests.released.samples import SAMPLES, needs_samples
-from tests.runs.application import TOY, simulate
+from tests.runs.application import DIGITS, TOY, simulate
 
 pytestmark = pytest.mark.usefixtures("project")
 
@@ -89,3 +89,27 @@ def test_checkpoints_of_an_earlier_version_continue() -> None:
     own = simulate(str(sample / "config"), *RESUME, "-c", "call coordinator run num_rounds=5")
     assert own.result["accuracy"] == 0.7611111111111111
     assert runs.compare(sample / "runs/1").rows()[0]["accuracy"] == pytest.approx(0.5667, abs=1e-4)
+
+
+def test_runs_from_other_saved_states_are_not_one_mean() -> None:
+    one_more = ("-c", "call coordinator run num_rounds=1")
+    own = [simulate("digits", *RESUME, *command) for command in ((), one_more, (), one_more)]
+    assert [row["ids"] for row in runs.compare().rows()] == [each.id for each in own]
+
+
+def test_checkpoints_in_the_folder_of_the_run_stay_for_the_next_one() -> None:
+    here = ("--checkpoint", "a", "-o", "a", "--resume")
+    first = losses(simulate("digits", *here))
+    second = losses(simulate("digits", *here, "-c", "call coordinator run num_rounds=1"))
+    assert first + second == losses(simulate("digits", rounds=3))
+
+
+def test_checkpoints_may_be_part_of_their_run() -> None:
+    Path("own.yaml").write_text(
+        DIGITS.replace("experiment: {", "experiment: {actor: {checkpoint: $run/saved}, ")
+    )
+    first, second = simulate("own", "-o", "a"), simulate("own", "-o", "a")
+    longer = simulate("own", "-o", "a", "--resume", rounds=3)
+    assert first.id != second.id == longer.id
+    assert len(losses(longer)) == 3
+    assert len(list(Path().glob("*/saved/server.checkpoint"))) == len(list(Path().glob("*/saved"))) == 2

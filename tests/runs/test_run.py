@@ -20,6 +20,7 @@ from roleml.runs.compare.comparison import compare
 from roleml.runs.compare.runs import RecordedRun
 from roleml.runs.compare.table import to_text
 from roleml.runs.finding import find_folder, runs_in
+from roleml.runs.report.data import Reader
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 from tests.programs import Program
@@ -169,3 +170,27 @@ def test_a_damaged_run_does_not_hide_the_others(caplog: pytest.LogCaptureFixture
     assert [simulate("toy")] == runs_in()
     assert "a/run.json cannot be read" in caplog.text
     assert simulate("toy", "-o", "a").folder == Path("a")
+
+
+def test_another_configuration_of_the_user_is_not_replaced(capsys: pytest.CaptureFixture[str]) -> None:
+    shutil.copy("digits.yaml", "config.yaml")
+    assert main(["simulate", "toy.yaml", "-o", "."]) == 2
+    assert "would replace your file config.yaml" in capsys.readouterr().err
+    assert Path("config.yaml").read_text() == Path("digits.yaml").read_text()
+
+
+def test_the_second_of_two_commands_has_the_final_value() -> None:
+    own = simulate("digits", "-c", "call coordinator run", "-c", "call coordinator run num_rounds=1")
+    assert runs.compare().rows()[0]["loss"] == own.result["loss"]
+    curves = Reader(own.folder).read().curves()
+    (loss,) = (each for each in curves if (each.role, each.name) == ("coordinator", "loss"))
+    assert loss.series == {"server": [(1, own.result["loss"])]}
+
+
+def test_a_mean_that_is_not_over_seeds_has_a_warning() -> None:
+    first, second = simulate("toy"), simulate("toy", "--seed=1")
+    assert "warning" not in str(runs.compare())
+    shutil.copy(first.folder / "record.jsonl", second.folder)
+    assert f"{first.id}, {second.id} have other seeds, and the same numbers" in str(runs.compare())
+    third = simulate("toy", "--seed=1")
+    assert f"{second.id}, {third.id} have the same settings, code and seed" in runs.compare().to_latex()

@@ -9,7 +9,9 @@ from typing import Any
 import numpy as np
 import pytest
 
+from roleml.runs.settings import settings as settings_in
 from roleml.simulation import Experiment
+from roleml.simulation.recorded_runs import begin_run
 from tests.runs.application import DIGITS, simulate
 
 pytestmark = pytest.mark.usefixtures("project")
@@ -94,3 +96,30 @@ def test_a_repetition_raises_only_the_values_of_seeds(seed: Any, higher: Any) ->
     again = Experiment.load("digits.yaml").changed(seed=-1, settings={"trainer.model.seed": seed}).reseeded(1)
     assert again.config["roles"]["client.*"]["trainer"]["impl"]["model"]["constructor_args"]["seed"] == higher
     assert again.seed == -1
+
+
+def test_the_parts_of_a_dataset_agree_in_each_repetition() -> None:
+    written = {"trainer.dataset.seed": 0, "trainer.model.seed": 1}
+    again = Experiment.load("digits.yaml").changed(settings=written).reseeded(2)
+    with begin_run(again) as run:
+        seeds = {each.plain: each.value for each in settings_in(run.settings) if each.path[-1] == "seed"}
+    assert seeds == {
+        ("coordinator", "dataset", "seed"): 2,
+        ("trainer", "dataset", "seed"): 2,
+        ("coordinator", "model", "seed"): 2,
+        ("trainer", "model", "seed"): 3,
+        ("seed",): 2,
+    }
+
+
+def test_a_seed_that_is_written_is_named(capsys: pytest.CaptureFixture[str]) -> None:
+    simulate("digits", "--seed=7", "--set=trainer.model.seed=1", rounds=0)
+    assert (
+        "does not change the seeds that the configuration has: trainer.model.seed\n"
+        in capsys.readouterr().err
+    )
+
+
+@pytest.mark.parametrize("name", ["seed", "experiment.seed"])
+def test_the_seed_of_the_run_is_a_setting(name: str) -> None:
+    assert Experiment.load("digits.yaml").changed(settings={name: 3}).seed == 3

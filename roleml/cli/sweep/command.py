@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING, Any
 from roleml.cli.command import at_least, require_plots, setting
 from roleml.cli.compare.command import add_output, show
 from roleml.cli.watching import add_tracking
-from roleml.runs.folder import CODE, LOG, RUNS
-from roleml.runs.origin import changed_modules
+from roleml.runs.folder import CODE, LOG, RUNS, holds_run
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
@@ -131,7 +130,7 @@ def run(arguments: argparse.Namespace) -> int:
             say("interrupted; the same command continues")
             return interruption.exit_code
     if any(each.done for each in runs):
-        folders = [each.folder for each in runs if each.done or each.ended_early]
+        folders = [each.folder for each in runs if holds_run(each.folder)]  # the table names failed ones
         if best := best_of(show(folders, arguments, columns_of(runs)), options.metric):
             say(best)
     return 1 if failed else 0
@@ -139,6 +138,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRun]:
     """Return all runs of the sweep. Raises CommandError if one is not possible."""
+    from roleml.runs.code import changed_modules
     from roleml.runs.tracking import prepare_trackers
     from roleml.simulation.launching import read_experiment
     from roleml.simulation.sweep.plan import planned

@@ -11,9 +11,10 @@ from pathlib import Path
 from typing import Any
 
 from roleml.runs.compare.differences import differences, identity, labels, relevant, shown
-from roleml.runs.folder import CONFIG, OUTCOME, file_name, holds_run
+from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, file_name, holds_run
 from roleml.runs.lock import locked
 from roleml.runs.run import Run, set_aside
+from roleml.runs.settings import SettingError, replaced, settings
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml, save_yaml
 from roleml.simulation import Experiment
@@ -23,8 +24,8 @@ __all__ = ["PlannedRun", "columns_of", "planned"]
 
 #: A string that no other value is shown as, and that is unique in file systems that ignore case.
 _WORD = re.compile(r"(?!(true|false|none|inf|nan)$)[a-z][a-z0-9_.-]*")
-#: The keys of files that actors write. Each run gets its own, in its folder.
-_WRITTEN = ("serializer_destination", "log_file_path", "checkpoint")
+#: The keys of an actor for files that it writes. Roles and models may read a file with such a key.
+_WRITTEN_BY_ACTOR = ("log_file_path", "checkpoint")
 
 
 @dataclass(frozen=True)
@@ -93,7 +94,8 @@ def planned(
     With `trials`, this many combinations are drawn at random, and values may be ranges.
 
     Raises:
-        ConfigError, SettingError: a value is not possible, or the name of a setting fits none.
+        ConfigError, SettingError: a value is not possible, the name of a setting fits none, or one
+            setting replaces another.
     """
     if trials is None:
         combinations = [dict(zip(values, each, strict=True)) for each in itertools.product(*values.values())]
@@ -101,14 +103,13 @@ def planned(
         combinations = random_combinations(values, trials, experiment.seed)
     different = {identity(each): each for each in combinations}.values()
     experiments = [(each, experiment.changed(settings=each)) for each in different]
+    _refuse_equal(experiments)
     runs = []
     for number in range(seeds):
-        for settings, first in experiments:
+        for chosen, first in experiments:
             changed = first.reseeded(number).portable()
-            own = folder / _folder_name(
-                settings, f"random{number + 1}" if changed.seed == -1 else changed.seed
-            )
-            runs.append(PlannedRun(own, _written_to(own, changed.config), settings))
+            own = folder / _folder_name(chosen, f"random{number + 1}" if changed.seed == -1 else changed.seed)
+            runs.append(PlannedRun(own, _written_to_run(changed.config), chosen))
     return runs
 
 
@@ -119,24 +120,34 @@ def columns_of(runs: Sequence[PlannedRun]) -> dict[Path, dict[str, str]]:
     return {run.folder: {name: texts[name][i] for name in names} for i, run in enumerate(runs)}
 
 
-def _written_to(folder: Path, config: Any) -> Any:
-    """Return a configuration whose actors write their files to this folder."""
-    if isinstance(config, Mapping):
-        return {
-            key: str(folder / (Path(value).name if Path(value).is_absolute() else value))
-            if key in _WRITTEN and value and isinstance(value, str) and not value.startswith("$run/")
-            else _written_to(folder, value)
-            for key, value in config.items()
-        }
-    return [_written_to(folder, each) for each in config] if isinstance(config, list) else config
+def _refuse_equal(experiments: Sequence[tuple[Mapping[str, Any], Experiment]]) -> None:
+    """Raise SettingError if two combinations give the same configuration: their labels would be untrue."""
+    seen: dict[str, Mapping[str, Any]] = {}
+    for chosen, experiment in experiments:
+        first = seen.setdefault(identity([experiment.config, experiment.short]), chosen)
+        if lost := [name for name in chosen if identity(chosen[name]) != identity(first[name])]:
+            raise SettingError(f"{lost[0]!r} has no effect, because a later setting replaces it; remove one")
 
 
-def _folder_name(settings: Mapping[str, Any], seed: int | str) -> str:
+def _written_to_run(config: Any) -> Any:
+    """Return a configuration whose actors write their files to the folder of their run."""
+    for each in settings(config):
+        *around, key = each.path
+        of_actor = around == ["experiment", "actor"] or around[:-1] == ["profiles"]
+        is_written = key == "serializer_destination" or (of_actor and key in _WRITTEN_BY_ACTOR)
+        if is_written and each.value and isinstance(each.value, str) and not each.value.startswith(IN_RUN):
+            path = Path(each.value)
+            name = path.name if path.is_absolute() or ".." in path.parts else each.value
+            config = replaced(config, each.path, f"{IN_RUN}{name}")
+    return config
+
+
+def _folder_name(chosen: Mapping[str, Any], seed: int | str) -> str:
     """Return a readable name. It ends with a hash if other settings could have the same text."""
-    text = ",".join([*(f"{name}={shown(value)}" for name, value in settings.items()), f"seed={seed}"])
+    text = ",".join([*(f"{name}={shown(value)}" for name, value in chosen.items()), f"seed={seed}"])
     if file_name(text) == text and all(
         isinstance(each, int | float) or (isinstance(each, str) and _WORD.fullmatch(each))
-        for each in settings.values()
+        for each in chosen.values()
     ):
         return text
-    return f"{file_name(text).lstrip('.')},{hashlib.sha256(identity(settings).encode()).hexdigest()[:10]}"
+    return f"{file_name(text).lstrip('.')},{hashlib.sha256(identity(chosen).encode()).hexdigest()[:10]}"

@@ -1,0 +1,84 @@
+"""A run has all of the user's code that it uses, so that runs of other code are not in one mean."""
+
+from __future__ import annotations
+
+import zipfile
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from roleml import runs
+from roleml.runs.code import DEFINITIONS, changed_modules, own_code
+from roleml.shared.named import as_named
+from tests.runs.application import TOY, simulate
+
+pytestmark = pytest.mark.usefixtures("project")
+
+CELL = """
+MU, TOKEN, seed, history = 0.1, "secret", 0, []
+
+def penalty(x):
+    history.append((TOKEN, seed))
+    return MU * x
+
+class Net:
+    def forward(self, x):
+        return penalty(x) + 1
+"""
+
+
+def write(files: dict[str, str]) -> None:
+    for name, text in files.items():
+        Path(name).parent.mkdir(exist_ok=True, parents=True)
+        Path(name).write_text(text)
+
+
+def test_a_module_that_is_imported_during_the_run_counts(project: Path) -> None:
+    lazy = TOY.replace("    def run(self):\n", "    def run(self):\n        import late_helper\n")
+    write({"toy_runs.py": lazy, "late_helper.py": "RATE = 1\n"})
+    first, same = simulate("toy"), simulate("toy", "--seed=1")
+    write({"late_helper.py": "RATE = 22\n"})
+    other = simulate("toy", "--seed=2")
+    assert [row["ids"] for row in runs.compare().rows()] == [f"{first.id} {same.id}", other.id]
+    assert changed_modules(first.folder / "code.zip", [str(project)]) == ["late_helper.py"]
+    with zipfile.ZipFile(first.folder / "code.zip") as archive:
+        assert archive.read(f"{first.code_hash}/late_helper.py") == b"RATE = 1\n"
+
+
+def test_a_package_and_a_script_outside_of_the_folder_of_the_configuration_count(
+    project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    used = {
+        "src/lab/__init__.py": "raise SystemExit",
+        "src/lab/nets.py": "import json, numpy, roleml\nfrom . import layers",
+        "src/lab/layers.py": "def broken(:",
+        "scripts/train.py": "import beside",
+        "scripts/beside.py": "",
+    }
+    write({**used, "src/lab/plots.py": ""})
+    monkeypatch.syspath_prepend(project / "src")
+    config = {"model": "lab.nets.Net", "script": "../scripts/train.py", "other": "numpy.zeros"}
+    found = own_code([str(project / "configs")], config)
+    assert list(found) == ["beside.py", "lab/__init__.py", "lab/layers.py", "lab/nets.py", "train.py"]
+
+
+def definitions(cell: str, name: str) -> bytes:
+    """Return the code of an object in a notebook."""
+    names: dict[str, Any] = {"__name__": "__main__"}
+    exec(cell, names)
+    return own_code([], {"model": as_named(eval(name, names))})[DEFINITIONS]
+
+
+@pytest.mark.parametrize("name", ["Net", "Net()", "lambda: Net()"])
+def test_the_classes_of_a_notebook_count(name: str) -> None:
+    first = definitions(CELL, name)
+    assert first == definitions(CELL.replace("0, []", "1, [2]"), name)
+    for old, new in (("+ 1", "+ 2"), ("MU * x", "MU / x"), ("0.1", "0.2")):
+        assert definitions(CELL.replace(old, new), name) != first
+    assert b"secret" not in first
+
+
+def test_the_values_of_a_closure_count() -> None:
+    cell = "def wide(n):\n    return lambda: [0] * n"
+    assert definitions(cell, "wide(8)") == definitions(cell, "wide(8)") != definitions(cell, "wide(16)")
