@@ -14,7 +14,7 @@ from roleml.core.builders.value_types import without_empty
 from roleml.hub.submission import MOST_BYTES, SCRIPT_FILE, Study, Submission
 from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.helpers import match_actors
-from roleml.library.short_form.options import FEDERATED, TRAINING, is_short
+from roleml.library.short_form.options import form_of, is_short
 from roleml.runs.defaults import with_defaults, with_run_seed
 from roleml.runs.settings import settings as values_in
 from roleml.runs.values import plain
@@ -50,9 +50,10 @@ def read_submission(
     if short := is_short(config):
         from roleml.hub.short_form import for_devices  # needs NumPy
 
-        names = {name: name.removeprefix(f"{FEDERATED}.") for name in settings}
-        own = {option: settings.pop(name) for name, option in names.items() if option in TRAINING.fields}
-        config |= {FEDERATED: {**config[FEDERATED], **own}} if own else {}
+        form = form_of(config)
+        names = {name: name.removeprefix(f"{form.name}.") for name in settings}
+        own = {option: settings.pop(name) for name, option in names.items() if option in form.fields}
+        config |= {form.name: {**config[form.name], **own}} if own else {}
         config, script = for_devices(config, file.absolute().parent, marks)
     experiment = Experiment(file.absolute(), config, marks).changed(settings=settings)
     if experiment.track:

@@ -33,6 +33,7 @@ _FUNCTIONS = (
     "roleml.library.data.*.combine*",
     "roleml.library.data.*.transform*",
     "roleml.library.recorder.model_file.write_npz",
+    "roleml.library.trees.forest.write_xgboost",
 )
 #: classes that run files, or write to any folder
 _NEVER = ("roleml.library.scripts.process.*", "roleml.library.recorder.*.[A-Z]*")

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.hub.submission import CLIENTS, DATA, SCRIPT
 from roleml.library.short_form.expansion import complete, planning
-from roleml.library.short_form.options import FEDERATED
+from roleml.library.short_form.options import form_of
+from roleml.library.short_form.tables import uses_columns
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
@@ -24,6 +25,7 @@ def for_devices(
     """Return the complete configuration with placeholders for data and script, and the script if it is here.
 
     The submitter's data only give the schema: the classes, columns and scales that all devices then use.
+    Statistics and trees need no schema, and so no data here.
 
     Raises:
         CommandError, ConfigError: an option is wrong, or only works on this machine.
@@ -31,7 +33,8 @@ def for_devices(
     with planning(document, folder, marks) as plan:
         options, section, fleet = plan.options, dict(plan.given), dict(document.get("fleet") or {})
         plan.refuse({"start_from"}, "on standing devices, which do not have that folder")
-        schema = options.schema or (plan.schema.to_dict() if options.data is not None else {})
+        needs_schema = options.data is not None and not uses_columns(document)
+        schema = options.schema or (plan.schema.to_dict() if needs_schema else {})
         script = plan.located(options.script)
     if options.data is not None:
         fleet["data"] = _name(fleet.get("data") or options.data)
@@ -43,7 +46,8 @@ def for_devices(
         section["script"] = SCRIPT
     if isinstance(options.per_round, int):
         section["clients"] = fleet["at_least"] = max(options.per_round, fleet.get("at_least") or 1)
-    config = complete({**document, FEDERATED: section, "fleet": fleet}, folder, marks, schema=schema)
+    name = form_of(document).name
+    config = complete({**document, name: section, "fleet": fleet}, folder, marks, schema=schema)
     if single := [name for name in config["roles"] if name != CLIENTS and name.startswith("client")]:
         raise CommandError(
             f"'roles' changes {single[0]}, but the clients are now the devices; write {CLIENTS}"
