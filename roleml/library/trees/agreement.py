@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from itertools import combinations
 
 from roleml.core.logs import warn_once
 from roleml.library.tables.search import find_categories
@@ -40,6 +41,11 @@ def agree(server: TableServer, options: TreeOptions, *, directly: bool) -> Probl
     classes = categories.pop(target, [])
     if all(each.removeprefix("-").isdecimal() for each in classes):
         classes.sort(key=int)
+    for first, second in combinations(classes, 2):  # each device only joins the spellings in its own table
+        if first.lower() == second.lower() and (len(first) > 2 or first.lower() == "no"):
+            raise ValueError(
+                f"the column {target!r} has the classes {first!r} and {second!r}; use one spelling"
+            )
     if len(classes) == 1:
         raise ValueError(f"the column {target!r} has only the class {classes[0]!r}; choose another 'target'")
     if options.scale_pos_weight != 1 and len(classes) != 2:

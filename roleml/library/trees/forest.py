@@ -15,6 +15,7 @@ from roleml.core.logs import warn_once
 from roleml.library.data.data import read
 from roleml.library.data.sources import extra, key_of
 from roleml.library.data.tables.source import TableSource
+from roleml.library.data.targets import positions
 from roleml.library.tables.integers import Array
 from roleml.library.tables.search import Columns
 from roleml.library.trees.export import from_xgboost, to_xgboost
@@ -112,7 +113,14 @@ class Forest:
             warn_once(logger, f"the rows lack the column {name!r}, whose values count as missing")
         source = read(rows, types={names[name]: inputs[name] for name in names}, **options).source
         assert isinstance(source, TableSource)
-        return Columns({name: source.table.values(own) for name, own in names.items()})
+        columns = {name: source.table.values(own) for name, own in names.items()}
+        for name in columns.keys() & self.problem.categories.keys():  # the training has joined spellings, too
+            words, known = source.table.columns[names[name]].categories, self.problem.categories[name]
+            meant = {
+                word: known[at] for word, at in zip(words, positions(words, known), strict=True) if at >= 0
+            }
+            columns[name] = np.array([meant.get(word) for word in columns[name]], object)
+        return Columns(columns)
 
 
 def write_xgboost(model: Forest, file: IO[bytes]) -> None:

@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 from sklearn import metrics
 
+from roleml.core.role.exceptions import HandlerError
 from roleml.library.tables.table import read_columns
 from roleml.library.trees.server import TreeServer
 from roleml.library.trees.tree import Node, Tree
@@ -97,6 +98,19 @@ def test_a_category_and_a_class_that_only_one_client_has_are_learnt(clinics: Any
     assert forest.classes == ["A", "B", "C"]
     assert ((forest.predict(own) == "C") == (own["risk"] == "C")).mean() > 0.95
     assert b"secret" not in forest.to_json()
+
+
+def test_two_spellings_of_a_class_at_two_clients_are_refused(clinics: Any) -> None:
+    tables = [{"age": [1, 2, 3, 4], "risk": words * 2} for words in (["yes", "no"], ["Yes", "No"])]
+    with pytest.raises(HandlerError, match="the classes 'No' and 'no'; use one spelling"):
+        clinics(small(), tables).run()
+
+
+def test_new_rows_may_spell_a_category_in_another_way(clinics: Any) -> None:
+    rows = {"ward": ["surgery", "burns", None] * 20, "risk": [100.5, 200.5, 300.5] * 20}
+    forest = clinics(small(20), [rows]).run()
+    new = {"ward": ["Surgery", "BURNS", "unheard", None]}
+    assert forest.predict(new) == pytest.approx([100, 200, 300, 300], abs=2)
 
 
 def test_bagging_needs_one_answer_in_a_round(clinics: Any) -> None:
