@@ -25,13 +25,14 @@ def test_a_study_gives_a_table_a_page_and_files(capsys: Any) -> None:
     Path("study.yaml").write_text(f"statistics: {{data: {CLINICS}, min_count: 3}}")
     assert main(["stats", "study.yaml", "--min-count", "7", "-o", "out"]) == 0
     printed, page = capsys.readouterr().out, Path("out/statistics.html").read_text(encoding="utf-8")
-    for text in ("has 0% below 20, and the others 100%", "has no values", "fewer than 7 rows", "1,110"):
+    for text in ("has about 0% below 20, and the others 100%", "has no values", "fewer than 7 rows", "1,110"):
         assert (text in printed, text in page) == (True, True)
     study = json.loads(Path("out/statistics.json").read_text())
     ages = [int(row["age"]) for row in csv.DictReader((CLINICS / "west.csv").read_text().splitlines())]
     assert study["columns"]["age"]["clients"]["west"]["mean"] == pytest.approx(np.mean(ages))
     assert "patient_id" not in study["columns"]
-    assert "age,west,150,0," in Path("out/statistics.csv").read_text()
+    for row in ("age,west,150,0,", "admitted,west,150,0,2024-11-02,171."):
+        assert row in Path("out/statistics.csv").read_text()
 
 
 def test_a_column_names_the_clients_and_no_name_becomes_markup() -> None:

@@ -1,4 +1,4 @@
-"""Finding the clients that differ from the others. Only published figures are used."""
+"""Finding the clients that differ from the others."""
 
 from __future__ import annotations
 
@@ -18,42 +18,47 @@ LEAST = 0.1
 CHANCE = 0.05
 
 
-def differences(column: Mapping[str, Any], columns: int, noise: float) -> list[dict[str, Any]]:
+def differences(column: Mapping[str, Any], columns: int, noise: float, step: int) -> list[dict[str, Any]]:
     """Return the clients whose values, or shares of missing values, differ by more than chance explains.
 
     The `distance` is the largest difference between a share of the client's rows and that of the others: of
-    a category, of missing values, or of values below some number (Kolmogorov and Smirnov).
+    a category, of missing values, or of values below some number (Kolmogorov and Smirnov). Shares of values
+    are `rounded` to multiples of `step` rows, so that they do not reveal hidden counts.
     """
     total, clients = column["all"], column["clients"]
     if "counts" not in total or not clients:
         return []
     level = math.log(4 * columns * len(clients) / CHANCE)
-    whole = _filled(total, np.ones(len(total["counts"])))
-    values = {name: _filled(each, whole) for name, each in clients.items() if "counts" in each}
+    whole = _counts(total)
+    values = {name: _counts(each) for name, each in clients.items() if "counts" in each}
     missing = {name: np.array([each["missing"], each["count"]]) for name, each in clients.items() if each}
+    ordered = column["kind"] != "category"
     found = {
-        "values": _outliers(whole, values, column["kind"] != "category", level, noise),
-        "missing": _outliers(np.array([total["missing"], total["count"]]), missing, False, level, noise),
+        "values": _outliers(whole, values, ordered, level, noise, step),
+        "missing": _outliers(np.array([total["missing"], total["count"]]), missing, False, level, noise, 1),
     }
     return [
         {"client": name, "in": what, "bin": place, "share": own, "others": rest, "distance": abs(own - rest)}
+        | {"rounded": what == "values" and step > 1}
         for what, outliers in found.items()
         for name, place, own, rest in outliers
         if name not in column["lacking"]
     ]
 
 
-def _filled(figures: Mapping[str, Any], like: Array) -> Array:
-    """Return counts with the hidden rows spread over the hidden bins, in the proportions of `like`."""
-    counts = np.array(figures["counts"], float)
-    hidden = np.isnan(counts)
-    rest = max(figures["count"] - counts[~hidden].sum(), 0)
-    counts[hidden] = rest * (like[hidden] + 1e-9) / (like[hidden] + 1e-9).sum()
-    return counts
+def _counts(figures: Mapping[str, Any]) -> Array:
+    return np.array([each or 0 for each in figures["counts"]])  # with noise, small ones are None
+
+
+def _rounded(share: float, rows: int, step: int) -> float:
+    """Round the smaller side of a share to a multiple of `step` rows. Fewer rows become 0."""
+    fewer = round(min(share, 1 - share) * rows)
+    fewer = step * round(fewer / step) if fewer >= step else 0
+    return float(fewer if share < 0.5 else rows - fewer) / int(rows)
 
 
 def _outliers(
-    whole: Array, clients: dict[str, Array], ordered: bool, level: float, noise: float
+    whole: Array, clients: dict[str, Array], ordered: bool, level: float, noise: float, step: int
 ) -> Iterator[tuple[str, int, float, float]]:
     """Yield the clearest outlier, and go on without it: beside it, all other clients would differ too."""
     for removed in range(len(clients)):
@@ -68,7 +73,8 @@ def _outliers(
             variance += len(own) * (noise / own.sum() + noise * math.sqrt(2 + removed) / rest.sum()) ** 2
             distance, limit = abs(ours[place] - theirs[place]), math.sqrt(2 * level * variance)
             if distance > max(limit, LEAST):
-                finding = name, place, float(ours[place]), float(theirs[place])
+                shares = _rounded(ours[place], own.sum(), step), _rounded(theirs[place], rest.sum(), step)
+                finding = name, place, *shares
                 candidates.append((round(distance / limit, 6), -own.sum(), finding))
         if not candidates:
             return

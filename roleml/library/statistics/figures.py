@@ -11,14 +11,13 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from roleml.library.statistics.hiding import hide_small
 from roleml.library.statistics.options import StatisticsOptions
 from roleml.library.tables.integers import MOMENTS, Array, Ask, Moments, joined, moments, split
 from roleml.library.tables.search import Bins, Columns, find_values
 
 __all__ = ["Figures", "Layout", "Tally", "exact_figures", "round_edges", "tallies", "tally"]
 
-#: for each column its `kind`, and the `edges` of its histogram or its `categories`
+#: For each column its `kind`, and its `categories` or the `edges` of its histogram. Numbers may be `whole`.
 Layout = dict[str, dict[str, Any]]
 #: the figures of a column; hidden ones are absent
 Figures = dict[str, Any]
@@ -66,12 +65,13 @@ def tallies(ask: Ask, layout: Layout, *, clip: bool = False) -> dict[str, Tally]
 
 
 def exact_figures(ask: Ask, layout: Layout, options: StatisticsOptions) -> dict[str, Figures]:
-    """Return the figures of each column, without small groups. Add the edges that `layout` lacks."""
+    """Return the figures of each column, whose `counts` may be small. Add the edges that `layout` lacks."""
 
     def ranks(bins: Bins) -> list[int]:
         size = int(bins.counts.sum())
-        inner = min(max(options.min_count - 1, 1), (size - 1) // 2)
-        tail = max(inner, int(size * TAIL))
+        margin = max(options.min_count - 1, 1)
+        inner = min(margin, max((size - 3) // 2, 0))
+        tail = max(min(margin, (size - 1) // 2), int(size * TAIL))
         around = [f(place) for place in _places(size, options).values() for f in (math.floor, math.ceil)]
         return [tail, size - 1 - tail, inner, size - 1 - inner, *around] if size >= options.min_count else []
 
@@ -80,7 +80,7 @@ def exact_figures(ask: Ask, layout: Layout, options: StatisticsOptions) -> dict[
     values = {name: bins.low[bins.holding(ranks(bins))].tolist() for name, bins in found.items()}
     for name, known in values.items():
         low, high = known[:2] or (0, 0)
-        whole = all(each.is_integer() for each in known)
+        whole = layout[name].setdefault("whole", all(each.is_integer() for each in known))
         layout[name].setdefault("edges", round_edges(low, high, options.bins, whole=whole))
     return {name: _figures(each, values.get(name), options) for name, each in tallies(ask, layout).items()}
 
@@ -96,13 +96,12 @@ def _figures(sums: Tally, values: Sequence[float] | None, options: StatisticsOpt
     size, mean, variance = sums.moments
     if size < options.min_count:
         return {"count": 0, "missing": sums.rows} if not size and sums.rows >= options.min_count else {}
-    counts = hide_small(sums.counts.tolist(), size, options.min_count)
-    figures: Figures = {"count": size, "missing": sums.rows - size, "counts": counts}
+    figures: Figures = {"count": size, "missing": sums.rows - size, "counts": sums.counts.tolist()}
     if values is None:
         return figures
     # If all but a few values are equal, the mean and the deviation describe those few.
     nearly_constant = values[2] == values[3] and math.sqrt(variance) > 1e-10 * abs(mean)
-    if options.min_count == 1 or size < 2 * options.min_count or not nearly_constant:
+    if options.min_count == 1 or not nearly_constant:
         figures["mean"] = mean
         if size > 1:
             figures["std"] = math.sqrt(variance * size / (size - 1))

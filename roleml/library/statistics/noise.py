@@ -2,7 +2,8 @@
 
 All figures follow from numbers that a row changes by at most 1, and each number gets Gaussian noise. A row
 changes the number of rows; two numbers for a column of categories (the count of values, one category); and
-five for one of numbers (one coarse bin, the count of values, one bin, the sum, the sum of squares).
+four for one of numbers (the count of values, one bin, the sum, the sum of squares). Unless the range is
+given, the row also changes one bin in each search for it.
 
 The name of a category must be protected too. It appears only if its noisy count is far above the count from
 which the server learns names. Half of delta is for the case that noise alone gets it there.
@@ -29,12 +30,16 @@ POWERS = 2.0 ** np.arange(-40, 61)
 COARSE = np.concatenate([-POWERS[::-1], [0], POWERS])
 #: A coarse bin belongs to the range if its count is so many deviations of the noise above 0.
 CLEARLY = 5
+#: A range is divided so often into so many bins, to find values that lie close together, such as dates.
+ZOOMS, PARTS = 2, 32
 
 
 def deviation_for(layout: Layout, epsilon: float, delta: float, releases: int) -> float:
     """Return the deviation of the noise, if a row is part of so many results of `noisy_figures`."""
-    changed = 1 + sum(2 if column["kind"] == "category" else 5 for column in layout.values())
-    return required_multiplier(epsilon, delta / 2, releases * changed)
+    numbers = [column for column in layout.values() if column["kind"] != "category"]
+    searches = (1 + ZOOMS) * sum("edges" not in column for column in numbers)
+    changed = 1 + 2 * len(layout) + 2 * len(numbers)
+    return required_multiplier(epsilon, delta / 2, searches + releases * changed)
 
 
 def noisy_figures(
@@ -51,10 +56,8 @@ def noisy_figures(
 
     numbers = [name for name, column in layout.items() if column["kind"] != "category"]
     unknown = [] if public else [name for name in numbers if "edges" not in layout[name]]
-    for name, counts in count(ask, dict.fromkeys(unknown, COARSE)).items():
-        if len(used := np.flatnonzero(noisy(counts) > CLEARLY * deviation + options.min_count)):
-            low, high = COARSE[max(used[0] - 1, 0)], COARSE[min(used[-1] + 2, len(counts))]
-            layout[name]["edges"] = round_edges(low, high, options.bins)
+    for name, (low, high) in _ranges(ask, unknown, deviation, options.min_count).items():
+        layout[name]["edges"] = round_edges(low, high, options.bins)
     sums = tallies(ask, {name: {"edges": [0, 1], **column} for name, column in layout.items()}, clip=True)
     rows = round(noisy([next(iter(sums.values())).rows])[0])
     named_from = options.min_count - deviation * NormalDist().inv_cdf(options.delta / 2 / len(layout))
@@ -78,6 +81,26 @@ def noisy_figures(
                     for q in options.quantiles
                 }
     return result
+
+
+def _ranges(ask: Ask, columns: list[str], deviation: float, least: int) -> dict[str, Array]:
+    """Return the low and the high end of the columns that have a bin which is clearly not empty."""
+    edges, ranges = dict.fromkeys(columns, COARSE), dict[str, Array]()
+    for zoom in range(1 + ZOOMS):
+        for name, exact in count(ask, edges).items():
+            counts = add_noise(exact.astype(float), deviation)
+            if not len(used := np.flatnonzero(counts > CLEARLY * deviation + least)):
+                continue
+            first, last = max(used[0] - 1, int(zoom > 0)), min(used[-1] + 2, len(counts) - (zoom > 0))
+            # Where values are spread over many bins, noise decides which of them seem to be used.
+            close = 0 < last - first <= PARTS // 2 and counts[first:last].sum() > 0.95 * counts.sum()
+            if not zoom or close:
+                ranges[name] = edges[name][[first, last]]
+        edges = {
+            name: np.array([-np.inf, *np.linspace(low, high, PARTS + 1), np.inf])
+            for name, (low, high) in ranges.items()
+        }
+    return ranges
 
 
 def _moments(sums: Tally, edges: list[float], noisy_size: int, deviation: float) -> Figures:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import copy
 import os
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, replace
+from dataclasses import asdict
 from functools import partial
 from typing import Any, Literal
 
@@ -14,7 +15,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import Task
 from roleml.library.statistics.differences import differences
 from roleml.library.statistics.figures import Figures, Layout, exact_figures, tally
-from roleml.library.statistics.hiding import hide_across
+from roleml.library.statistics.hiding import hide_clients, hide_groups
 from roleml.library.statistics.noise import deviation_for, noisy_figures
 from roleml.library.statistics.options import StatisticsOptions
 from roleml.library.tables.client import TableClient
@@ -32,20 +33,18 @@ SHARE = "ROLEML_SHARE"
 class StatisticsClient(TableClient):
     """A client that adds to the figures of all, and shows its own if it agrees."""
 
-    def __init__(self, share: Sequence[Literal["own", "extremes"]] = (), min_count: int = 1) -> None:
+    def __init__(self, share: Sequence[Literal["own", "extremes"]] = ()) -> None:
         """
         Args:
             share: `own` allows this client's own figures in the result, and `extremes` its smallest and
                 largest values. The environment variable `ROLEML_SHARE` replaces this option, so that the
                 owner of a machine decides: `none`, `own`, or `own,extremes`.
-            min_count: smaller groups are hidden in this client's own figures, whatever the server asks for.
         """
         super().__init__()
         self.share = set(os.environ.get(SHARE, ",".join(share)).replace(",", " ").split()) - {"none"}
         if unknown := self.share - {"own", "extremes"}:
             where = SHARE if SHARE in os.environ else "'share'"
             raise ValueError(f"{where} has {min(unknown)!r}; write own, extremes, both, or none")
-        self.min_count = min_count
 
     def questions(self, columns: Columns) -> Mapping[str, Callable[..., Array]]:
         return {**super().questions(columns), "tally": partial(tally, columns)}
@@ -58,9 +57,8 @@ class StatisticsClient(TableClient):
 
     @Task(expand=True)
     def show(self, _: RoleInstanceID, layout: Layout, options: Mapping[str, Any], noise: float) -> Any:
-        """Return this client's own figures and extremes, as far as it agrees."""
+        """Return this client's figures and extremes, as far as it agrees. The server hides small groups."""
         wanted = StatisticsOptions(**options)
-        wanted = replace(wanted, min_count=max(wanted.min_count, self.min_count))
         shown: dict[str, dict[str, Figures]] = {"own": {}, "extremes": {}}
         with self.lock:
             if "own" in self.share and noise:
@@ -114,9 +112,11 @@ class StatisticsServer(TableServer):
             own = {client: each["own"][name] for client, each in shown.items() if each["own"]}
             column = {**layout[name], "lacking": lacking(tables, name), "all": total, "clients": own}
             if not noise:
-                hide_across(total, list(own.values()), options.min_count)
+                hide_clients(total, list(own.values()), options.min_count)
+            exact = copy.deepcopy(column)
+            step = options.min_count if not noise and hide_groups(column, options.min_count) else 1
             _add_extremes(column, {client: each["extremes"].get(name) for client, each in shown.items()})
-            columns[name] = {**column, "differences": differences(column, len(figures), noise)}
+            columns[name] = {**column, "differences": differences(exact, len(figures), noise, step)}
         return {
             "format": 1,
             "clients": list(tables),

@@ -105,6 +105,7 @@ def _axis(column: Column, bins: Sequence[int]) -> str:
     ticks = "".join(
         f'<span style="left:{at / len(bins):.1%}">{shown(column["edges"][at], column)}</span>'
         for at in bins[:: 1 + len(bins) // (4 if column["kind"] == "date" else 7)]
+        if at <= (0.8 if column["kind"] == "date" else 0.9) * len(bins)  # else it runs into the next heading
     )
     return f'<div class="ticks">{ticks}</div>'
 

@@ -62,7 +62,7 @@ class Statistics:
         """Write the page, and beside it the figures as JSON and as CSV."""
         self.page.write_text(page(self.study), encoding="utf-8")
         self.page.with_suffix(".json").write_text(json.dumps(self.study, indent=1), encoding="utf-8")
-        rows = self.rows()
+        rows = [_with_dates(row, self.study["columns"][row["column"]]) for row in self.rows()]
         with self.page.with_suffix(".csv").open("w", encoding="utf-8", newline="") as file:
             writer = csv.DictWriter(file, list(dict.fromkeys(key for row in rows for key in row)))
             writer.writeheader()
@@ -91,6 +91,12 @@ class Statistics:
         return (
             f'<iframe srcdoc="{escape(page(self.study))}" style="border:0;height:40rem;width:100%"></iframe>'
         )
+
+
+def _with_dates(row: dict[str, Any], column: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a row with dates in place of days since 1970."""
+    days = row.keys() - {"column", "client", "count", "missing", "std"} if column["kind"] == "date" else ()
+    return row | {key: shown(row[key], column) for key in days}
 
 
 def _most_frequent(column: Mapping[str, Any]) -> str:

@@ -63,7 +63,8 @@ def findings(column: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             what = f"with {labels(column)[each['bin']]!r}"
         else:
             what = f"below {shown(column['edges'][each['bin'] + 1], column)}"
-        yield each["client"], f"has {each['share']:.0%} {what}, and the others {each['others']:.0%}"
+        about = "about " if each["rounded"] else ""
+        yield each["client"], f"has {about}{each['share']:.0%} {what}, and the others {each['others']:.0%}"
 
 
 def notes(study: Mapping[str, Any]) -> Iterator[str]:
@@ -72,15 +73,16 @@ def notes(study: Mapping[str, Any]) -> Iterator[str]:
         yield f"Not in these figures, since they did not answer: {', '.join(study['absent'])}."
     if study["min_count"] > 1:
         yield (
-            f"Groups of fewer than {study['min_count']} rows are hidden ({HIDDEN}), and so are counts that "
-            "would reveal them."
+            f"Groups of fewer than {study['min_count']} rows are hidden ({HIDDEN}), and so are counts and "
+            "means that would reveal them. The numbers of missing values are not hidden."
         )
     else:
         yield "Small groups are not hidden: the least count is 1."
     if noise := study["noise"]:
         yield (
             f"All figures have noise (epsilon {noise['epsilon']:g}, delta {noise['delta']:g}). Counts are "
-            f"off by about {shown(noise['std'])}, and means are of values clipped to the histogram's range."
+            f"off by about {shown(noise['std'])}. Means are of values clipped to the histogram's range, and "
+            "quantiles are estimated from its bins."
         )
         numbers = {name: each for name, each in study["columns"].items() if each["kind"] != "category"}
         if lost := [name for name, column in numbers.items() if "edges" not in column]:

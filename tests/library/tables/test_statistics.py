@@ -6,13 +6,14 @@ from typing import Any
 import numpy as np
 import pytest
 from dp_accounting import get_epsilon_gaussian
-from hypothesis import given
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from scipy.optimize import linprog
 
 from roleml.core.role.exceptions import CallerError, HandlerError
 from roleml.library.secure.messages import Receipt
 from roleml.library.statistics import noise
-from roleml.library.statistics.hiding import hide_across, hide_small
+from roleml.library.statistics.hiding import hide_groups
 from roleml.library.statistics.roles import StatisticsServer
 from roleml.library.tables.integers import pack, unpack
 from tests.library.tables.clinics import patients, together
@@ -105,7 +106,7 @@ def test_categories_are_named_if_all_clients_together_have_enough(clinics: Any) 
     study = clinics(StatisticsServer(), [{"ward": each} for each in wards])
     column = study.run()["columns"]["ward"]
     assert (column["categories"], column["all"]["counts"]) == (["Zürich 東", "a", "spread"], [30, 120, 6, 7])
-    assert column["clients"]["c1"]["counts"] == [0, 40, None, None]
+    assert column["clients"]["c1"]["counts"] == [0, None, None, None]  # 40 would reveal the 2 of c0
     spelled = b"".join(bytes(answer[1].tolist()) for _, phase, answer in study.seen if phase == "names")
     assert b"spread" in spelled
     assert "secret" not in f"{spelled!r}{study.seen}{study.result}"
@@ -125,18 +126,64 @@ def test_the_mean_does_not_reveal_a_rare_value(clinics: Any) -> None:
     assert not {2, 98} & set(column["all"]["counts"])
 
 
-@given(
-    st.lists(st.lists(st.integers(0, 20), min_size=4, max_size=4).filter(lambda r: sum(r) > 4), min_size=2)
+@pytest.mark.parametrize(
+    "values",
+    [[1] * 50 + [2] * 2 + [3] * 40, [0] * 50 + [50] * 2 + [100] * 40, [0] * 6 + [1] * 3, [0] * 6 + [137.5]],
 )
-def test_no_difference_of_a_total_and_its_visible_parts_is_small(counts: list[list[int]]) -> None:
-    rows = [np.sum(counts, axis=0).tolist(), *counts]
-    total, *clients = every = [{"count": sum(row), "counts": hide_small(row, sum(row), 5)} for row in rows]
-    hide_across(total, clients, 5)
-    lines = [(each["count"], *each["counts"]) for each in every]
-    for whole, *parts in [*lines, *zip(*lines, strict=True)]:
-        visible = list(filter(None, parts))
-        assert not {*visible, (whole or 0) - sum(visible)} & {1, 2, 3, 4}
-        assert whole or not visible
+def test_no_mean_reveals_a_hidden_count_or_value_of_a_client(clinics: Any, values: list[float]) -> None:
+    usual = sorted(set(values) - {137.5}) * 20 + [300.5, 400.5] * 9 * (137.5 in values)
+    tables = [{"x": values}, {"x": usual}, {"x": usual * 2}]
+    column = clinics(StatisticsServer(), tables).run()["columns"]["x"]
+    assert column["all"]["mean"] == pytest.approx(np.mean(values + usual * 3))
+    assert [name for name, each in column["clients"].items() if each.keys() & {"mean", "std"}] == ["c2"]
+
+
+def published(counts: Any, silent: int) -> Any:
+    """Return the counts of all, and of the clients that are not silent, with NaN for hidden ones."""
+    rows = [np.sum(counts, axis=0).tolist(), *counts[silent:]]
+    total, *clients = every = [{"count": sum(row), "counts": row} for row in rows]
+    hide_groups({"kind": "category", "all": total, "clients": dict(enumerate(clients))}, 5)
+    return np.array([each["counts"] for each in every], float)
+
+
+CELLS = st.one_of(st.integers(0, 5), st.integers(0, 60))
+
+
+@settings(max_examples=25)
+@given(
+    st.lists(st.lists(CELLS, min_size=4, max_size=4).filter(lambda r: sum(r) > 4), min_size=1, max_size=4),
+    st.integers(0, 1),
+)
+@example([[545, 7, 0, 0], [0, 0, 11, 300], [140, 2, 0, 0]], 0)
+@example([[1, 1, 1, 2], [0, 0, 0, 50]], 1)
+@example([[1, 30, 0, 0], [1, 30, 9, 0], [1, 0, 9, 9], [2, 0, 0, 9]], 0)
+def test_no_small_count_follows_from_all_visible_ones(counts: list[list[int]], silent: int) -> None:
+    """Find the least and the largest value of each small count with a linear program."""
+    seen, (clients, bins) = published(counts, silent), np.shape(counts)
+    cells = np.eye(clients * bins).reshape(clients, bins, -1)
+    forms = np.concatenate([cells.sum(axis=0)[None], cells[silent:]])
+    hidden, truth = np.isnan(seen), np.ravel(counts)
+    assert (seen[~hidden] == forms[~hidden] @ truth).all()
+    assert not np.isin(seen, [1, 2, 3, 4]).any()
+    known = np.vstack([forms[~hidden], cells.sum(axis=1)])
+    filled = forms[hidden & ~hidden.all(axis=1, keepdims=True) & (forms @ truth > 0)]
+    for form in (form for form in [*forms[0], *np.vstack(cells)] if 0 < form @ truth < 5):
+        least, most = (
+            sign * linprog(sign * form, -filled, -np.ones(len(filled)), known, known @ truth).fun
+            for sign in (1, -1)
+        )
+        assert most - least > 0.99
+
+
+def test_hiding_spares_the_totals_and_the_large_groups_where_it_can() -> None:
+    seen = published([[90, 40, 8, 2], [80, 30, 9, 7], [70, 50, 20, 30]], 0)
+    assert np.argwhere(np.isnan(seen)).tolist() == [[1, 2], [1, 3], [2, 2], [2, 3]]
+
+
+def test_a_finding_does_not_reveal_a_small_group(clinics: Any) -> None:
+    tables = [{"sex": ["f"] * 48 + ["m"] * 2}, {"sex": ["f"] * 13 + ["m"] * 87}]
+    [found] = clinics(StatisticsServer(), tables).run()["columns"]["sex"]["differences"]
+    assert (found["rounded"], {found["share"], found["others"]} in ({1, 0.15}, {0, 0.85})) == (True, True)
 
 
 def test_own_figures_and_extremes_need_consent(clinics: Any, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -190,6 +237,14 @@ def test_noisy_figures_are_near_the_true_ones(clinics: Any) -> None:
     assert '"max"' not in json.dumps(first, allow_nan=False)
 
 
+def test_noise_leaves_the_quantiles_of_values_far_from_zero(clinics: Any) -> None:
+    days = np.random.default_rng(0).integers(19800, 20200, 5000)
+    day = clinics(StatisticsServer({"epsilon": 4}), [{"day": days}]).run()["columns"]["day"]["all"]
+    assert [day["quantiles"]["25%"], day["quantiles"]["75%"], day["std"]] == pytest.approx(
+        [19900, 20100, days.std()], abs=40
+    )
+
+
 def test_the_noise_covers_all_that_an_extreme_row_changes(
     clinics: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -199,7 +254,7 @@ def test_the_noise_covers_all_that_an_extreme_row_changes(
     for table in (rows, together([rows, {"age": [1e9], "sugar": [1e9], "ward": ["a"], "risk": [-1e9]}])):
         clinics(StatisticsServer({"epsilon": 2}), [table]).run()
     without, with_it = np.concatenate(released).reshape(2, -1)
-    assert 1.8 < get_epsilon_gaussian(1 / np.linalg.norm(with_it - without), 1e-5 / 2) <= 2
+    assert get_epsilon_gaussian(1 / np.linalg.norm(with_it - without), 1e-5 / 2) == pytest.approx(2, 1e-6)
 
 
 @pytest.mark.parametrize(
