@@ -212,8 +212,10 @@ def _stacked(samples: Any, options: ReadOptions) -> Array:
         _check_shapes(each.shape for each in samples)
     x = as_array(samples)
     x = x[:, None] if x.ndim == 1 else x
-    if x.dtype == np.uint8 and x.ndim > 2:
-        x = x / np.float32(255)
+    if x.ndim > 2 and x.dtype in (np.uint8, np.uint16):  # images
+        deep = options.pixel_range if x.dtype == np.uint16 else None
+        black, white = np.array(deep or (0, np.iinfo(x.dtype).max), np.float32)
+        x = ((x - black) / (white - black)).clip(0, 1)
     try:
         return x.astype(np.int64 if x.dtype.kind in "iu" else np.float32, copy=False)
     except (TypeError, ValueError) as error:

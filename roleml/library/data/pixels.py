@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import struct
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -15,6 +14,8 @@ from roleml.shared.errors import noted
 
 try:
     from PIL import Image, ImageOps
+
+    from roleml.library.data.decoding import Deep, Picture, UnreadableError, decode, picture_of
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError("Pillow reads the images: install the extra 'images'") from error
 
@@ -23,17 +24,8 @@ __all__ = ["ImageFiles", "as_pixels", "is_image"]
 logger = logging.getLogger("roleml.images")
 
 KEPT_BYTES = 256 << 20
-#: the errors of Pillow's decoders for damaged files
-_DAMAGED = (
-    OSError,
-    SyntaxError,
-    ValueError,
-    EOFError,
-    IndexError,
-    struct.error,
-    Image.DecompressionBombError,
-)
-_TIFF_BITS, _TIFF_PHOTOMETRIC, _TIFF_FORMAT = 258, 262, 339
+#: the share of red, green and blue in grey, as in Pillow (ITU-R 601-2)
+_LUMA = np.array([[0.299], [0.587], [0.114]], np.float32)
 
 
 class ImageFiles:
@@ -52,17 +44,19 @@ class ImageFiles:
         Raises:
             ValueError: all files are damaged, or the values of black and white are unknown.
         """
-        damaged, brightest, room = [], 0.0, KEPT_BYTES if self._options.keep else 0
+        damaged, stacks, brightest, room = [], [], 0.0, KEPT_BYTES if self._options.keep else 0
         for index, file in enumerate(self._files):
             if index and index % 20_000 == 0:
                 logger.info("checked %d of %d images", index, len(self._files))
             try:
-                image = self._open(file)
-            except _DAMAGED as error:
-                damaged.append(f"{file} ({'damaged' if file.exists() else 'not found'})")
-                logger.info("%s is left out: %s", file, error)
+                image, pages = self._open(file)
+            except UnreadableError as error:
+                damaged.append(f"{file} ({error})")
+                logger.info("%s is left out: %s", file, error.__cause__ or error)
                 source.parts[index] = LEFT_OUT
                 continue
+            if pages:
+                stacks.append(file)
             pixels = _scaled(image, self._options, file)
             if pixels.dtype != np.uint8:
                 brightest = max(brightest, pixels.max())
@@ -74,6 +68,8 @@ class ImageFiles:
             source.warnings.append(
                 f"{len(damaged):,} of {len(self._files):,} images are left out: {some(damaged, 20)}"
             )
+        if stacks:
+            source.warnings.append(f"only the first page is read of {some(stacks, 3)}")
         if 0 < brightest < 0.07:
             source.warnings.append(
                 "the images with more than 8 bits are nearly black; if they use 12 of 16 bits, write "
@@ -85,16 +81,10 @@ class ImageFiles:
             return self._kept[index]
         file = self._files[index]
         with noted(f"this is the image {file}"):
-            return _scaled(self._open(file), self._options, file)
+            return _scaled(self._open(file)[0], self._options, file)
 
-    def _open(self, file: Path) -> Image.Image:
-        with file.open("rb") as opened:
-            image = Image.open(opened)
-            # large JPEG files are read several times faster
-            image.draft("L" if self._options.grey else "RGB", (self._options.size,) * 2)
-            image.load()
-            ImageOps.exif_transpose(image, in_place=True)
-        return image
+    def _open(self, file: Path) -> tuple[Picture, bool]:
+        return decode(file, "L" if self._options.grey else "RGB", self._options.size)
 
 
 def is_image(file: Path) -> bool:
@@ -104,24 +94,24 @@ def is_image(file: Path) -> bool:
 
 def as_pixels(image: Image.Image, options: ReadOptions) -> Array:
     """Return an image as float32 `(channels, size, size)`."""
-    return _from_0_to_1(_scaled(image, options, "an image"))
+    return _from_0_to_1(_scaled(picture_of(image), options, "an image"))
 
 
 def _from_0_to_1(pixels: Array) -> Array:
     return pixels / np.float32(255) if pixels.dtype == np.uint8 else pixels
 
 
-def _scaled(image: Image.Image, options: ReadOptions, name: object) -> Array:
+def _scaled(image: Picture, options: ReadOptions, name: object) -> Array:
     """Return the central square: as uint8, or from 0 to 1 if the image has more bits."""
     size = (options.size, options.size)
-    if image.mode.startswith(("I", "F")):
-        values = np.asarray(image, np.float32)
-        black, white = options.pixel_range or _range_of(image, values, name)
-        shades = np.nan_to_num((values - black) / (white - black)).clip(0, 1)
-        if "transparency" in image.info:
-            shades[values == image.info["transparency"]] = 1
-        square = np.asarray(ImageOps.fit(Image.fromarray(shades), size)).clip(0, 1)
-        return np.stack([square] * (1 if options.grey else 3))
+    if isinstance(image, Deep):
+        black, white = options.pixel_range or _range_of(image, name)
+        shades = np.nan_to_num((image.values - black) / (white - black)).clip(0, 1)
+        shades = shades * image.opacity + np.float32(1 - image.opacity)
+        if options.grey and shades.shape[2] == 3:
+            shades = shades @ _LUMA
+        squares = [ImageOps.fit(Image.fromarray(each), size) for each in np.moveaxis(shades, 2, 0)]
+        return np.array(squares * (1 if options.grey else 3 // len(squares))).clip(0, 1)
     if image.has_transparency_data:
         image = Image.alpha_composite(Image.new("RGBA", image.size, "white"), image.convert("RGBA"))
     elif image.mode == "LAB":  # Pillow cannot make it grey directly
@@ -130,17 +120,14 @@ def _scaled(image: Image.Image, options: ReadOptions, name: object) -> Array:
     return np.moveaxis(np.atleast_3d(pixels), 2, 0)
 
 
-def _range_of(image: Image.Image, values: Array, name: object) -> tuple[float, float]:
+def _range_of(image: Deep, name: object) -> tuple[float, float]:
     """Return the values of black and white, as the format defines them."""
-    tags = getattr(image, "tag_v2", {})
-    bits, signed = tags.get(_TIFF_BITS, (16,))[0], tags.get(_TIFF_FORMAT, (1,))[0] == 2
-    white = 1 if image.mode == "F" else 2 ** (bits - signed) - 1
-    finite = values[np.isfinite(values)]
+    finite = image.values[np.isfinite(image.values)]
     low, high = finite.min(initial=0), finite.max(initial=0)
-    if low < -0.01 or high > 1.01 * white or white >= 2**16:
-        kind = "floats" if image.mode == "F" else f"integers of {bits} bits"
+    if low < -0.01 or high > 1.01 * image.white or image.white >= 2**16:
+        ends = f"[{np.floor(low):.0f}, {np.ceil(high):.0f}]"
         raise ValueError(
-            f"{name} has {kind} from {low:g} to {high:g}, and its format does not define black and white; "
-            f"write both for all images, as in 'pixel_range: [{low:g}, {high:g}]'"
+            f"{name} has {image.kind} from {low:.7g} to {high:.7g}, and its format does not define black and "
+            f"white; write both for all images, as in 'pixel_range: {ends}'"
         )
-    return (white, 0) if tags.get(_TIFF_PHOTOMETRIC) == 0 else (0, white)
+    return (image.white, 0) if image.inverted else (0, image.white)
