@@ -168,7 +168,9 @@ class Data:
         if not isinstance(source := self.source, TableSource):
             return None
         if not source.inputs:
-            return f"{self.name} has no inputs, only {some(self.kinds)}; set 'delimiter' or 'columns'"
+            return (
+                f"{self.name} has no inputs, only {some(self.kinds)}; set 'delimiter', 'columns' or 'files'"
+            )
         for grid in source.table.grids:
             if lacking := sorted(set(source.inputs) - set(grid.names)):
                 return f"{grid.name} lacks the columns {some(lacking)}; add them, or list them in 'ignore'"

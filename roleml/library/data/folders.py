@@ -31,8 +31,9 @@ def read_folders(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     warnings: list[str] = []
     for root, client, part in pieces:
         found = _images_in(root, classes, warnings)
-        nested = options.by == "folder" or _has_clients(found, classes)
-        outer = some(sorted({each.names[0] for each in found}))
+        training = [each for each in found if each.part == "train"] or found
+        nested = options.by == "folder" or _has_clients(training, classes) or _has_clients(found, classes)
+        outer = some(sorted({each.names[0] for each in training}))
         if nested and options.by is False and not classes:
             nested = False
             warnings.append(
@@ -41,13 +42,20 @@ def read_folders(pieces: Sequence[Piece], options: ReadOptions) -> Source:
             )
         elif nested and options.by is None and not classes:
             notes.append(f"the folders {outer} are clients; if they are classes, list them in 'classes'")
+        elif not nested and not classes:
+            _refuse_copy(root, found)
+            if all(len(each.names) > 1 for each in found) and len({each.names[1] for each in found}) > 1:
+                notes.append(f"the folders {outer} are classes; if they are clients, write 'by: folder'")
         for file, names, own_part in found:
-            if nested and len(names) < 2:
+            owned = nested and len(names) > 1  # the test images may be those of all clients
+            if nested and not owned and (part or own_part or "train") == "train":
                 raise ValueError(f"{file} lacks a folder: 'by: folder' needs paths such as north/cat/1.jpg")
-            inner = names[1:] if nested else names
+            inner = names[1:] if owned else names
             labels.append(next((name for name in inner if name in classes), inner[0]))
-            images.append(Piece(file, client or (names[0] if nested else None), part or own_part))
+            images.append(Piece(file, client or (names[0] if owned else None), part or own_part))
     files = [image.content for image in images]
+    if not classes:
+        labels = _in_one_spelling(labels, images)
     take = ImageFiles(files, options)
     source = Source("images", take, np.array(labels, object), *Source.places(images), files=files)
     source.task, source.notes, source.warnings = "classification", notes, warnings
@@ -55,8 +63,8 @@ def read_folders(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     return source
 
 
-def named_images(rows: Source, names: Sequence[str], folders: Sequence[Path], options: ReadOptions) -> Source:
-    """Return the images that the rows of a table name. Each name is looked for in and below its folder."""
+def named_images(rows: Source, names: Sequence[str], tables: Sequence[Path], options: ReadOptions) -> Source:
+    """Return the images that rows name. Each is looked for in and below the folder of its table."""
 
     @cache
     def below(folder: Path) -> dict[str, list[Path]]:
@@ -66,20 +74,23 @@ def named_images(rows: Source, names: Sequence[str], folders: Sequence[Path], op
             found[name_of(file.stem).lower()].append(file)
         return found
 
-    def find(name: str, folder: Path) -> Path:
+    def find(name: str, table: Path) -> Path:
+        folder = table.parent
         file = folder / name.replace("\\", "/")
         if file.is_file():
             return file
         inside = file.parent.name if file.parent != folder else None
         found = [each for each in below(folder)[file.name.lower()] if inside in (None, each.parent.name)]
+        if len(found) > 1:  # train.csv names the images in train
+            found = [each for each in found if each.parent.name.startswith(table.stem)] or found
         if len(found) > 1:
             raise ValueError(f"{name!r} may be {found[0]} or {found[1]}; write its folder in the table, too")
         return found[0] if found else file
 
-    files = [find(name or "(no name)", folder) for name, folder in zip(names, folders, strict=True)]
+    files = [find(name or "(no name)", table) for name, table in zip(names, tables, strict=True)]
     take = ImageFiles(files, options)
     source = Source("images", take, rows.labels, rows.parts, rows.owners, rows.target, files=files)
-    source.notes, source.warnings = rows.notes, rows.warnings
+    source.classes, source.notes, source.warnings = rows.classes, rows.notes, rows.warnings
     take.check(source)
     return source
 
@@ -108,6 +119,29 @@ def _images_in(root: Path, classes: Collection[str], warnings: list[str]) -> lis
             f"{some(sorted(lost), 3)}"
         )
     return found
+
+
+def _refuse_copy(root: Path, images: Sequence[Placed]) -> None:
+    """Raise ValueError if the folder of a class has folders for all other classes, as some archives have."""
+    inside: dict[str, set[str]] = defaultdict(set)
+    for each in images:
+        inside[each.names[0]].update(each.names[1:2])
+    for name, inner in inside.items():
+        if len(inner) > 1 and inner == inside.keys() - {name}:
+            raise ValueError(
+                f"the folder {name!r} in {root} has the classes {some(sorted(inner))} once more; remove it, "
+                "or name only that folder"
+            )
+
+
+def _in_one_spelling(labels: list[str], images: Sequence[Piece]) -> list[str]:
+    """Read `train/Cat` and `test/cat` as one class. `A` and `a` stay apart if they are beside each other."""
+    beside = {(label, image.client, image.part) for label, image in zip(labels, images, strict=True)}
+    apart = Counter((label.casefold(), *place) for label, *place in beside)
+    if max(apart.values()) > 1 or all(len(label) == 1 for label, *_ in beside):
+        return labels
+    spelling = {label.casefold(): label for label in sorted(set(labels))}
+    return [spelling[label.casefold()] for label in labels]
 
 
 def _has_clients(images: Sequence[Placed], classes: Collection[str]) -> bool:

@@ -17,6 +17,8 @@ PART_NAMES = {
     **dict.fromkeys(("validation", "valid", "val", "dev"), "validation"),
     **dict.fromkeys(("test", "testing", "eval", "evaluation"), "test"),
 }
+#: among more names, a single `train` is a class or a client
+_FEW = 3
 _OF_SYSTEMS = {"__macosx", "__pycache__", "thumbs.db", "desktop.ini", "@eadir"}
 
 
@@ -89,6 +91,8 @@ def _with_parts(files: Sequence[Placed], depth: int, classes: Collection[str]) -
         else:
             yield each
     parts = _parts_among([name for name in below if name not in classes])
+    if not parts and len(below) <= _FEW:
+        parts = {name: "train" for name in below.keys() - classes if _is_for_training(below[name], depth)}
     for name, inside in below.items():
         if not parts:
             yield from _with_parts(inside, depth + 1, classes)
@@ -97,6 +101,15 @@ def _with_parts(files: Sequence[Placed], depth: int, classes: Collection[str]) -
             rest = (_split(name)[1],) if list(parts.values()).count(parts[name]) > 1 else ()
             for file, names, _ in inside:
                 yield Placed(file, (*names[:depth], *filter(None, rest), *names[depth + 1 :]), parts[name])
+
+
+def _is_for_training(inside: Sequence[Placed], depth: int) -> bool:
+    """Tell whether a name is `train`, and not that of a class: it is a table, or has only several folders."""
+    file, names, _ = inside[0]
+    if PART_NAMES.get(names[depth].lower()) != "train":
+        return False
+    below = {each.names[depth + 1 : depth + 2] for each in inside}
+    return file.parent.name != names[depth] if below == {()} else len(below) > 1 and () not in below
 
 
 def _parts_among(names: Sequence[str]) -> dict[str, str]:

@@ -16,12 +16,14 @@ from roleml.library.data.leaf import is_leaf, read_leaf
 from roleml.library.data.objects import image_column, read_objects
 from roleml.library.data.options import DataOptions
 from roleml.library.data.sources import Piece, Source, extra, name_of, some
-from roleml.library.data.tables.formats import FORMATS, is_frame, suffix_of
+from roleml.library.data.tables.formats import FORMATS, as_cell, columns_of, has_images, is_frame, suffix_of
 from roleml.library.data.tables.source import IMAGE_SUFFIXES, read_tables
 from roleml.shared.importing import load_definition
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["open_source"]
+
+_UNUSED_IMAGES = "the images beside the table are not used; if a column has their names, name it in 'files'"
 
 
 def open_source(source: Any, options: DataOptions) -> Source:
@@ -36,18 +38,18 @@ def open_source(source: Any, options: DataOptions) -> Source:
     warnings: list[str] = []
     pieces = [piece for each in given for piece in _pieces(each, options, warnings)]
     if isinstance(first := pieces[0].content, tuple) and is_frame(first[0]):
-        options = replace(options, target=list(_target_columns(first[1])))
-        pieces = [each._replace(content=_joined(*each.content)) for each in pieces]
+        options = replace(options, target=_target_names(*first))
+        pieces = [each._replace(content=_joined(*each.content, names=options.target)) for each in pieces]
     kinds = {_kind(piece.content) for piece in pieces}
     if len(kinds) > 1:
         raise ValueError(f"the data are a mix of {' and '.join(sorted(kinds))}; use one kind")
+    readers = {"tables": read_tables, "files of LEAF": read_leaf, "arrays": read_objects}
     if kinds == {"image folders"}:
         from roleml.library.data.folders import read_folders  # needs Pillow
 
-        return read_folders(pieces, options)
-    readers = {"tables": read_tables, "files of LEAF": read_leaf, "arrays": read_objects}
+        readers["image folders"] = read_folders
     found = readers[kinds.pop()](pieces, options)
-    found.warnings += warnings
+    found.warnings += [each for each in warnings if each != _UNUSED_IMAGES or not found.files]
     return found
 
 
@@ -65,7 +67,7 @@ def _pieces(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
         path = Path(content).expanduser().absolute()
         if (loaded := _loaded(path, os.fspath(content))) is None:
             for each in _in_folder(path, options, warnings) if path.is_dir() else [Piece(path)]:
-                yield Piece(each.content, client or each.client, part or each.part)
+                yield Piece(_with_images(each.content), client or each.client, part or each.part)
             return
         inner = [Piece(loaded, client, part)]
     elif callable(content) and not hasattr(content, "__len__"):
@@ -128,17 +130,29 @@ def _length(x: Any) -> int:
 
 def _target_columns(y: Any) -> dict[str, Any]:
     if is_frame(y):
-        return {str(name): np.asarray(y[name]) for name in y.columns}
+        return {str(name): np.asarray(y[name]) for name in columns_of(y)}
     return {str(getattr(y, "name", None) or "target"): y if isinstance(y, list) else np.asarray(y)}
 
 
-def _joined(x: Any, y: Any) -> Any:
+def _target_names(x: Any, y: Any) -> list[str]:
+    """Return names for the labels that do not replace a column of `x`, unless that column is the labels."""
+    own = {str(name): name for name in columns_of(x)}
+    return [
+        f"{name} (y)"
+        if name in own and list(map(as_cell, x[own[name]])) != list(map(as_cell, each))
+        else name
+        for name, each in _target_columns(y).items()
+    ]
+
+
+def _joined(x: Any, y: Any, names: list[str]) -> Any:
     """Return a table with the labels as further columns, matched by position."""
     if len(x) != len(y):
         raise ValueError(f"there are {len(x)} samples x, but {len(y)} labels y")
+    labels = dict(zip(names, _target_columns(y).values(), strict=True))
     if hasattr(x, "assign"):  # this keeps the types of pandas
-        return x.assign(**{name: list(values) for name, values in _target_columns(y).items()})
-    return {name: x[name] for name in x.columns} | _target_columns(y)
+        return x.rename(columns=str).assign(**{name: list(values) for name, values in labels.items()})
+    return {name: x[name] for name in columns_of(x)} | labels
 
 
 def _loaded(path: Path, name: str) -> Any:
@@ -159,7 +173,7 @@ def _loaded(path: Path, name: str) -> Any:
             raise missing from error
     if suffix_of(path) == ".npz":
         with np.load(path) as file:
-            arrays = {key.lower(): file[key] for key in file}
+            arrays = {_as_in_keras(key.lower()): file[key] for key in file}
         pairs = {
             key[2:] or "train": (x, arrays.get(f"y{key[1:]}")) for key, x in arrays.items() if key[0] == "x"
         }
@@ -173,6 +187,20 @@ def _loaded(path: Path, name: str) -> Any:
     return None
 
 
+def _as_in_keras(key: str) -> str:
+    """Return `x_train` for `train_images`, as MedMNIST names it, and `y_train` for `train_labels`."""
+    part, _, kind = key.rpartition("_")
+    axis = {"images": "x", "x": "x", "labels": "y", "y": "y"}.get(kind)
+    return f"{axis}_{part}".rstrip("_") if axis else key
+
+
+def _with_images(path: Path) -> Any:
+    """Return the dataset in a Parquet file of Hugging Face that contains images, and else the path."""
+    if suffix_of(path) != ".parquet" or not path.is_file() or not has_images(path):
+        return path
+    return extra("datasets", "datasets", path).Dataset.from_parquet(str(path))
+
+
 def _in_folder(root: Path, options: DataOptions, warnings: list[str]) -> list[Piece]:
     """Return the tables in a folder with their clients and parts, or the folder if it has images by class."""
     files = files_in(root)
@@ -181,13 +209,19 @@ def _in_folder(root: Path, options: DataOptions, warnings: list[str]) -> list[Pi
     known = [file for file in known if file.stem.lower() not in ("readme", "license")]
     tables = [file for file in known if suffix_of(file) not in (".txt", ".md", ".json") or is_leaf(file)]
     if 2 * len(images) >= len(known) and images:
-        folders = placed(
-            [Placed(each, each.relative_to(root).parts) for each in {file.parent for file in images}]
-        )
+        one_each = {file.parent: file for file in images}
+        folders = placed([Placed(file, folder.relative_to(root).parts) for folder, file in one_each.items()])
         by_table = options.target or options.files or options.by not in (None, False, "folder")
         by_table = by_table or (any(file.stem == "metadata" for file in tables) and options.by is not False)
         if not by_table and len({each.names for each in folders} - {()}) > 1:
+            if tables and options.by is None and not options.classes:
+                warnings.append(
+                    f"the folders of {root} are the classes, and {some(tables, 3)} is not used; if it has "
+                    "the labels, name their column in 'target', or else list the 'classes'"
+                )
             return [Piece(root)]
+        if tables and len(images) >= 10 * len(tables) and not options.columns:
+            warnings.append(_UNUSED_IMAGES)
     else:
         tables = tables or known
     if not tables:

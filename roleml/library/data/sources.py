@@ -22,6 +22,7 @@ __all__ = [
     "Piece",
     "Source",
     "Store",
+    "as_typed",
     "blocks",
     "extra",
     "key_of",
@@ -36,6 +37,7 @@ Array = npt.NDArray[Any]
 LEFT_OUT = -1
 #: larger arrays stay in a temporary file
 IN_MEMORY_BYTES = 16 << 20
+_TYPED = str.maketrans("‘’“”–—", "''\"\"--")
 
 
 class Piece(NamedTuple):
@@ -132,9 +134,14 @@ def tidy(cell: str) -> str:
     return " ".join(unicodedata.normalize("NFC", cell).split())
 
 
+def as_typed(text: str) -> str:
+    """Return a text without the quotes, dashes and wide letters that programs put in for the typed ones."""
+    return unicodedata.normalize("NFKC", text).translate(_TYPED)
+
+
 def key_of(name: object) -> str:
     """Return the form in which the names of columns are compared: `Sale Price` is `sale_price`."""
-    return re.sub(r"(?<=\w)[ _-]+(?=\w)", " ", tidy(unicodedata.normalize("NFKC", str(name))).casefold())
+    return re.sub(r"(?<=\w)[ _-]+(?=\w)", " ", tidy(as_typed(str(name))).casefold())
 
 
 def some(names: Iterable[object], most: int = 8) -> str:

@@ -8,13 +8,15 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from roleml.library.data.options import ReadOptions, listed
-from roleml.library.data.sources import LEFT_OUT, Array, Source, name_of, some
+from roleml.library.data.options import PARTS, ReadOptions, listed
+from roleml.library.data.sources import LEFT_OUT, Array, Source, as_typed, name_of, some
 
 __all__ = ["Targets", "positions"]
 
 #: YAML reads the names yes and no as true and false
 _SAME = {"yes": "true", "no": "false", "on": "true", "off": "false"}
+#: a list of names or whole numbers, as Python and JSON write it
+_LIST = re.compile(r"""\[(['"].*['"]|\d+(, \d+)*)?\]""")
 
 
 def positions(names: Sequence[str], known: Sequence[str]) -> Array:
@@ -23,7 +25,7 @@ def positions(names: Sequence[str], known: Sequence[str]) -> Array:
     def plain(name: str) -> str:
         if re.fullmatch(r"\d+(\.0+)?", name):
             return str(int(name.partition(".")[0]))
-        return _SAME.get(name.casefold(), name.casefold())
+        return _SAME.get(name.casefold(), as_typed(name).casefold())
 
     exact = {name: at for at, name in enumerate(known)}
     similar = {plain(name): at for at, name in enumerate(known)}
@@ -63,11 +65,31 @@ class Targets:
         if self.task != "multilabel" or labels.ndim > 1:  # else an empty cell is an empty list
             self._leave_out(self.usable & ~_present(labels))
         read = {"regression": self._numbers, "multilabel": self._several}.get(self.task, self._classes)
-        if self.task == "multilabel" and len(source.target) > 1:
+        if len(source.target) > 1 and self.task == "multilabel":
             self.classes = source.target
+        elif len(source.target) > 1 and self.task == "classification" and _is_one_hot(labels[self.usable]):
+            self.classes = self.classes or source.target
+            labels = np.array(source.target, object)[labels.argmax(axis=1)]
         y, self.strata[self.usable] = read(labels[self.usable])
         self.y = np.zeros((size, *y.shape[1:]), y.dtype)
         self.y[self.usable] = y
+        if self.task == "classification" and y.ndim == 1:
+            self._compare_parts(name, source.parts[self.usable], y)
+
+    def _compare_parts(self, name: str, parts: Array, y: Array) -> None:
+        """Report the classes of a given test or validation part that no model can learn."""
+        trained = np.unique(y[parts == 0])
+        for at, part in enumerate(PARTS):
+            own = np.unique(y[parts == at])
+            if not len(trained) or not len(new := np.setdiff1d(own, trained)):
+                continue
+            found = f"the part {part!r} of {name} has the classes {some(self.classes[at] for at in new)}"
+            if len(new) == len(own) and len(trained) > 1 and not self._given:
+                raise ValueError(
+                    f"{found}, and the part 'train' only {some(self.classes[at] for at in trained)}; use the "
+                    "same names in both, or name only the data for training"
+                )
+            self.warnings.append(f"{found}, which the part 'train' lacks")
 
     def _leave_out(self, lacking: Array) -> None:
         self.usable &= ~lacking
@@ -88,8 +110,12 @@ class Targets:
             lists = [re.split(" ?[|;] ?", name) for name in names - set(self.classes)]
             if any(count > 1 for count in Counter(each for own in lists for each in own).values()):
                 return "multilabel"
-            if any("," in name and set(re.split(", ?", name)) <= names for name in names):
+            if not self.classes and _are_lists(names):
                 return "multilabel"
+            if listing := next(
+                (name for name in sorted(names) if {name} != set(name.split()) <= names), None
+            ):
+                self.notes.append(f"{listing!r} is one class; if it is a list, write 'task: multilabel'")
             if len(names) > max(20, len(labels) / 2) and not self.classes:
                 raise ValueError(
                     f"{self._where} has {len(names):,} values in {len(labels):,} {self._noun}, which "
@@ -110,7 +136,7 @@ class Targets:
         return task
 
     def _classes(self, labels: Array) -> tuple[Array, Array]:
-        if labels.ndim == 2 and np.isin(labels, (0, 1)).all() and (labels.sum(axis=1) == 1).all():
+        if _is_one_hot(labels):
             labels = labels.argmax(axis=1)
         values = np.array(sorted(set(labels.flat)), object) if labels.dtype == object else np.unique(labels)
         codes = np.searchsorted(values, labels)
@@ -124,6 +150,10 @@ class Targets:
             by_number = {str(at): each for at, each in enumerate(self.classes)}
             names = [by_number.get(name, name) for name in names]
         y = self._numbers_of(names)[codes]
+        if "NA" in names and not self._given:
+            self.warnings.append(
+                f"{self._where} has the class 'NA'; if it marks a gap, write 'missing: [NA]'"
+            )
         if len(self.classes) == 1:
             self.warnings.append(f"{self._where} has only the class {names[0]!r}, so every model is right")
         elif labels.dtype != object and not self._given and not np.array_equal(y, labels):
@@ -161,6 +191,7 @@ class Targets:
         else:
             cells = set(labels) - {None}
             sign = next((sign for sign in "|;," if any(sign in cell for cell in cells)), None)
+            sign = "," if all(map(_LIST.fullmatch, cells)) else sign
             lists = {cell: {each.strip(" []'\"") for each in cell.split(sign)} - {""} for cell in cells}
             names = sorted(set().union(*lists.values()))
             numbers = dict(zip(names, self._numbers_of(names), strict=True))
@@ -168,6 +199,19 @@ class Targets:
             for row, cell in zip(y, labels, strict=True):
                 row[[numbers[name] for name in lists.get(cell, ())]] = 1
         return y, (y / (y.sum(axis=0) + 1)).argmax(axis=1)  # the rarest label of each sample
+
+
+def _are_lists(names: set[str]) -> bool:
+    """Tell whether names are lists, as `['sea', 'sun']` and `sea, sun` are. `car, used` is a class."""
+    if all(map(_LIST.fullmatch, names)):
+        return True
+    lists = [re.split(", ?", name) for name in names if "," in name]
+    first, later = {own[0] for own in lists}, {each for own in lists for each in own[1:]}
+    return any(set(own) <= names for own in lists) or any(not each.isdecimal() for each in first & later)
+
+
+def _is_one_hot(labels: Array) -> bool:
+    return bool(labels.ndim == 2 and np.isin(labels, (0, 1)).all() and (labels.sum(axis=1) == 1).all())
 
 
 def _present(labels: Array) -> Array:

@@ -39,6 +39,9 @@ def save(root: Path, folders: str, pixels: Any = GREY, suffix: str = "png") -> P
         ("train/* test/cat/old", [18, 2, 10], []),
         ("*/train */test", [18, 2, 20], []),
         ("seg_train/seg_train/* seg_test/seg_test/* seg_pred/seg_pred", [18, 2, 20], []),
+        ("train/* unlabeled", [14, 2, 4], []),
+        ("train/Cat train/Dog test/*", [18, 2, 20], []),
+        ("train/north/* train/south/* test/*", [36, 4, 20], ["north", "south"]),
         ("cat/siamese dog/poodle", [14, 2, 4], []),
         ("north/* south/cat", [21, 3, 6], ["north", "south"]),
         ("a/train/* a/test/* b/train/* b/test/*", [36, 4, 40], ["a", "b"]),
@@ -55,6 +58,62 @@ def test_folders_are_classes_parts_and_clients(
 @pytest.mark.parametrize("folders", ["bus car train", "invalid valid", "control test"])
 def test_a_class_may_have_the_name_of_a_part(tmp_path: Path, folders: str) -> None:
     assert read(save(tmp_path, folders)).schema.classes == folders.split()
+
+
+@pytest.mark.parametrize(
+    ("folders", "message"),
+    [
+        ("* photos/*", "the folder 'photos' in .* has the classes cat, dog once more"),
+        ("train/*s test/*", "'test' of .* has the classes cat, dog, and the part 'train' only cats, dogs"),
+        ("train/* test/unknown", "'test' of .* has the classes unknown"),
+    ],
+)
+def test_folders_that_cannot_be_classes_are_refused(tmp_path: Path, folders: str, message: str) -> None:
+    with pytest.raises(ValueError, match=message):
+        read(save(tmp_path, folders))
+
+
+@pytest.mark.parametrize(
+    ("folders", "table", "message"),
+    [
+        ("train/* test/* test/fox", None, "has the classes fox, which the part 'train' lacks"),
+        ("north/cat south/dog", None, "north, south are classes; if they are clients, write 'by: folder'"),
+        ("part1 part2", "file,label\npart1/0.png,a\n", "labels.csv is not used"),
+        ("all", "id,age,label\n0,30,a\n1,40,b\n", "the images beside the table are not used"),
+    ],
+)
+def test_a_doubtful_arrangement_is_reported(tmp_path: Path, folders: str, table: Any, message: str) -> None:
+    if table:
+        (tmp_path / "labels.csv").write_text(table)
+    assert message in str(read(save(tmp_path, folders)).describe())
+
+
+def test_a_table_finds_its_images_in_the_folder_of_its_name(tmp_path: Path) -> None:
+    (save(tmp_path, "train test") / "train.csv").write_text("id,label\n0,a\n1,b\n")
+    (tmp_path / "sample_submission.csv").write_text("id,label\n0,a\n1,a\n")
+    data = read(tmp_path, files="id")
+    assert (data.source.files, data.clients) == ([tmp_path / "train/0.png", tmp_path / "train/1.png"], [])
+
+
+def test_parquet_files_of_hugging_face_contain_images(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from datasets import ClassLabel, Dataset, config
+
+    monkeypatch.setattr(config, "HF_DATASETS_CACHE", tmp_path / ".cache")
+    part = Dataset.from_dict({"image": [Image.fromarray(GREY)] * 2, "label": [0, 1]})
+    for name in ("train-00000-of-00002", "train-00001-of-00002", "test-00000-of-00001"):
+        part.cast_column("label", ClassLabel(names=["well", "ill"])).to_parquet(tmp_path / f"{name}.parquet")
+    data = read(tmp_path, size=4, validation=0)
+    assert (data.schema.classes, [data.size(part) for part in PARTS]) == (["well", "ill"], [4, 0, 2])
+    np.testing.assert_allclose(data.arrays()[0][0], [SHADES] * 3, atol=1e-6)
+
+
+def test_arrays_may_have_the_names_of_medmnist(tmp_path: Path) -> None:
+    x, y = np.stack([GREY] * 2), np.array([[0], [1]])
+    np.savez(tmp_path / "m.npz", train_images=x, train_labels=y, val_images=x[:1], val_labels=y[:1])
+    data = read(tmp_path / "m.npz", test=0)
+    assert [data.arrays(part)[1].tolist() for part in PARTS[:2]] == [[0, 1], [0]]
 
 
 def test_classes_may_be_numbers_and_decide_the_level(tmp_path: Path) -> None:

@@ -59,12 +59,19 @@ SPELLINGS = {
     "padded-title.csv": "Sales;;;\n;;;\n" + GERMAN,
     "units.csv": PLAIN.replace("price\n", "price\n,m²,,EUR\n"),
     "totals.csv": PLAIN + "Total,120.5,,5500.5\n",
+    "footer.csv": PLAIN + "Total,120.5,,5500.5\nAverage,60,,1833\n\nSource: land registry\n",
+    "dos.csv": PLAIN + "\x1a",
     "header-twice.csv": PLAIN.replace("Paris", "city,area,sold,price\nParis"),
     "spaces.csv": PLAIN.replace(",", " , ").replace("Paris", '"Paris"'),
     "thousands.csv": PLAIN.replace("1200", '"$1,200"').replace(",,", ",#N/A,"),
     "packed.csv.gz": gzip.compress(PLAIN.encode()),
     "lines.jsonl": "\n\n".join(map(json.dumps, ROWS)),
     "list.json": json.dumps(ROWS, indent=1),
+    "columns.json": json.dumps(VALUES),
+    "pandas.json": json.dumps({name: dict(enumerate(values)) for name, values in VALUES.items()}),
+    "index.json": json.dumps(dict(enumerate(ROWS)), indent=1),
+    "split.json": json.dumps({"columns": list(VALUES), "data": [list(row.values()) for row in ROWS]}),
+    "wrapped.json": json.dumps({"version": 1, "rows": ROWS}, indent=1),
 }
 
 
@@ -109,6 +116,11 @@ def test_other_formats_and_objects_have_the_same_values() -> None:
         (["cat", "ｃａｔ", "cat.", "cat"], {}, ["cat"] * 4),
         (["01", "1"], {"types": {"a": "category"}}, ["01", "1"]),
         (["1", "3+", "2", "3+"], {}, ["1", "3+", "2", "3+"]),
+        (["x"] * 100 + [r'"say \"no\" in C:\new"'], {}, ["x"] * 100 + [r'say "no" in C:\new']),
+        ([r'"C:\new\"', "x"], {}, ["C:\\new\\", "x"]),
+        (["owner's", "owner’s", "owner's"], {}, ["owner's"] * 3),
+        (["3", "ʤ"], {}, ["3", "ʤ"]),
+        (["5%", "0", "7%"], {}, [0.05, 0, 0.07]),
         (['"say ""no"" ; go"', "x"], {}, ['say "no" ; go', "x"]),
     ],
 )
@@ -129,6 +141,8 @@ def test_cells_have_the_value_that_a_reader_sees(cells: list[str], options: Any,
         ("land,2019,2020\nx,3,4\ny,5,9\n", ["land", "2019", "2020"], 2),
         (",a,a\n0,3,4\n1,5,9\n", ["unnamed 1", "a", "a 3"], 2),
         ("a,b\nx,\ny,2\nz,3\n", ["a", "b"], 3),
+        ('"a" "b"\n"1" 5.1 "x"\n"2" 4.9 "y"\n"3" 4.9 "x"\n', ["unnamed 1", "a", "b"], 3),
+        ("a,b\n1,mean\n2,max\n3,mean\n", ["a", "b"], 3),
         ("a,b\nx,y\nu,v\n", ["a", "b"], 2),
     ],
 )
@@ -150,11 +164,15 @@ def test_the_header_is_told_from_the_rows(content: str, names: list[str], rows: 
         ),
         ("a,b\nca. 3,x\n1,y\n2,z\n4,u\n", {}, "line 2 of .*t.csv has 'ca. 3'"),
         ("a,b\n" + "".join(f"{i} kg,1\n" for i in range(12)) + "5 g,0", {}, "column 'a' .* units g, kg"),
+        ("a,b\n5%,1\n7,0\n", {}, "column 'a' .* units %, none"),
+        ("a,b\n" + "".join(f"{i}.5,1\n{i},0\n<0.{i % 8},0\n" for i in range(30)), {}, "line 4 .* '<0.0'"),
+        ("a,b\n" + "".join(f"{i},1\nunknown,0\nunknown,1\n" for i in range(30)), {}, "line 3 .* 'missing'"),
         ("a,b\n1,1\n2,5,0\n3,1\n4,0\n5,1\n", {}, "line 3 of .*t.csv has 3 cells"),
         ('a,b\nx,1\n"y,0\nz,1\n', {}, "line 3 of .*t.csv has a wrong quote"),
         ("", {}, "t.csv is empty"),
         ("a,b\n", {}, "t.csv has no rows"),
         (b"PK\3\4abc", {}, "t.csv is not a text file"),
+        (gzip.compress(b"a,b"), {}, "t.csv is not a text file"),
         (PLAIN, {"target": "prize"}, "no column 'prize', which 'target' names; did you mean 'price'"),
         (PLAIN, {"target": "city", "task": "regression"}, "needs numbers in the column 'city' of t.csv"),
         ("a,b\n" + "".join(f"{i},n{i}\n" for i in range(30)), {}, "column 'b' .* too many classes"),
@@ -210,6 +228,7 @@ def test_several_labels_are_lists_or_columns() -> None:
     expected = [[1, 1], [0, 1], [0, 0]]
     for source, target in (
         (save("a,y\n1,sea|sun\n2,sun\n3,\n"), "y"),
+        (save("a,y\n1,\"['sea', 'sun']\"\n2,['sun']\n3,[]\n", "python.csv"), "y"),
         ({"a": [1, 2, 3], "y": [["sun", "sea"], ["sun"], []]}, "y"),
         ({"a": [1, 2, 3], "sea": ["Yes", "no", "no"], "sun": [1, 1, 0]}, ["sea", "sun"]),
     ):
@@ -219,6 +238,60 @@ def test_several_labels_are_lists_or_columns() -> None:
 
 def test_a_semicolon_in_the_name_of_a_class_is_not_a_list() -> None:
     assert read({"a": [1, 2], "y": ["R&amp;D", "sales"]}).schema.task == "classification"
+
+
+def test_commas_and_spaces_in_labels_may_be_lists() -> None:
+    def labelled(*labels: str) -> Any:
+        return read({"a": range(len(labels)), "y": list(labels)})
+
+    assert labelled("a,b", "b,c").schema.classes == ["a", "b", "c"]
+    assert labelled("car, used", "car, new").schema.classes == ["car, new", "car, used"]
+    assert "'sea sun' is one class" in labelled("sea sun", "sea", "sun").targets.notes[0]
+    assert "'missing: [NA]'" in labelled("cat", "dog", "NA").warnings[0]
+
+
+def test_a_column_for_each_class_names_it() -> None:
+    data = read({"a": [1, 2], "v2": [0, 1], "v1": [1, 0]}, target=["v2", "v1"], task="classification")
+    assert (data.schema.classes, data.arrays("all")[1].tolist()) == (["v2", "v1"], [1, 0])
+
+
+def test_the_target_is_the_column_that_the_test_file_lacks() -> None:
+    save("survived,age\n0,20.5\n1,30\n", "s/train.csv")
+    save("age\n40\n", "s/test.csv")
+    assert read("s").schema.target == ["survived"]
+
+
+@pytest.mark.extra
+def test_labels_do_not_replace_a_column_of_their_name() -> None:
+    import pandas as pd
+
+    x, y = read((pd.DataFrame({"target": [5.0, 6.0]}), [0, 1]), normalize=False).arrays("all")
+    assert (x.tolist(), y.tolist()) == ([[5], [6]], [0, 1])
+
+
+@pytest.mark.extra
+def test_the_types_of_parquet_are_numbers() -> None:
+    import pyarrow as pa
+    import pyarrow.parquet as pq
+
+    given = {
+        "wait": pa.array([1500, None], pa.duration("ms")),
+        "vector": [None, [3, None]],
+        "matrix": [[[1], [2]], [[3], [4]]],
+        "deep": [{"a": {"b": 7}}, {"a": {"b": 9}}],
+        "blob": [b"\xff", b"\xfe"],
+        "label": ["ill / old", "well"],
+    }
+    pq.write_to_dataset(pa.table(given), "s", partition_cols=["label"])
+    data = read("s", by=False, normalize=False, **WHOLE)
+    assert data.schema.classes == given["label"]
+    assert data.arrays()[0].tolist() == [[1.5, 0, 0, 1, 2, 7], [1.5, 3, 0, 3, 4, 9]]
+
+
+def test_a_text_may_be_long_and_have_categories_beside_it() -> None:
+    texts = [f"text {at} " + "word " * 4000 * at + "end" for at in range(9)]
+    save("text,source,label\n" + "".join(f"{text},web,{at % 2}\n" for at, text in enumerate(texts)))
+    assert read("t.csv").arrays("all")[0].tolist() == texts
 
 
 def test_texts_stay_strings() -> None:

@@ -8,8 +8,8 @@ import gzip
 import io
 import re
 import zlib
-from collections import Counter
-from collections.abc import Generator, Iterator, Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import islice
 from pathlib import Path
@@ -28,6 +28,13 @@ _MARKS = {
     codecs.BOM_UTF16_BE: "utf-16",
     codecs.BOM_UTF8: "utf-8",
 }
+#: the beginnings of zip, xls, Parquet, Arrow, PNG and HDF5, JPEG, npy, gzip, bzip2, xz, zstd, SQLite and PDF
+_BINARY = re.compile(
+    rb"PK\x03\x04|\xd0\xcf\x11\xe0|PAR1\x15|ARROW1\0|\x89|\xff\xd8|\x93N|\x1f\x8b|BZh\d1AY|\xfd7z"
+    rb"|\(\xb5/\xfd|SQLite format|%PDF-"
+)
+#: the characters of a cell; the default of `csv` is too low for long texts
+_LONGEST_CELL = 1 << 24
 #: in Western text, other bytes than ASCII stand alone or in pairs, and no symbol is inside a word
 _NOT_WESTERN = re.compile(
     rb"[\x80-\xff]{4}|[\x81\x8d\x8f\x90\x9d]|[\xc0-\xff]{3}|[a-z][\xb3\xb9\xbf\x9f][a-z]"
@@ -51,7 +58,7 @@ class TextFile:
         try:
             with self._open() as file, io.TextIOWrapper(file, self.encoding, newline="") as text:
                 for line in text:
-                    yield line.lstrip("\ufeff").replace("\0", "")
+                    yield line.lstrip("\ufeff").replace("\0", "").removesuffix("\x1a")  # DOS ends files so
         except (UnicodeError, LookupError) as error:
             raise ValueError(f"{self.path} cannot be read as {self.encoding}; set 'encoding'") from error
 
@@ -69,9 +76,7 @@ class TextFile:
             for mark, encoding in _MARKS.items():
                 if block.startswith(mark):
                     return encoding
-            if block.startswith(
-                (b"PK\3\4", b"\xd0\xcf\x11\xe0", b"PAR1\x15", b"\x89", b"\xff\xd8", b"\x93N")
-            ):
+            if _BINARY.match(block):
                 raise ValueError(f"{self.path} is not a text file; unpack it, or save it as CSV or .xlsx")
             if 4 * block.count(0) > len(block):
                 return "utf-16-le" if block[1::2].count(0) > block[::2].count(0) else "utf-16-be"
@@ -100,18 +105,19 @@ def read_delimited(path: Path, options: ReadOptions) -> Grid:
     delimiter = "\t" if delimiter in ("tab", "\\t") else delimiter
     if len(delimiter) != 1:
         raise ValueError(f"'delimiter' is {delimiter!r}; write one character, or 'tab'")
-    escaped = any(re.search(r'\\"\w', line) for line in top)
+    csv.field_size_limit(max(csv.field_size_limit(), _LONGEST_CELL))
     with closing(file.lines()) as lines:
         literal = delimiter == "\t" and any(map(_QUOTATION.search, lines))
+    escaped = not literal and _has_escapes(file, delimiter)
 
     def rows() -> Rows:
-        with closing(file.lines()) as lines:
+        with closing(file.lines()) as written:
+            lines = map(_with_doubled_quotes, written) if escaped else written
             # a space may follow a closing quote
             spaces = re.compile(rf'(?<=[^"]") +(?={re.escape(delimiter)}|[\r\n]*$)')
             reader = csv.reader(
-                (spaces.sub("", line) if '" ' in line else line for line in lines),
+                (spaces.sub("", line) if '" ' in line and delimiter != " " else line for line in lines),
                 delimiter=delimiter,
-                escapechar="\\" if escaped else None,
                 skipinitialspace=True,
                 quoting=csv.QUOTE_NONE if literal else csv.QUOTE_MINIMAL,
                 strict=True,
@@ -126,14 +132,34 @@ def read_delimited(path: Path, options: ReadOptions) -> Grid:
                     line = reader.line_num + 1
             except csv.Error as error:
                 raise ValueError(
-                    f"line {line} of {path} has a wrong quote or a cell that is too long ({error}); put the "
-                    'cell in quotes, and write "" for a quote inside it'
+                    f"line {line} of {path} has a wrong quote ({error}); put the cell in quotes, and write "
+                    '"" for a quote inside it'
                 ) from error
 
     grid = grid_of_rows(str(path), rows, options)
     grid.delimiter = delimiter
     grid.notes += file.notes
     return grid
+
+
+def _has_escapes(file: TextFile, delimiter: str) -> bool:
+    """Tell whether a backslash keeps a quote inside its cell, as MySQL writes it, and is not a character."""
+
+    def parses(change: Callable[[str], str]) -> bool:
+        with closing(file.lines()) as lines:
+            try:
+                deque(csv.reader(map(change, lines), delimiter=delimiter, strict=True), maxlen=0)
+            except csv.Error:
+                return False
+        return True
+
+    with closing(file.lines()) as lines:
+        occurs = any('\\"' in line for line in lines)
+    return occurs and not parses(str) and parses(_with_doubled_quotes)
+
+
+def _with_doubled_quotes(line: str) -> str:
+    return re.sub(r'\\(["\\])', lambda found: '""' if found[1] == '"' else found[1], line)
 
 
 def _find_delimiter(lines: Sequence[str]) -> str:
@@ -150,5 +176,5 @@ def _find_delimiter(lines: Sequence[str]) -> str:
     best = max("\t;,|", key=fit)
     if fit(best):
         return best
-    words = " ".join(lines[-5:]).split()
+    words = " ".join(lines[-5:]).replace('"', "").split()
     return " " if fit(" ") and 2 * sum(map(is_value, words)) >= len(words) else ","

@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-import json
+import re
 import zipfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing
-from itertools import islice
+from contextlib import closing, contextmanager
+from itertools import islice, takewhile
 from pathlib import Path
 from typing import Any
+from urllib.parse import unquote
 
 import numpy as np
 
 from roleml.library.data.options import ReadOptions
-from roleml.library.data.sources import extra, name_of, some
+from roleml.library.data.sources import Array, extra, name_of, some
 from roleml.library.data.tables.delimited import TextFile, read_delimited
 from roleml.library.data.tables.grid import Chunk, Grid, Rows, chunk_rows, grid_of_rows, unique_names
+from roleml.library.data.tables.records import Records, flat, json_records
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["FORMATS", "as_cell", "grid_of", "is_frame", "suffix_of"]
-
-Records = Iterator[tuple[int, Mapping[str, Any]]]
+__all__ = ["FORMATS", "as_cell", "columns_of", "grid_of", "has_images", "is_frame", "suffix_of"]
 
 
 def suffix_of(path: Path) -> str:
@@ -31,6 +31,20 @@ def suffix_of(path: Path) -> str:
 def is_frame(value: Any) -> bool:
     """Tell whether an object is a table with named columns."""
     return isinstance(value, Mapping) or hasattr(value, "column_names") or hasattr(value, "columns")
+
+
+def columns_of(frame: Any) -> list[Any]:
+    """Return the names of the columns of a table."""
+    return list(
+        frame if isinstance(frame, Mapping) else getattr(frame, "column_names", None) or frame.columns
+    )
+
+
+def has_images(path: Path) -> bool:
+    """Tell whether a Parquet file has a column of images, as Hugging Face marks it."""
+    with _reading_parquet(path) as file:
+        described = (file.schema_arrow.metadata or {}).get(b"huggingface", b"")
+    return bool(re.search(rb'"_type": ?"Image"', described))
 
 
 def grid_of(table: Any, options: ReadOptions) -> Grid:
@@ -51,7 +65,10 @@ def as_cell(value: Any) -> str:
     if isinstance(value, list | tuple | set | np.ndarray):
         return "|".join(map(name_of, value)) + "|"
     if isinstance(value, bytes):
-        value = value.decode(errors="replace")
+        try:
+            value = value.decode()
+        except UnicodeDecodeError:  # binary data are not a text or a category
+            return ""
     return "" if value is None else name_of(value).strip()
 
 
@@ -61,14 +78,31 @@ def _cells(values: Any) -> Any:
         values = np.asarray(values)
         if values.dtype.kind in "fiu":
             return values
-    if isinstance(values[0], list | np.ndarray):
-        try:
-            vectors = np.array(list(values))
-        except ValueError:  # lists of different lengths
-            return list(map(as_cell, values))
-        if vectors.dtype.kind in "fiu" and vectors.size:
-            return vectors
-    return list(map(as_cell, values))
+        if values.dtype.kind == "m":  # durations
+            return values / np.timedelta64(1, "s")
+    vectors = _vectors(values)
+    return list(map(as_cell, values)) if vectors is None else vectors
+
+
+def _vectors(values: Any) -> Array | None:
+    """Return lists of numbers that have one shape as an array, with NaN for a missing list or number."""
+
+    def plain(value: Any) -> Any:
+        is_nested = isinstance(value, list) or (isinstance(value, np.ndarray) and value.dtype == object)
+        return list(map(plain, value)) if is_nested else np.nan if value is None else value
+
+    present = [value is not None for value in values]
+    if not any(present) or not isinstance(values[present.index(True)], list | np.ndarray):
+        return None
+    try:
+        vectors = np.array([plain(value) for value in values if value is not None])
+    except ValueError:  # lists of different lengths
+        return None
+    if vectors.dtype.kind not in "fiu" or not vectors.size:
+        return None
+    found = np.full((len(values), *vectors.shape[1:]), np.nan)
+    found[present] = vectors
+    return found
 
 
 def _numbered(blocks: Iterable[Sequence[Any]]) -> Iterator[Chunk]:
@@ -81,7 +115,7 @@ def _numbered(blocks: Iterable[Sequence[Any]]) -> Iterator[Chunk]:
 
 def _frame(frame: Any) -> Grid:
     plain = isinstance(frame, Mapping)
-    names = list(frame if plain else getattr(frame, "column_names", None) or frame.columns)
+    names = columns_of(frame)
     sizes = {len(frame[name]) for name in names} if plain else {len(frame)}
     if len(sizes) != 1:
         raise ValueError(f"the columns {some(names)} have different lengths: {some(sorted(sizes))}")
@@ -105,48 +139,19 @@ def _frame(frame: Any) -> Grid:
 
 
 def _records(name: str, records: Callable[[], Records]) -> Grid:
-    names = list({key: None for _, record in records() for key in _flat(record)})
+    names = list({key: None for _, record in records() for key in flat(record)})
 
     def chunks() -> Iterator[Chunk]:
         reading = records()
-        while block := {line: _flat(record) for line, record in islice(reading, chunk_rows(len(names)))}:
+        while block := {line: flat(record) for line, record in islice(reading, chunk_rows(len(names)))}:
             yield list(block), [_cells([record.get(key) for record in block.values()]) for key in names]
 
     return Grid(name, unique_names(names), chunks)
 
 
-def _flat(record: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
-    found: dict[str, Any] = {}
-    for key, value in record.items():
-        found |= _flat(value, f"{prefix}{key}.") if isinstance(value, dict) else {f"{prefix}{key}": value}
-    return found
-
-
 def _json(path: Path, options: ReadOptions) -> Grid:
     file = TextFile(path, options.encoding)
-
-    def parsed(text: str, line: int) -> Any:
-        try:
-            return json.loads(text.rstrip())
-        except json.JSONDecodeError as error:
-            raise ValueError(
-                f"line {line + error.lineno - 1} of {path} is not JSON ({error.msg}); write an object on "
-                "each line, or a list of objects"
-            ) from error
-
-    def records() -> Records:
-        with closing(file.lines()) as lines:
-            for number, text in enumerate(lines, 1):
-                if not text.strip() or text.startswith("```"):
-                    continue
-                is_list = text.lstrip().startswith("[")
-                found = parsed(text + "".join(lines), number) if is_list else [parsed(text, number)]
-                for line, record in enumerate(found, number):
-                    if not isinstance(record, dict):
-                        raise ValueError(f"row {line} of {path} is not a JSON object")  # noqa: TRY004
-                    yield line, record
-
-    grid = _records(str(path), records)
+    grid = _records(str(path), lambda: json_records(file))
     grid.notes += file.notes
     return grid
 
@@ -166,24 +171,36 @@ def _texts(path: Path, options: ReadOptions) -> Grid:
     return _records(str(path), records)
 
 
-def _parquet(path: Path, _: ReadOptions) -> Grid:
+@contextmanager
+def _reading_parquet(path: Path) -> Iterator[Any]:
     arrow, parquet = extra("pyarrow", "tables", path), extra("pyarrow.parquet", "tables", path)
+    try:
+        with parquet.ParquetFile(path) as file:
+            yield file
+    except (arrow.ArrowException, OSError) as error:
+        raise ValueError(f"{path} cannot be read as Parquet: {error}") from error
+
+
+def _parquet(path: Path, _: ReadOptions) -> Grid:
+    arrow = extra("pyarrow", "tables", path)
+
+    def flattened(table: Any) -> Any:
+        return flattened(table.flatten()) if any(map(arrow.types.is_struct, table.schema.types)) else table
 
     def blocks() -> Iterator[Any]:
-        """Yield the names of the columns, and then the rows in blocks."""
-        try:
-            with parquet.ParquetFile(path) as file:
-                names = file.schema_arrow.empty_table().flatten().column_names
-                yield names
-                for batch in file.iter_batches(chunk_rows(len(names)), use_threads=False):
-                    columns = arrow.Table.from_batches([batch]).flatten().columns
-                    yield [
-                        each.to_pylist() if arrow.types.is_dictionary(each.type) else each for each in columns
-                    ]
-        except (arrow.ArrowException, OSError) as error:
-            raise ValueError(f"{path} cannot be read as Parquet: {error}") from error
+        with _reading_parquet(path) as file:
+            for batch in file.iter_batches(chunk_rows(len(names)), use_threads=False):
+                columns = flattened(arrow.Table.from_batches([batch])).columns
+                own = [each.to_pylist() if arrow.types.is_dictionary(each.type) else each for each in columns]
+                yield own + [[cell] * len(batch) for cell in partition.values()]
 
-    return Grid(str(path), unique_names(next(blocks())), lambda: _numbered(islice(blocks(), 1, None)))
+    with _reading_parquet(path) as file:
+        names = flattened(file.schema_arrow.empty_table()).column_names
+    # a partitioned table has some columns only in the names of its folders, such as site=north
+    folders = takewhile(lambda folder: "=" in folder.name, path.parents)
+    pairs = (unquote(each.name).removesuffix("__HIVE_DEFAULT_PARTITION__").split("=", 1) for each in folders)
+    partition = {name: cell for name, cell in pairs if name not in names}
+    return Grid(str(path), unique_names([*names, *partition]), lambda: _numbered(blocks()))
 
 
 def _workbook(path: Path, options: ReadOptions) -> Grid:

@@ -22,7 +22,9 @@ Rows = Generator[Row, None, None]
 #: the numbers of some lines, and their cells by column: strings, or an array of numbers
 Chunk = tuple[Sequence[int], Sequence[Any]]
 
-_TOTAL = re.compile(r"(grand )?(totals?|totale|totaal|sum|summe|gesamt|合计|合計|итого):?", re.IGNORECASE)
+_TOTAL = re.compile(
+    r"(?i:(grand |sub-?)?(totals?|totale|totaal|sum|summe|gesamt|mittelwert|合计|合計|итого)|average|mean):?"
+)
 
 
 @dataclass
@@ -72,6 +74,8 @@ def grid_of_rows(name: str, rows: Callable[[], Rows], options: ReadOptions) -> G
     if header is None and options.header:
         raise ValueError(f"'header' is {options.header}, but that line of {name} is empty")
     cells = [str(number + 1) for number in range(len(top[begin][1]))] if header is None else top[header][1]
+    if shifted := header is not None and _lacks_first_name(cells, top[begin:]):
+        cells = ["", *cells]
 
     def chunks() -> Iterator[Chunk]:
         with closing(rows()) as reading:
@@ -80,6 +84,8 @@ def grid_of_rows(name: str, rows: Callable[[], Rows], options: ReadOptions) -> G
                 yield [line for line, _ in block], list(zip(*(row for _, row in block), strict=True))
 
     grid = Grid(name, unique_names(cells), chunks)
+    if shifted:
+        grid.note("the header is one cell shorter than the rows, so their first cell is read as their name")
     if header is None and options.header is None:
         grid.note("there is no header, so the columns are named 1, 2 and so on; else set 'header'")
     if begin > (header is not None) and options.header is None and begin < len(top):
@@ -152,10 +158,18 @@ def _stands_out(row: dict[int, str], typed: set[int], following: Sequence[dict[i
     return bool(words) and new and len(numbers) > 1 and numbers == sorted(set(numbers))
 
 
+def _lacks_first_name(header: list[str], rows: Sequence[Row]) -> bool:
+    """Tell whether each row begins with its own name, for which R writes no cell in the header."""
+    longer = all(len(cells) == len(header) + 1 for _, cells in rows) and any(cells[-1] for _, cells in rows)
+    return longer and len({cells[0] for _, cells in rows}) == len(rows) > 2
+
+
 def _body(rows: Iterable[Row], header: list[str] | None, grid: Grid) -> Iterator[Row]:
-    """Yield the rows with equally many cells, without repeated headers and a last row of totals."""
-    width, short, totals = len(grid.names), False, 0
-    last: Row | None = None
+    """Yield the rows with equally many cells, without repeated headers, and totals and remarks at the end."""
+    width, short, previous = len(grid.names), False, 0
+    totals = Counter[str]()
+    #: the latest rows, as long as they may be the end
+    end: list[Row] = []
     for line, cells in rows:
         if any(cells[width:]):
             raise ValueError(
@@ -164,18 +178,22 @@ def _body(rows: Iterable[Row], header: list[str] | None, grid: Grid) -> Iterator
             )
         if cells == header or (len(cells) < width and cells[0].startswith("#")):
             continue
+        apart, previous = bool(end) or line > previous + 1 > 1, line
+        row = line, cells if len(cells) == width else (cells + [""] * width)[:width]
+        if total := next(filter(_TOTAL.fullmatch, cells[:3] + cells[-1:]), None):
+            totals[total] += 1
+        remark = apart and width > 1 and not any(cells[1:]) and " " in cells[0] and not is_value(cells[0])
+        if len(end) < 20 and (remark or (total and totals[total] == 1)):
+            end.append(row)
+            continue
         if len(cells) < width and not short:
             short = True
             grid.note(f"line {line} is the first with too few cells; its last columns count as missing")
-        if last is not None:
-            yield last
-        last = line, cells if len(cells) == width else (cells + [""] * width)[:width]
-        totals += _is_total(cells)
-    if last is not None and totals == 1 and _is_total(last[1]):
-        grid.note(f"line {last[0]} has totals, and is left out")
-    elif last is not None:
-        yield last
-
-
-def _is_total(cells: list[str]) -> bool:
-    return any(map(_TOTAL.fullmatch, cells[:3] + cells[-1:]))
+        yield from end
+        yield row
+        end.clear()
+    if end:
+        grid.note(f"the totals or remarks from line {end[0][0]} on are left out")
+    for total, count in totals.items():
+        if count > 1:
+            grid.note(f"{count:,} rows with {total!r} are read as samples; remove them if they are summaries")

@@ -19,7 +19,7 @@ from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["IMAGE_SUFFIXES", "TARGETS", "TableSource", "read_tables"]
 
-IMAGE_SUFFIXES = tuple(".jpg .jpeg .png .tif .tiff .bmp .gif .webp .pgm .ppm .jp2 .avif".split())
+IMAGE_SUFFIXES = tuple(".jpg .jpeg .jfif .png .tif .tiff .bmp .gif .webp .pgm .ppm .jp2 .avif".split())
 #: the usual names of a target
 TARGETS = ("target", "label", "labels", "class")
 _IDENTIFIER = re.compile(r"(?i:(.*[ _])?id|index|unnamed:? \d+|__index_level_\d+__)|.*[a-z]I[dD]")
@@ -129,6 +129,12 @@ def _read_structure(source: TableSource, by: list[str], splits: list[str]) -> No
 def _guess_target(source: TableSource, names: list[str], optional: bool) -> list[str]:
     usual = [name for key in TARGETS for name in names if key_of(name) == key]
     rest = [name for name in names if not _is_identifier(source.table, name)]
+    grids = zip(source.table.grids, np.cumsum([0, *source.table.sizes]), source.table.sizes, strict=False)
+    tests = [grid for grid, begin, size in grids if size and source.parts[begin] == PARTS.index("test")]
+    hidden = [name for name in rest if tests and all(name not in grid.names for grid in tests)]
+    if len(hidden) == 1 and not usual:
+        source.notes.append(f"the target is {hidden[0]!r}, which {tests[0].name} lacks; else set 'target'")
+        return hidden
     only_texts = all(source.table.columns[name].kind == "text" for name in rest)
     if usual or optional or only_texts:
         return usual[:1]
@@ -140,6 +146,12 @@ def _guess_inputs(source: TableSource, free: list[str]) -> list[str]:
     table, names = source.table, [name for name in free if name not in source.target]
     unnamed = [name for name in names if not _is_identifier(table, name)]
     inputs = [name for name in unnamed if table.columns[name].kind != "text"] or unnamed
+    texts = [name for name in unnamed if key_of(name) == "text" and table.columns[name].kind == "text"]
+    if texts and source.target and all(table.columns[name].kind == "category" for name in inputs):
+        source.notes.append(f"the only input is the column {texts[0]!r}; else set 'columns'")
+        return texts
+    if empty := [name for name, column in table.columns.items() if not column.filled]:
+        source.notes.append(f"not used, as empty or binary: {some(empty)}")
     if unused := [name for name in names if name not in inputs]:
         source.notes.append(
             f"not used, as texts or identifiers: {some(unused)}; else set 'columns' or 'text'"
@@ -181,7 +193,7 @@ def _labels(table: Table, target: list[str]) -> Array | None:
 def _images(source: TableSource, column: str, pieces: Sequence[Piece], options: ReadOptions) -> Source:
     from roleml.library.data.folders import named_images  # needs Pillow
 
-    folders = [piece.content.parent if isinstance(piece.content, Path) else Path.cwd() for piece in pieces]
-    of_rows = np.array(folders, object).repeat(source.table.sizes).tolist()
+    tables = [each.content if isinstance(each.content, Path) else Path.cwd() / "table" for each in pieces]
+    of_rows = np.array(tables, object).repeat(source.table.sizes).tolist()
     source.notes.append(f"the column {column!r} names the images; else list it in 'ignore'")
     return named_images(source, source.table.values(column).tolist(), of_rows, options)

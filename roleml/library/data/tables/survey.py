@@ -17,6 +17,8 @@ __all__ = ["Survey", "kind_of"]
 
 #: a column with more different words has texts
 MOST_CATEGORIES = 1000
+#: units that change the value, so 5% and 5 cannot stand in one column
+_FACTORS = {"%", "k", "K", "M", "Mio", "bn", "$k", "$K", "$M", "$bn"}
 _STYLES = {"number": (".", ","), "date": ("day-first", "month-first")}
 
 
@@ -32,7 +34,11 @@ class Survey:
         #: the first different words, and the first different cells of any kind
         self.words: set[str] = set()
         self.distinct: set[str] = set()
+        #: the first different numbers and dates that stand among words
+        self.values_among_words: set[str] = set()
         self.units: set[str] = set()
+        #: True if a number other than 0 has no unit
+        self.bare = False
         self.shapes: set[tuple[int, ...]] = set()
         #: the decimal signs and orders of dates that some cell needs
         self.styles: set[str] = set()
@@ -45,12 +51,14 @@ class Survey:
         if isinstance(cells, np.ndarray):
             self.counts["number" if cells.ndim == 1 else "vector"] += len(cells)
             self.shapes.add(cells.shape[1:])
+            self.bare = True
             return
         if len(self.distinct) <= 10:
             self.distinct.update(list(set(cells))[:11])
         plain = _floats(cells)
         if plain is not None:
             self.counts["number"] += int(np.isfinite(plain).sum())
+            self.bare |= bool(np.nan_to_num(plain).any())
             for cell in cells:
                 if "." in self.styles:
                     break
@@ -69,8 +77,11 @@ class Survey:
             if len(self.words) <= MOST_CATEGORIES:
                 self.words.add(cell)
             return "word"
+        if self.words and len(self.values_among_words) <= MOST_CATEGORIES:
+            self.values_among_words.add(cell)
         if unit and len(self.units) < 10:
             self.units.add(unit)
+        self.bare |= not unit and any(values.values())
         if len(values) == 1:
             self.styles.update(values)
         elif len(set(values.values())) > 1:
@@ -135,23 +146,27 @@ class Survey:
 def kind_of(surveys: Sequence[Survey]) -> str:
     """Return the kind of a column, from its cells in all files: number, date, vector, category or text.
 
-    A few words among many numbers are mistakes, which the second pass reports.
+    A few different words among many different numbers are mistakes, which the second pass reports.
 
     Raises:
         ValueError: the numbers have different units.
     """
     counts = sum((each.counts for each in surveys), Counter[str]())
-    words, distinct, units, shapes = (
+    words, distinct, among, units, shapes = (
         {value for each in surveys for value in getattr(each, name)}
-        for name in ("words", "distinct", "units", "shapes")
+        for name in ("words", "distinct", "values_among_words", "units", "shapes")
     )
     total, first = counts.total(), surveys[0]
     if counts["vector"]:
         return "vector" if counts["vector"] == total and len(shapes) == 1 else "text"
     kind = max(("number", "date"), key=counts.__getitem__)
-    if len(distinct) <= 10 and (len(units) > 1 or counts["word"] > len(words)):  # such as 0, 1, 2, 3+
+    mixed = counts["word"] > len(words) or 0 < counts[kind] <= 2 * counts["word"]
+    if len(distinct) <= 10 and (len(units) > 1 or mixed):  # such as 0, 1, 2, 3+
         return "category"
-    if counts[kind] >= (0.5 if len(words) <= 5 else 0.9) * total and len(units) < 10:
+    least = 0 if len(words) <= 5 and len(among) > 20 else 0.5 if len(words) <= 20 else 0.9
+    if counts[kind] >= least * total and len(units) < 10:
+        if units & _FACTORS and any(each.bare for each in surveys):
+            units.add("none")
         if len(units) > 1:
             raise ValueError(
                 f"the column {first.name!r} of {first.grid.name} has the units {some(sorted(units))}; use "
@@ -159,7 +174,7 @@ def kind_of(surveys: Sequence[Survey]) -> str:
             )
         return kind
     many = len(words) > min(MOST_CATEGORIES, max(20, counts["word"] / 2)) or len(words) == total > 7
-    return "text" if many or len(units) >= 10 else "category"
+    return "text" if many or len(units) >= 10 or len(among) > MOST_CATEGORIES else "category"
 
 
 def _floats(cells: Sequence[str]) -> Array | None:

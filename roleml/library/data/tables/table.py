@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import unicodedata
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -12,7 +11,7 @@ from typing import Any
 import numpy as np
 
 from roleml.library.data.options import ReadOptions
-from roleml.library.data.sources import Array, Store, key_of, tidy
+from roleml.library.data.sources import Array, Store, as_typed, key_of, tidy
 from roleml.library.data.tables.formats import as_cell
 from roleml.library.data.tables.grid import Grid
 from roleml.library.data.tables.survey import Survey, kind_of
@@ -138,7 +137,7 @@ class Table:
         for word in column.codes:
             usual = word in (word.lower(), word.upper(), word.title(), word.capitalize())
             key = word.lower() if usual and (len(word) > 2 or word.lower() == "no") else word
-            alike[unicodedata.normalize("NFKC", key).removesuffix(".")].append(word)
+            alike[as_typed(key).removesuffix(".")].append(word)
         meant: dict[str, str] = {}
         for key, words in alike.items():
             best = key if key in ("true", "false") else max(sorted(words), key=column.counts.__getitem__)
