@@ -73,6 +73,13 @@ def test_a_sweep_changes_the_options_of_trees() -> None:
     assert sorted(len(each["gradient_booster"]["model"]["trees"][0]["parents"]) for each in models) == [3, 7]
 
 
+@pytest.mark.slow
+def test_a_sweep_of_studies_names_their_pages(capsys: Any) -> None:
+    Path("study.yaml").write_text(f"statistics: {{data: {CLINICS}, columns: [age]}}")
+    assert main(["sweep", "study.yaml", "--set", "min_count=9", "-o", "out"]) == 0
+    assert "fewer than 9 rows" in Path(capsys.readouterr().out.strip()).read_text(encoding="utf-8")
+
+
 @pytest.mark.extra
 def test_an_estimator_of_xgboost_gives_its_options() -> None:
     from xgboost import XGBClassifier

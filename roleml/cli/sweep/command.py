@@ -106,6 +106,8 @@ def register(commands: Any) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Carry out the runs that are not complete, compare all, and return the exit code."""
     require_plots()
+    from roleml.runs.run import Run
+    from roleml.runs.statistics.result import Statistics
     from roleml.simulation.sweep.options import read_sweep
     from roleml.simulation.sweep.plan import columns_of
     from roleml.simulation.sweep.ranking import EarlyEnd, best_of, refuse_test_metric
@@ -131,7 +133,10 @@ def run(arguments: argparse.Namespace) -> int:
             return interruption.exit_code
     if any(each.done for each in runs):
         folders = [each.folder for each in runs if holds_run(each.folder)]  # the table names failed ones
-        if best := best_of(show(folders, arguments, columns_of(runs)), options.metric):
+        studies = (Statistics.of(Run.read(folder).result, folder) for folder in folders)
+        if pages := [str(each.page) for each in studies if each]:  # they have no metrics to compare
+            print(*pages, sep="\n")
+        elif best := best_of(show(folders, arguments, columns_of(runs)), options.metric):
             say(best)
     return 1 if failed else 0
 
