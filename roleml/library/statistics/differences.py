@@ -23,7 +23,7 @@ def differences(column: Mapping[str, Any], columns: int, noise: float, step: int
 
     The `distance` is the largest difference between a share of the client's rows and that of the others: of
     a category, of missing values, or of values below some number (Kolmogorov and Smirnov). Shares of values
-    are `rounded` to multiples of `step` rows, so that they do not reveal hidden counts.
+    are rounded to multiples of `step` rows, so that they do not reveal hidden counts.
     """
     total, clients = column["all"], column["clients"]
     if "counts" not in total or not clients:
@@ -31,18 +31,25 @@ def differences(column: Mapping[str, Any], columns: int, noise: float, step: int
     level = math.log(4 * columns * len(clients) / CHANCE)
     whole = _counts(total)
     values = {name: _counts(each) for name, each in clients.items() if "counts" in each}
-    missing = {name: np.array([each["missing"], each["count"]]) for name, each in clients.items() if each}
+    missing = {
+        name: np.array([each["missing"], each["count"]])
+        for name, each in clients.items()
+        if each and name not in column["lacking"]
+    }
+    # beside a client without the column, all others would seem to have few missing values
+    rows = (
+        sum(missing.values(), np.zeros(2, int)) if column["lacking"] else [total["missing"], total["count"]]
+    )
     ordered = column["kind"] != "category"
     found = {
         "values": _outliers(whole, values, ordered, level, noise, step),
-        "missing": _outliers(np.array([total["missing"], total["count"]]), missing, False, level, noise, 1),
+        "missing": _outliers(np.array(rows), missing, False, level, noise, 1),
     }
     return [
         {"client": name, "in": what, "bin": place, "share": own, "others": rest, "distance": abs(own - rest)}
-        | {"rounded": what == "values" and step > 1}
+        | {"exact": not noise and (what == "missing" or step == 1)}
         for what, outliers in found.items()
         for name, place, own, rest in outliers
-        if name not in column["lacking"]
     ]
 
 

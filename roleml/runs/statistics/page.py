@@ -47,7 +47,7 @@ def page(study: Mapping[str, Any]) -> str:
 <title>Statistics</title><style>{style}</style></head><body>
 <h1>Statistics</h1>
 <ul class="facts">{_each("li", (f"<b>{shown(value)}</b>{name}" for name, value in facts.items()))}</ul>
-<p class="faint">{escape(" ".join(notes(study)))} Hatched bars are hidden.</p>
+<p class="faint">{escape(" ".join(notes(study)))} Hatched bars are hidden, and have equal heights.</p>
 <h2>Who differs</h2><ul class="findings">{_each("li", found or [nothing])}</ul>
 {"".join(_section(place, *each) for place, each in enumerate(columns.items()))}
 </body></html>
@@ -94,7 +94,11 @@ def _bins(column: Column) -> list[int]:
 
 
 def _share(figures: Mapping[str, Any], at: int) -> float:
-    return float((figures["counts"][at] or 0) / figures["count"])
+    """Return the share of the values in a bin. Hidden bins get equal parts of the rest."""
+    counts, size = figures["counts"], figures["count"]
+    if counts[at] is None:
+        return float(max(size - sum(filter(None, counts)), 0) / counts.count(None) / size)
+    return float(counts[at] / size)
 
 
 def _axis(column: Column, bins: Sequence[int]) -> str:
@@ -117,7 +121,7 @@ def _bars(column: Column, figures: Mapping[str, Any], bins: Sequence[int], top: 
     for at in bins:
         count, share = figures["counts"][at], _share(figures, at)
         text = "hidden" if count is None else f"{count:,} rows, {share:.1%}"
-        bar = '<i class="hatched"></i>' if count is None else f'<i style="height:{share / top:.1%}"></i>'
+        bar = f'<i class="{"hatched" if count is None else ""}" style="height:{share / top:.1%}"></i>'
         number = shown(count) if column["kind"] == "category" else ""
         bars.append(f'<span title="{escape(names[at])}: {text}">{bar}{number}</span>')
     return f'<div class="bars">{"".join(bars)}</div>'

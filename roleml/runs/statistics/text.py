@@ -55,15 +55,15 @@ def findings(column: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     for client in column["lacking"]:
         yield client, "has no values"
     for each in column["differences"]:
+        about = "" if each["exact"] else "about "
         if each["in"] == "missing":
             share, others = (abs(each["bin"] - each[key]) for key in ("share", "others"))
-            yield each["client"], f"lacks {share:.0%} of the values, and the others {others:.0%}"
+            yield each["client"], f"lacks {about}{share:.0%} of the values, and the others {others:.0%}"
             continue
         if column["kind"] == "category":
             what = f"with {labels(column)[each['bin']]!r}"
         else:
             what = f"below {shown(column['edges'][each['bin'] + 1], column)}"
-        about = "about " if each["rounded"] else ""
         yield each["client"], f"has {about}{each['share']:.0%} {what}, and the others {each['others']:.0%}"
 
 
@@ -81,8 +81,8 @@ def notes(study: Mapping[str, Any]) -> Iterator[str]:
     if noise := study["noise"]:
         yield (
             f"All figures have noise (epsilon {noise['epsilon']:g}, delta {noise['delta']:g}). Counts are "
-            f"off by about {shown(noise['std'])}. Means are of values clipped to the histogram's range, and "
-            "quantiles are estimated from its bins."
+            f"off by about {max(round(noise['std']), 1):,}. Means are of values clipped to the histogram's "
+            "range, and quantiles are estimated from its bins."
         )
         numbers = {name: each for name, each in study["columns"].items() if each["kind"] != "category"}
         if lost := [name for name, column in numbers.items() if "edges" not in column]:

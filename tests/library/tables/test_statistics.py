@@ -95,6 +95,13 @@ def test_a_column_that_one_client_lacks_is_missing_there(clinics: Any, name: str
     assert column["differences"] == []
 
 
+@pytest.mark.parametrize("options", [{}, {"epsilon": 8}])
+def test_nobody_differs_because_a_silent_client_lacks_a_column(clinics: Any, options: Any) -> None:
+    tables = [{"age": np.arange(900.0)}] + [{"age": np.arange(900.0), "ward": ["a"] * 900}] * 2
+    ward = clinics(StatisticsServer(options), tables, share={0: []}).run()["columns"]["ward"]
+    assert (ward["lacking"], ward["differences"]) == (["c0"], [])
+
+
 def test_clients_that_read_a_column_differently_are_named(clinics: Any) -> None:
     with pytest.raises(HandlerError, match="'age' is a number at c0 and a category at c1; set 'types"):
         clinics(StatisticsServer(), [THREE[0], {**THREE[1], "age": THREE[1]["ward"]}]).run()
@@ -183,7 +190,7 @@ def test_hiding_spares_the_totals_and_the_large_groups_where_it_can() -> None:
 def test_a_finding_does_not_reveal_a_small_group(clinics: Any) -> None:
     tables = [{"sex": ["f"] * 48 + ["m"] * 2}, {"sex": ["f"] * 13 + ["m"] * 87}]
     [found] = clinics(StatisticsServer(), tables).run()["columns"]["sex"]["differences"]
-    assert (found["rounded"], {found["share"], found["others"]} in ({1, 0.15}, {0, 0.85})) == (True, True)
+    assert (found["exact"], {found["share"], found["others"]} in ({1, 0.15}, {0, 0.85})) == (False, True)
 
 
 def test_own_figures_and_extremes_need_consent(clinics: Any, monkeypatch: pytest.MonkeyPatch) -> None:
