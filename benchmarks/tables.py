@@ -10,6 +10,7 @@ import json
 import tempfile
 import time
 from collections.abc import Callable
+from functools import partial
 from importlib.metadata import distribution
 from typing import Any
 
@@ -21,6 +22,8 @@ from sklearn.datasets import load_breast_cancer
 from roleml import federated
 
 ROUNDS, DEPTH, FOLDS = 30, 4, 5
+#: In a small table, one row is a whole point, and other bins change several rows. It is divided so often.
+REPEATS = 10
 CLIENTS = {"clients": 10, "alpha": 0.5, "target": "target"}
 WAYS = {"histograms": {}, "bagging": {"algorithm": "bagging"}, "secure-sum": {"updates": "secure-sum"}}
 
@@ -75,22 +78,30 @@ def statistics(rows: pd.DataFrame) -> str:
 
 
 def trees(rows: pd.DataFrame, way: str) -> str:
-    """Test on a fifth of the rows. In a small table, one row is a whole point, so each fifth has its turn."""
-    folds, results = np.random.default_rng(0).permutation(len(rows)) % FOLDS, []
-    x, y = rows.drop(columns="target"), rows["target"]
+    """Test on a fifth of the rows. In a small table, each fifth has its turn, in several divisions."""
+    x, y, results = rows.drop(columns="target"), rows["target"], []
     kind, metric = (xgboost.XGBClassifier, "accuracy") if y.nunique() == 2 else (xgboost.XGBRegressor, "r2")
-    for fold in range(FOLDS if len(rows) < 1000 else 1):
-        test = folds == fold
+    folds = [np.random.default_rng(seed).permutation(len(rows)) % FOLDS for seed in range(REPEATS)]
+    tests = [each == fold for each in folds for fold in range(FOLDS)]
+    for test in tests if len(rows) < 1000 else tests[:1]:
         model = kind(n_estimators=ROUNDS, max_depth=DEPTH, enable_categorical=True, n_jobs=1)
-        run, *cost = measured(federated.train, model, rows[~test], test=0, validation=0, **WAYS[way])
+        train = partial(measured, federated.train, model, rows[~test], test=0, validation=0)
+        run, *cost = train(**WAYS[way])
+        if way == "secure-sum":
+            same = run.model.to_json() == train()[0].model.to_json()
+            return "{} trees, {:.1f} s, {:.1f} MB".format("the same" if same else "OTHER", *cost)
         (ours := kind()).load_model(bytearray(run.model.to_json()))
         began_s = time.process_time()
         model.fit(x[~test], y[~test])
         central_s = time.process_time() - began_s
         results.append([ours.score(x[test], y[test]), *cost, model.score(x[test], y[test]), central_s])
-    return "{} {:.2%}, {:.1f} s, {:.1f} MB; XGBoost {:.2%}, {:.2f} s".format(
+    text = "{} {:.2%}, {:.1f} s, {:.1f} MB; XGBoost {:.2%}, {:.2f} s".format(
         metric, *np.mean(results, axis=0)
     )
+    if len(results) > 1:
+        points = 100 * np.reshape([each[0] - each[3] for each in results], (REPEATS, FOLDS)).mean(axis=1)
+        text += f"; in single divisions {points.min():+.2f} to {points.max():+.2f} points"
+    return text
 
 
 def main() -> None:
