@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from roleml.runs.compare.comparison import Group
-from roleml.runs.compare.differences import MISSING, differences, relevant, without_seeds
+from roleml.runs.compare.comparison import Group, comparable
+from roleml.runs.compare.differences import MISSING, differences
 from roleml.runs.compare.runs import read_run
 from roleml.runs.compare.table import aligned
 from roleml.runs.finding import shown_path
@@ -49,7 +49,7 @@ def _origin(run: Run) -> dict[str, object]:
 def _differences(runs: Sequence[Run]) -> list[str]:
     """Return for each run the settings that differ. If there are many, only its unusual ones."""
     known = {i: run for i, run in enumerate(runs) if run.settings is not None}
-    found = differences([without_seeds(relevant(run.settings), run.folder) for run in known.values()])
+    found = differences(list(comparable({run.folder: run.settings for run in known.values()}).values()))
     found |= differences([_origin(run) for run in known.values()])
     many = len(found) > MOST_SETTINGS
     usual = {name: Counter(values).most_common(1)[0][0] if many else None for name, values in found.items()}

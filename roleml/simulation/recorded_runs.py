@@ -18,6 +18,7 @@ from roleml.core.builders.value_types import without_empty
 from roleml.runs.code import own_code
 from roleml.runs.defaults import with_defaults, with_run_seed
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, holds_run, replace_text
+from roleml.runs.inputs import DATA_CHECKSUM, data_checksum
 from roleml.runs.lock import LOCK, locked
 from roleml.runs.resuming import NOTE, Saved, commands_of
 from roleml.runs.run import Run, set_aside
@@ -148,6 +149,8 @@ class _Start:
         """Return the note for the checkpoints. Raises CommandError if they have other settings."""
         section = vars(ExperimentOptions(**without_empty(self.config.get("experiment") or {})))
         complete = with_defaults({**self.config, "experiment": section})
+        if (checksum := data_checksum(self.config)) is not None:
+            complete[DATA_CHECKSUM] = checksum
         now = Saved(plain(self.experiment.config), plain(complete), self.experiment.seed, self._seeds_objects)
         if self.saved is not None and self.folder is not None:
             self.saved.require_same(now, self.folder)

@@ -13,6 +13,7 @@ from roleml.runs.finding import runs_in
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 from roleml.simulation import Experiment, run
+from roleml.simulation.sweep.plan import planned
 from tests.released.samples import SAMPLES, needs_samples
 from tests.runs.application import DIGITS, TOY, simulate
 
@@ -113,3 +114,20 @@ def test_checkpoints_may_be_part_of_their_run() -> None:
     assert first.id != second.id == longer.id
     assert len(losses(longer)) == 3
     assert len(list(Path().glob("*/saved/server.checkpoint"))) == len(list(Path().glob("*/saved"))) == 2
+
+
+def test_other_data_in_the_same_file_are_other_settings(capsys: pytest.CaptureFixture[str]) -> None:
+    rows = "x,y\n" + "".join(f"{i},{'ab'[i % 2]}\n" for i in range(60))
+    Path("rows.csv").write_text(rows)
+    Path("short.yaml").write_text("federated: {model: mlp, data: rows.csv, target: y, clients: 2, rounds: 1}")
+    (first,) = planned(Experiment.load("short.yaml"), {}, 1, Path("runs"))
+    first.prepare()
+    simulate(str(first.folder / "config"), *RESUME, "-o", str(first.folder))
+    first.refuse_other_results()
+    Path("rows.csv").write_text(rows.replace("10,a", "10,b"))
+    simulate("short", *RESUME, code=2)
+    assert "other settings: data_checksum was" in capsys.readouterr().err
+    with pytest.raises(CommandError, match="its data files have changed"):
+        first.refuse_other_results()
+    simulate("short", "--seed=1")
+    assert len({row["data_checksum"] for row in runs.compare().rows()}) == 2

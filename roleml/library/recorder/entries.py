@@ -35,6 +35,8 @@ CHOSEN_STEP = "chosen_step"
 OF_THE_WORK = (SECONDS, STEPS, "bytes", "update_bytes", "model_bytes")
 #: The time at the end of the year 9999, the last valid date, and the largest integer that floats count to.
 LAST_TIME, MOST_STEPS = 253_370_764_800, 2**53
+#: The keys for values that have the name of another part of their line.
+_RENAMED = {name: f"values.{name}" for name in ("time", "source", "step")}
 
 
 class Entry(NamedTuple):
@@ -49,10 +51,11 @@ class Entry(NamedTuple):
     def to_json(self) -> str:
         """Return a line of JSON, with the values next to `time`, `source` and `step`.
 
-        Values without a JSON type are written as strings.
+        Values without a JSON type are written as strings. A value called `time` becomes `values.time`.
         """
         head = {"time": self.time, "source": str(self.source), "step": self.step}
-        return json.dumps({**self.values, **head}, default=_plain)
+        values = {_RENAMED.get(name, name): value for name, value in self.values.items()}
+        return json.dumps({**values, **head}, default=_plain)
 
     def to_row(self) -> dict[str, Any]:
         """Return the values with `time`, `actor`, `role` and `step`, as a row of a table."""
@@ -75,7 +78,9 @@ class Entry(NamedTuple):
         values = json.loads(line)
         try:
             source = RoleInstanceID.of(values.pop("source"))
-            return Entry(float(values.pop("time")), source, values.pop("step"), values)
+            time, step = float(values.pop("time")), values.pop("step")
+            values |= {name: values.pop(key) for name, key in _RENAMED.items() if key in values}
+            return Entry(time, source, step, values)
         except (AttributeError, KeyError, TypeError) as e:
             raise ValueError(f"not an entry of a record: {line[:80]!r}") from e
 

@@ -18,7 +18,7 @@ from roleml.shared.suggestions import did_you_mean
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml
 
-__all__ = ["Comparison", "Group", "Value", "compare", "is_lower_better", "with_mode"]
+__all__ = ["Comparison", "Group", "Value", "comparable", "compare", "is_lower_better", "with_mode"]
 
 #: With more different settings, runs are called by their folders.
 MOST_SETTINGS = 8
@@ -120,13 +120,15 @@ def compare(
     runs, left_out = _counting(runs, labels or {})
     if not runs and left_out:
         raise CommandError("\n  ".join(["none of these runs is complete:", *left_out]))
-    configs = _configs(runs) if labels is None else {run.folder: labels[run.folder] for run in runs}
+    configs = _configs(runs) if labels is None else labels
     groups: dict[tuple[str, str | None], list[RecordedRun]] = {}
     for run in runs:
         key = str(run.folder) if configs[run.folder] is None else identity(configs[run.folder])
         groups.setdefault((key, _code(run)), []).append(run)
     firsts = [configs[each[0].folder] for each in groups.values()]
-    found = {} if None in firsts else differences(firsts)
+    # the settings of a sweep have their columns, even if only one combination is complete
+    found = {} if None in firsts else differences([*firsts, *(labels or {}).values()])
+    found = {name: texts[: len(firsts)] for name, texts in found.items()}
     if len({code for _, code in groups} - {None}) > 1 or len({key for key, _ in groups}) < len(groups):
         found["code"] = [code or "unknown" for _, code in groups]
     columns = found
@@ -187,18 +189,26 @@ def _counting(runs: Sequence[RecordedRun], labels: Mapping[Path, Any]) -> tuple[
 
 
 def _configs(runs: Sequence[RecordedRun]) -> dict[Path, Any]:
-    """Return the settings to group by. Earlier versions saved no defaults, and then none count."""
-    as_written = any(not (run.folder / RUN).exists() for run in runs)
-    configs = {}
+    """Return the settings to group by."""
+    configs = comparable({run.folder: run.config for run in runs})
     for run in runs:
-        config = run.config
-        if as_written and (run.folder / CONFIG).exists():
-            with reading(run.folder / CONFIG):
-                config = load_yaml(run.folder / CONFIG)
-        if isinstance(config, Mapping) and run.run is not None:
-            config = {**config, "after": run.run.details.get("after")}
-        configs[run.folder] = without_seeds(relevant(config), run.folder)
+        if isinstance(config := configs[run.folder], Mapping) and run.run is not None:
+            configs[run.folder] = {**config, "after": run.run.details.get("after")}
     return configs
+
+
+def comparable(configs: Mapping[Path, Any]) -> dict[Path, Any]:
+    """Return the settings that count, by the folders of runs.
+
+    Earlier versions saved no defaults. With one of their runs, all settings are taken as they were written.
+    """
+    as_written = any(not (folder / RUN).exists() for folder in configs)
+    found = dict(configs)
+    for folder in configs:
+        if as_written and (folder / CONFIG).exists():
+            with reading(folder / CONFIG):
+                found[folder] = load_yaml(folder / CONFIG)
+    return {folder: without_seeds(relevant(config), folder) for folder, config in found.items()}
 
 
 def _code(run: RecordedRun) -> str | None:

@@ -199,7 +199,8 @@ def _columns(comparison: Comparison, last: int) -> list[_Column]:
         fewer = [
             each.count(name) if each.count(name) < len(each.runs) else None for each in comparison.groups
         ]
-        columns.append(_Column(name, [group.final(name, last) for group in comparison.groups], fewer))
+        title = f"final {name}" if name in (*comparison.settings, "runs", "ids") else name
+        columns.append(_Column(title, [group.final(name, last) for group in comparison.groups], fewer))
         if mode := comparison.modes.get(name):
             columns.append(
                 _Column(f"best {name}", [group.best(name, mode) for group in comparison.groups], fewer)

@@ -12,6 +12,7 @@ from typing import Any
 
 from roleml.runs.compare.differences import differences, identity, labels, relevant, shown
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, file_name, holds_run
+from roleml.runs.inputs import DATA_CHECKSUM, data_checksum
 from roleml.runs.lock import locked
 from roleml.runs.run import Run, set_aside
 from roleml.runs.settings import SettingError, replaced, settings
@@ -63,7 +64,7 @@ class PlannedRun:
         return (self.config.get("experiment") or {}).get("workers") or 1
 
     def refuse_other_results(self) -> None:
-        """Raise CommandError if the folder has the results of another configuration."""
+        """Raise CommandError if the folder has the results of another configuration, or of other data."""
         if not (self.done or self.ended_early):
             return
         with reading(self.folder / CONFIG):
@@ -73,6 +74,9 @@ class PlannedRun:
         changed = [
             f"{name} was {old}" for name, (old, _) in found.items() if not (drawn and name.endswith("seed"))
         ]
+        saved = (Run.read(self.folder).settings or {}).get(DATA_CHECKSUM)
+        if not changed and saved is not None and saved != data_checksum(self.config):
+            changed.append("its data files have changed")
         if changed:
             raise CommandError(
                 f"{self.folder} has results of another configuration ({', '.join(changed[:5])}); "

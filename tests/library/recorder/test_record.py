@@ -150,3 +150,8 @@ def test_a_spreadsheet_takes_names_for_text(tmp_path: Path) -> None:
         record.add(Entry(1.0, at("-a/b"), -1, dict.fromkeys(names, -0.5)))
     _, *rows = csv.reader((tmp_path / "record.csv").read_text().splitlines())
     assert rows == [["1.0", "'-a/b", "-1", cell, "-0.5"] for cell in names.values()]
+
+
+def test_a_metric_may_have_the_name_of_a_key_of_its_line() -> None:
+    entry = Entry(1.0, at("a/b"), 2, {"time": 0.5, "step": 7, "source": "web", "loss": 3.0})
+    assert Entry.of_json(entry.to_json()) == entry
