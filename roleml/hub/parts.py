@@ -52,7 +52,7 @@ class Job:
 
     assignment: Assignment
     settings: DeviceSettings
-    #: the working directory, which remains after the run
+    #: the folder for its files, which remains after the run
     results: str
 
 

@@ -7,8 +7,8 @@ signature may only use the classes of RoleML's library and what the machine allo
 from __future__ import annotations
 
 import datetime
+import os
 import re
-import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from fnmatch import fnmatchcase
@@ -27,7 +27,15 @@ from roleml.simulation.recorded_runs import IN_RUN
 
 __all__ = ["Allowed", "is_trusted", "localised", "refusal", "runs_script"]
 
-_CLASSES = ("roleml.library.*", "roleml.kits.*", "torch.nn.*", "torch.optim.*", "sklearn.*")
+_CLASSES = (
+    "roleml.library.*",
+    "roleml.kits.*",
+    "torch.nn.[A-Z]*",
+    "torch.nn.modules.*",
+    "torch.optim.*",
+    "sklearn.linear_model.*",
+    "sklearn.neural_network.*",
+)
 #: functions for batches and files, besides those with a short name
 _FUNCTIONS = (
     "roleml.library.data.*.combine*",
@@ -35,19 +43,28 @@ _FUNCTIONS = (
     "roleml.library.recorder.model_file.write_npz",
     "roleml.library.trees.forest.write_xgboost",
 )
-#: classes that run files, or write to any folder
-_NEVER = ("roleml.library.scripts.process.*", "roleml.library.recorder.*.[A-Z]*")
+#: classes that run files, write to any folder, or download
+_NEVER = ("roleml.library.scripts.process.*", "roleml.library.recorder.*.[A-Z]*", SHORT_NAMES["pretrained"])
 _NAMING_KEYS = ("class", "type", "constructor", "initializer", "destructor", "serializer")
-_WRITING_KEYS = ("serializer_destination",)
+_DESTINATION = "serializer_destination"
+#: options of data whose values are any words, such as the class `/m/01g3`, and are never paths or names
+_WORDS = ("schema", "classes", "types", "missing", "delimiter")
+#: the place of a script's arguments in its role
+_OF_SCRIPT = ("impl", "model", "constructor_args")
 _DOTTED = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)+")
-_PATH = re.compile(r"^[/~]|(^|/)\.\.(/|$)|\$\{?(src|workdir)|://")
+# A table that names images may have spaces around a path, and backslashes in it.
+_PATH = re.compile(r"^\W*[/\\~]|(^\W*|[/\\])\.\.\W*([/\\]|$)|\$\{?(src|workdir)|://")
+
+#: the keys that lead to a text within its role; if the text is itself a key, the last one is `_KEY`
+_Place = tuple[str, ...]
+_KEY = ""
 
 
 class Allowed:
     """The names that an unsigned run may use: see `roleml.shared.importing.guard_names`."""
 
     def __init__(self, patterns: Sequence[str]) -> None:
-        self._patterns = patterns
+        self._patterns = [SHORT_NAMES.get(each, each) for each in patterns]
 
     def __call__(self, name: str) -> None:
         """Raise ValueError for a full name that is not allowed."""
@@ -98,12 +115,14 @@ def localised(
 ) -> dict[str, Any]:
     """Return an actor's configuration with this machine's data and folder. Raises ValueError without."""
 
-    def local(value: Any, key: object = "") -> Any:
-        if isinstance(value, Mapping) and key != "schema":
-            return {inner: local(item, inner) for inner, item in value.items()}
+    has_script = runs_script(config)
+
+    def local(value: Any, place: _Place) -> Any:
+        if isinstance(value, Mapping):
+            return {key: local(item, (*place, str(key))) for key, item in value.items()}
         if isinstance(value, list):
-            return [local(item, key) for item in value]
-        if not isinstance(value, str) or key in _NAMING_KEYS:
+            return [local(item, place) for item in value]
+        if not isinstance(value, str) or not _is_localised(place) or _is_word(place, has_script):
             return value
         if value.startswith(IN_RUN):
             return f"{results}/{value.removeprefix(IN_RUN)}"
@@ -115,7 +134,7 @@ def localised(
             return settings.script
         data = _data_in(value, study)
         if data is None:
-            return value
+            return os.path.join(results, value) if place[-1] == _DESTINATION else value
         name = Path(data.removeprefix(DATA)).name
         path = (
             settings.data_for(name) if name == Path(study.fleet.data or "").name else settings.data.get(name)
@@ -124,7 +143,18 @@ def localised(
             raise ValueError(f"it has no data named {name!r}")
         return path + value.removeprefix(data)
 
-    return {**config, "roles": local(config["roles"])}
+    return {**config, "roles": {name: local(role, ()) for name, role in config["roles"].items()}}
+
+
+def _is_localised(place: _Place) -> bool:
+    """Tell whether a text at this place in a role can stand for a path. Keys and names cannot."""
+    return bool(place) and place[-1] not in (_KEY, *_NAMING_KEYS)
+
+
+def _is_word(place: _Place, has_script: bool) -> bool:
+    """Tell whether a place in a role is within an option in `_WORDS`, and not just any such key."""
+    inner = place[3 + has_script :] if place[:3:2] == ("impl", "constructor_args") else ()
+    return bool(inner) and inner[0] in _WORDS
 
 
 def runs_script(config: Mapping[str, Any]) -> bool:
@@ -144,48 +174,82 @@ def _check_unsigned(config: Mapping[str, Any], allowed: Allowed, study: Study) -
     if config.get("element_preset"):
         raise ValueError("'element_preset' is not allowed here")
     commands = (study.config.get("experiment") or {}).get("commands") or ()
-    if config["name"] == CONDUCTOR and any("configure" in shlex.split(each)[:1] for each in commands):
+    if config["name"] == CONDUCTOR and any(re.match(r"\W*configure\b", each) for each in commands):
         raise ValueError("the command 'configure' is not allowed here")
     roles = [role if isinstance(role, Mapping) else {"class": role} for role in config["roles"].values()]
-    if runs_script(config):
-        _check_script(roles)
-    for key, text in _texts("", roles):
-        name = SHORT_NAMES.get(text, text) if key in _NAMING_KEYS else text
-        package = name.partition(".")[0]
-        if key.startswith("deserializer") or key == "trust_remote_code":
-            raise ValueError(f"{key!r} could run code from a file")
-        data = None if key in _NAMING_KEYS else _data_in(text, study)
-        if data and key in _WRITING_KEYS:
-            raise ValueError(f"{key!r} would write into its data")
-        if _PATH.search(f"data{text.removeprefix(data)}" if data else text.removeprefix(IN_RUN)):
-            raise ValueError(f"the path {text} is outside of the run's folder")
-        is_own = package in study.modules and not data and key not in _WRITING_KEYS
-        if _DOTTED.fullmatch(name) and (key in _NAMING_KEYS or is_own):
-            allowed(name)
-            if find_spec(package) is None:
-                raise ValueError(f"{package} is not installed")
+    if has_script := runs_script(config):
+        _check_script(roles, study)
+    for place, text in _texts(roles):
+        if text == SCRIPT and place != (*_OF_SCRIPT, "script"):
+            raise ValueError("its script can only be run")
+        if not _is_word(place, has_script):
+            _check_text(place, text, allowed, study)
 
 
-def _check_script(roles: Sequence[Mapping[str, Any]]) -> None:
-    """Raise ValueError unless the only role runs the device's own script, with nothing but its data."""
-    given = ((roles[0].get("impl") or {}).get("model") or {}).get("constructor_args") or {}
+def _check_text(place: _Place, text: str, allowed: Allowed, study: Study) -> None:
+    """Raise ValueError for a forbidden name or path.
+
+    A run reads only the machine's data, and writes only into its own folder. It cannot read what it has
+    written, since a table of its own could name any other file.
+    """
+    key = place[-1]
+    if key.startswith("deserializer") or key == "trust_remote_code":
+        raise ValueError(f"{key!r} could run code from a file")
+    data = _data_in(text, study) if _is_localised(place) else None
+    if data and key == _DESTINATION:
+        raise ValueError(f"{key!r} would write into its data")
+    if text.startswith(IN_RUN) and key != _DESTINATION:
+        raise ValueError(f"{text} can only be a {_DESTINATION!r}")
+    if _PATH.search(f"data{text.removeprefix(data)}" if data else text.removeprefix(IN_RUN)):
+        raise ValueError(f"the path {text} is outside of the run's folder")
+    name = SHORT_NAMES.get(text, text) if key in _NAMING_KEYS else text
+    package = name.partition(".")[0]
+    is_own = package in study.modules and not data and key != _DESTINATION
+    if _DOTTED.fullmatch(name) and (key in _NAMING_KEYS or is_own):
+        allowed(name)
+        if find_spec(package) is None:
+            raise ValueError(f"{package} is not installed")
+
+
+def _check_script(roles: Sequence[Mapping[str, Any]], study: Study) -> None:
+    """Raise ValueError unless the only role runs the device's own script, with nothing but its data.
+
+    The script's process reads the data in the script's folder, and imports any name. So options have neither.
+    """
+    role = roles[0]
+    given = ((role.get("impl") or {}).get("model") or {}).get("constructor_args") or {}
     plain = {"script": SCRIPT, **({"data": given["data"]} if "data" in given else {})}
-    if len(roles) > 1 or roles[0].get("impl") != {"model": {"constructor_args": plain}}:
+    is_trainer = role.get("class") in ("script", SHORT_NAMES["script"])
+    if len(roles) > 1 or not is_trainer or role.get("impl") != {"model": {"constructor_args": plain}}:
         raise ValueError("it only runs its own script, without 'script_args' or other roles")
+    for place, text in _texts(given.get("data")):
+        option = place[0] if place else _KEY
+        if option in ("source", "test", "validation"):
+            is_share = place[1:] == () and isinstance(given["data"][option], int | float)
+            if not is_share and not (_is_localised(place) and _data_in(text, study)):
+                raise ValueError(f"its script only reads its data, not {text}")
+        elif option == "division" or (option in ("transforms", "augment") and not _is_plain(text)):
+            raise ValueError(f"{option!r} could run other code in its script")
 
 
-def _texts(key: str, value: Any) -> Iterator[tuple[str, str]]:
-    """Yield all values in a configuration as text, each with its key. Skip schemas, which have any words."""
+def _is_plain(text: str) -> bool:
+    """Tell whether a text is a number, or has no dot."""
+    return "." not in text or re.fullmatch(r"-?\d+\.\d+(e[-+]\d+)?", text) is not None
+
+
+def _texts(value: Any, place: _Place = ()) -> Iterator[tuple[_Place, str]]:
+    """Yield all keys and values in a configuration as text, each with the keys that lead to it."""
     if isinstance(value, Mapping):
-        for inner, item in () if key == "schema" else value.items():
-            yield from _texts(str(inner), item)
+        for key, item in value.items():
+            yield from _texts(key, (*place, _KEY))
+            yield from _texts(item, (*place, str(key)))
     elif isinstance(value, list):
         for item in value:
-            yield from _texts(key, item)
+            yield from _texts(item, place)
     elif isinstance(value, str | int | float | datetime.date):
-        yield key, str(value)
+        yield place, str(value)
     elif value is not None:
-        raise ValueError(f"{key!r} is not plain data")
+        raise ValueError(f"{'.'.join(place)} is not plain data")
 
 
 def _matches(name: str, patterns: Sequence[str]) -> bool:

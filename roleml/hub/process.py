@@ -64,15 +64,18 @@ class _Process:
         self._configs = self._study.configs(self._hosts)
         self._actors: dict[str, Actor] = {}
         self._awaited: set[str] = set()
+        self._workdir = Path(job.results)
         self._network = Network(
             os.environ.pop(BROKER), job.assignment, [*self._configs, RECORDER], cache(self._declared)
         )
 
     def load_code(self) -> None:
-        """Unpack the modules of a trusted run. For any other run, restrict what its names may import."""
+        """Unpack the modules of a trusted run. For any other run, restrict its names and its relative paths."""
         settings = self._job.settings
         if not is_trusted(settings, self._job.assignment.owner, self._submission):
             guard_names(Allowed(settings.allow))
+            self._workdir = self._folder / "empty"  # so that it cannot read what it has written
+            self._workdir.mkdir(exist_ok=True)
             return
         for name, content in self._study.files.items():
             file = self._folder / "code" / name
@@ -116,7 +119,7 @@ class _Process:
     def _build(self) -> None:
         settings, results = self._job.settings, self._job.results
         own = {
-            "workdir": results,
+            "workdir": self._workdir,
             "src": self._folder / "code",
             "checkpoint": self._folder,
             "log_console_level": "WARNING",

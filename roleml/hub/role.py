@@ -20,7 +20,7 @@ from roleml.hub.messages import CHUNK_BYTES, HUB, OPEN, CheckIn, Orders, Overvie
 from roleml.hub.schedule import Schedule, Ticket
 from roleml.hub.settings import HubSettings
 from roleml.hub.store import State, Store
-from roleml.hub.submission import Submission
+from roleml.hub.submission import RESERVED, Submission
 from roleml.hub.views import device_views, run_view
 from roleml.shared.interfaces import Runnable
 
@@ -105,7 +105,7 @@ class Hub(Role, Runnable):
     def check_in(self, caller: RoleInstanceID, told: Any) -> dict[str, Any]:
         """Take the `CheckIn` of a device, and return its `Orders`."""
         name, state = caller.actor_name, parsed(CheckIn, told)
-        if name != HUB and not self._settings().is_device(name):
+        if name != HUB and (name in RESERVED or not self._settings().is_device(name)):
             return asdict(
                 Orders(refusal=f"{name} is not among the 'devices' in the hub's file; waiting for that")
             )

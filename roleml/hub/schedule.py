@@ -21,6 +21,10 @@ RETURN_S = 15.0
 KEPT_RUNS = 1000
 
 
+def _new_token() -> str:
+    return secrets.token_hex(16)
+
+
 @dataclass
 class Ticket:
     """The lasting state of a submitted run. Times are in seconds since 1970."""
@@ -33,7 +37,7 @@ class Ticket:
     fleet: FleetOptions
     #: the actors that need a device; empty if each device is a client under its own name
     actors: list[str]
-    token: str = field(default_factory=lambda: secrets.token_hex(16))
+    token: str = field(default_factory=_new_token)
     state: str = "queued"
     reason: str = ""
     began: float | None = None
@@ -51,7 +55,7 @@ class Ticket:
 
     def begin_again(self) -> None:
         """Queue the run under a new token, so that devices discard their parts of it."""
-        self.state, self.token, self.hosts, self.waits = "queued", secrets.token_hex(16), {}, True
+        self.state, self.token, self.hosts, self.waits = "queued", _new_token(), {}, True
 
 
 @dataclass
@@ -219,6 +223,7 @@ class Schedule:
             return "other runs come first"
         reserved.difference_update(hosts.values())
         ticket.state, ticket.hosts, ticket.began = "running", hosts, now
+        ticket.token = _new_token()  # all devices that were asked know the old one
         return ""
 
     def _has_room(self, name: str, ticket: Ticket) -> bool:

@@ -80,6 +80,7 @@ class Site(ThreadingHTTPServer):
 
 class _Handler(BaseHTTPRequestHandler):
     server: Site
+    timeout = 60  # a silent connection would keep its thread
 
     def do_GET(self) -> None:  # the name in the standard library
         found = _PATH.fullmatch(self.path)

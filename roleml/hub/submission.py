@@ -35,6 +35,8 @@ __all__ = [
 RECORDER = "hub-recorder"
 RESERVED = (HUB, CONDUCTOR, RECORDER, "server")
 MOST_BYTES = 8 << 20
+#: Each machine makes the configurations of all actors, so a file of a large simulation would block them all.
+MOST_ACTORS = 10_000
 #: Placeholders in a study from the short form: all devices, the data with the following name, and the script.
 CLIENTS, DATA, SCRIPT = "client.*", "$data:", "$script"
 #: The submitter's script among the files of a study.
@@ -119,6 +121,11 @@ class Submission:
         except (DecodeError, TypeError) as error:
             raise ValueError(f"this is not a submission: {error}") from error
         validate_run_spec_template(study.config)  # which refuses short forms, whose expansion runs code
+        profiles = [
+            each for key in study.config if key.startswith("profiles") for each in study.config[key] or ()
+        ]
+        if sum(each.get("count") or 1 for each in profiles) > MOST_ACTORS:
+            raise ValueError(f"a submitted run may have at most {MOST_ACTORS} actors")
         if (
             any(Path(name).is_absolute() or ".." in Path(name).parts for name in study.files)
             or "/" in study.name

@@ -53,12 +53,80 @@ def judged(submission: Submission, owner: str = "alice", **settings: Any) -> str
         ({"serializer_destination": "$run/../2/model"}, "outside of the run's folder"),
         ({"serializer_destination": "${src}/a.py"}, "outside of the run's folder"),
         ({"serializer_destination": "../photos/a"}, "would write into its data"),
+        ({"constructor_args": {"source": {"schema": "/srv/other.csv"}}}, "outside of the run's folder"),
+        ({"constructor_args": {"source": {"constructor_args": {"schema": "/a"}}}}, "outside of the run's"),
+        ({"constructor_args": {"data": {"schema": "/srv/other.csv"}}}, "outside of the run's folder"),
+        ({"constructor_args": {"files": {"/srv/other.png": 1}}}, "outside of the run's folder"),
+        ({"constructor_args": {"files": {"../photos/a.png": 1}}}, "outside of the run's folder"),
+        ({"constructor_args": {"source": [{"file": " /srv/other.png"}]}}, "outside of the run's folder"),
+        ({"constructor_args": {"source": [{"file": "a\\..\\..\\b.png"}]}}, "outside of the run's folder"),
+        ({"constructor_args": {"schema": {"classes": ["/m/01g3"]}, "missing": [".."], "delimiter": "~"}}, ""),
+        ({"constructor_args": {"source": "$run/written.csv"}}, "can only be a 'serializer_destination'"),
+        ({"serializer": "json", "serializer_destination": "$script"}, "its script can only be run"),
+        ({"constructor_args": {"source": "$script"}}, "its script can only be run"),
+        ({"class": "sklearn.linear_model.SGDClassifier"}, ""),
+        ({"class": "sklearn.pipeline.Pipeline"}, "Pipeline is not allowed"),
+        ({"class": "pretrained"}, "PretrainedModel is not allowed"),
     ],
 )
 def test_an_unsigned_run_may_only_use_what_the_device_allows(element: Any, reason: str) -> None:
-    found = judged(Submission.of(with_element(**element)), allow=["json.*", "absent.*"])
+    found = judged(Submission.of(with_element(**element)), allow=["json.*", "absent.*"], script="/srv/a.py")
     assert reason in found
     assert bool(found) == bool(reason)
+
+
+def test_a_device_can_allow_a_short_name() -> None:
+    assert judged(Submission.of(with_element(**{"class": "pretrained"})), allow=["pretrained"]) == ""
+
+
+@pytest.mark.parametrize(
+    ("data", "reason"),
+    [
+        ({"test": 0.1, "validation": 0, "schema": {"classes": ["/m/01g3"]}}, ""),
+        ({"augment": [{"RandomRotation": {"degrees": 2.5}}]}, ""),
+        ({"transforms": [{"os.getcwd": {}}]}, "could run other code"),
+        ({"transforms": {"train": ["os.getcwd"]}}, "could run other code"),
+        ({"division": "os.getcwd"}, "could run other code"),
+        ({"source": "os.getcwd"}, "only reads its data"),
+        ({"test": "beside-the-script.csv"}, "only reads its data"),
+        ({"test": {"type": "../photos/a"}}, "only reads its data"),
+    ],
+)
+def test_an_unsigned_run_gives_the_script_of_a_device_nothing_but_its_data(data: Any, reason: str) -> None:
+    content, arguments = with_element(), {"script": "$script", "data": {"source": "../photos", **data}}
+    content.config["roles"]["client1"]["trainer"] = {
+        "class": "script",
+        "impl": {"model": {"constructor_args": arguments}},
+    }
+    found = judged(Submission.of(content), script="/srv/train.py")
+    assert reason in found
+    assert bool(found) == bool(reason)
+
+
+@pytest.mark.parametrize("start", ["", "  ", "\N{BOM}", "\N{BOM} "])
+def test_an_unsigned_run_cannot_make_the_hub_read_a_configuration(start: str) -> None:
+    content = with_element()
+    content.config["experiment"] = {"commands": [f"{start}configure /srv/hub.yaml"]}
+    assert "'configure' is not allowed" in judged(Submission.of(content), name="hub")
+
+
+@pytest.mark.parametrize(
+    "short",
+    [
+        {"federated": {"model": "mlp", "updates": "small", "algorithm": "fedadam"}},
+        {"federated": {"model": "sklearn.linear_model.SGDClassifier"}},
+        {"federated": {"model": "trees"}},
+        {"federated": {"script": "train.py"}},
+        {"statistics": {}},
+    ],
+)
+def test_short_forms_of_the_library_need_no_signature(tmp_path: Path, short: Any) -> None:
+    (tmp_path / "rows.csv").write_text("x,label\n" + "".join(f"{n},{'ab'[n % 2]}\n" for n in range(200)))
+    (tmp_path / "train.py").touch()
+    file = write(tmp_path / "a.yaml", {form: {"data": "rows.csv", **rest} for form, rest in short.items()})
+    submission = read_submission(file)
+    assert judged(submission, name="hub", data={}) == ""
+    assert judged(submission, data={"*": "/srv/own.csv"}, script="/srv/train.py") == ""
 
 
 @pytest.mark.extra
@@ -91,10 +159,18 @@ def test_only_a_signed_run_has_modules_and_only_those_that_it_needs(tmp_path: Pa
 
 
 @pytest.mark.parametrize(
-    "change", [{"files": {"../a.py": b""}}, {"config": {"federated": {}}}, {"actors": 3}]
+    "change",
+    [
+        {"files": {"../a.py": b""}},
+        {"config": {"federated": {}}},
+        {"actors": 3},
+        {"config": {"profiles": [{"name": "client", "count": 10**9}]}},
+    ],
 )
 def test_an_invalid_submission_is_not_unpacked(change: Any) -> None:
-    with pytest.raises(ValueError, match=r"outside of its folder|unknown key|not a submission"):
+    with pytest.raises(
+        ValueError, match=r"outside of its folder|unknown key|not a submission|at most 10000 actors"
+    ):
         Submission.unpack(Submission.of(replace(with_element(), **change)).pack())
 
 
@@ -105,6 +181,10 @@ def test_a_device_puts_its_own_data_and_keeps_its_own_folders() -> None:
         content.configs_for("north", {})["client1"], DeviceSettings(data={"*": "/srv"}), content, ""
     )
     assert config["roles"]["trainer"]["impl"]["dataset"]["constructor_args"] == {"source": "/srv/train"}
+    hidden = with_element(constructor_args={"source": {"schema": "../photos/a"}})
+    assert "../photos" not in str(
+        localised(hidden.configs_for("north", {})["client1"], DeviceSettings(data={"*": "/srv"}), hidden, "")
+    )
     assert config.keys().isdisjoint({"workdir", "allow_pickle", "src"})
     assert judged(Submission.of(content), data={"texts": "/srv"}) == "it has no data named 'photos'"
 

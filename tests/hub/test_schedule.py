@@ -73,6 +73,15 @@ def test_a_run_gets_the_devices_that_it_asks_for(fleet: Fleet, clients: int, wis
     assert ticket.hosts == hosts
 
 
+def test_a_device_that_was_only_asked_does_not_know_the_secret_of_the_run(fleet: Fleet) -> None:
+    ticket = fleet.add(1)
+    fleet.check_in("lab10", CheckIn(), 0.0)
+    (asked,) = fleet.orders("lab10").runs
+    assert fleet.after() == ["running"]
+    assert fleet.orders("lab10").runs == []
+    assert asked.token != ticket.token
+
+
 def test_an_actor_gets_the_device_of_its_name(fleet: Fleet) -> None:
     fleet.told["client2"] = CheckIn()
     ticket = fleet.add(2)
