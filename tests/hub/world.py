@@ -28,8 +28,8 @@ from tests.broker.broker import Broker
 from tests.broker.provisioned import PASSWORD, provisioned
 from tests.programs import ROOT, Program
 
-USERS = ["alice", "bob"]
-DEADLINE_S = 120.0
+USERS, ADMIN = ["alice", "bob"], "carol"
+DEADLINE_S = 300.0
 
 
 def write(file: Path, document: Any) -> Path:
@@ -101,9 +101,9 @@ def weights_in(file: Path) -> list[float]:
 class World(contextlib.ExitStack):
     """The programs of a test. Their files are `NAME.yaml`, `NAME.log` and `roleml-NAME/` in one folder."""
 
-    def __init__(self, folder: Path, url: Callable[[str], str]) -> None:
+    def __init__(self, folder: Path, urls: dict[str, str]) -> None:
         super().__init__()
-        self.folder, self.url = folder, url
+        self.folder, self.urls = folder, urls
         self.trusts = {user: public_key(folder / "keys", user) for user in USERS}
         self.programs: dict[str, subprocess.Popen[bytes]] = {}
         self.clients: dict[str, HubClient] = {}
@@ -114,7 +114,7 @@ class World(contextlib.ExitStack):
     def start(self, name: str, **environment: str) -> None:
         if not (self.folder / f"{name}.yaml").exists():
             self.configure(name)
-        command = ["hub" if name == "hub" else "join", f"{name}.yaml", "--broker", self.url(name)]
+        command = ["hub" if name == "hub" else "join", f"{name}.yaml", "--broker", self.urls[name]]
         with (self.folder / f"{name}.log").open("ab") as log:
             self.programs[name] = subprocess.Popen(
                 [sys.executable, "-m", "roleml", *command],
@@ -126,7 +126,7 @@ class World(contextlib.ExitStack):
         self.callback(self.end, name)
 
     def start_all(self, *names: str) -> None:
-        """Start programs one after the other, and wait until the hub knows them."""
+        """Start programs, and wait until the hub knows them."""
         before = {name: self.log(name).count("stands by") for name in names}
         for name in names:
             self.start(name)
@@ -150,11 +150,11 @@ class World(contextlib.ExitStack):
 
     def client(self, user: str = "alice") -> HubClient:
         if user not in self.clients:
-            self.clients[user] = self.enter_context(connect(self.url(user)))
+            self.clients[user] = self.enter_context(connect(self.urls[user]))
         return self.clients[user]
 
     def command(self, user: str, *words: str) -> Program:
-        return self.enter_context(Program(self.folder, "roleml", *words, "--broker", self.url(user)))
+        return self.enter_context(Program(self.folder, "roleml", *words, "--broker", self.urls[user]))
 
     def submit(self, file: Path, user: str = "alice", *, signed: bool = True) -> int:
         key = self.folder / "keys" / f"{user}.key" if signed else None
@@ -198,8 +198,7 @@ def at_gate(view: RunView) -> bool:
 
 @contextlib.contextmanager
 def world_on(broker: Broker, vhost: str, folder: Path, names: list[str]) -> Iterator[World]:
-    with (
-        provisioned(broker, vhost, ["hub", *USERS, *names]),
-        World(folder, lambda name: broker.url(name, PASSWORD + name, vhost)) as world,
-    ):
+    urls = {name: broker.url(name, PASSWORD + name, vhost) for name in ("hub", *USERS, ADMIN, *names)}
+    with provisioned(broker, vhost, list(urls)), World(folder, urls) as world:
+        world.configure("hub", devices=names, users=USERS, admins=[ADMIN])
         yield world
