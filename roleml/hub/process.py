@@ -70,7 +70,7 @@ class _Process:
         )
 
     def load_code(self) -> None:
-        """Unpack the modules of a trusted run. For any other run, restrict its names and its relative paths."""
+        """Unpack the modules of a trusted run. Restrict the names and the relative paths of any other."""
         settings = self._job.settings
         if not is_trusted(settings, self._job.assignment.owner, self._submission):
             guard_names(Allowed(settings.allow))

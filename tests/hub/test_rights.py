@@ -117,7 +117,7 @@ def test_only_its_owner_and_admins_see_and_stop_a_run(
     bob, paths = world.client("bob"), [f"runs/{number}/{each}" for each in ("", "now", "stop", "run.zip")]
 
     assert number not in [run.number for run in bob.overview().runs]
-    assert [(each.state, each.detail) for each in bob.overview().devices][0] == ("busy", "")
+    assert {each.name: (each.state, each.detail) for each in bob.overview().devices}["north"] == ("busy", "")
     for command in ("watch", "stop", "fetch"):
         assert typed(world, "bob", command, number) == 2
         assert f"bob has no run {number}" in capsys.readouterr().err
