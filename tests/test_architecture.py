@@ -115,6 +115,17 @@ def test_the_manual_has_the_order_of_the_layers() -> None:
     assert "  <-  ".join(LAYERS) in (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
 
 
+def test_the_files_that_the_manual_names_are_where_it_says() -> None:
+    folder, missing = "", []
+    for line in (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8").splitlines():
+        if heading := re.match(r"\| in `(\S+)` \|", line):
+            folder = heading[1]
+        for name in re.findall(r"`([\w/]+(?:\.py|/))`", line):
+            if not any((ROOT / "roleml" / base / name).exists() for base in (folder, "")):
+                missing.append(name)
+    assert missing == []
+
+
 def test_every_module_of_the_core_has_a_place_in_the_layers() -> None:
     found = {path.stem if path.is_file() else path.name for path in (ROOT / "roleml" / "core").iterdir()}
     assert found - {"__init__", "__pycache__"} <= set(CORE_LAYER_OF_MODULE)

@@ -1,4 +1,4 @@
-"""The actors whose presence an actor follows."""
+"""The actors whose presence an actor follows. The transport decides that one is lost."""
 
 from __future__ import annotations
 

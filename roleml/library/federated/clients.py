@@ -1,4 +1,4 @@
-"""The clients of a server, and their presence."""
+"""The clients of a server, and their presence, as `core/actor/members.py` reports it."""
 
 from __future__ import annotations
 

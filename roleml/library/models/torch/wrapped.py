@@ -112,9 +112,8 @@ class TensorBatches:
             yield tuple(self._converted(part) for part in batch)
 
     def __len__(self) -> int:
-        number: int | None = getattr(
-            self._batches, "number_of_batches", None
-        )  # a view's length is in samples
+        # the length of a view is in samples
+        number: int | None = getattr(self._batches, "number_of_batches", None)
         return len(self._batches) if number is None else number
 
     def _converted(self, part: Any) -> Any:
