@@ -66,9 +66,13 @@ def is_subclass(cls: Any, expected: Any) -> bool | None:
         answers = [is_subclass(member, expected) for member in get_args(cls)]
         return False if False in answers else (None if None in answers else True)
     try:
-        return issubclass(_runtime_class(cls), _runtime_class(expected))
+        if issubclass(_runtime_class(cls), _runtime_class(expected)):
+            return True
+        # `isinstance` may have cached a False for a protocol with data members. A new class has no entry.
+        issubclass(type("New", (), {}), _runtime_class(expected))
     except TypeError:
         return None
+    return False
 
 
 def type_name(expected: Any) -> str:
