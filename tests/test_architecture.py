@@ -120,9 +120,11 @@ def test_the_files_that_the_manual_names_are_where_it_says() -> None:
     for line in (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8").splitlines():
         if heading := re.match(r"\| in `(\S+)` \|", line):
             folder = heading[1]
-        for name in re.findall(r"`([\w/]+(?:\.py|/))`", line):
-            if not any((ROOT / "roleml" / base / name).exists() for base in (folder, "")):
-                missing.append(name)
+        missing += [
+            name
+            for name in re.findall(r"`([\w/]+(?:\.py|/))`", line)
+            if not any((ROOT / "roleml" / base / name).exists() for base in (folder, ""))
+        ]
     assert missing == []
 
 

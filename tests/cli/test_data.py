@@ -86,3 +86,9 @@ def test_other_datasets_are_counted(capsys: pytest.CaptureFixture[str]) -> None:
 def test_a_mistake_is_a_usage_error(line: str, message: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["data", *line.split()]) == 2
     assert message in capsys.readouterr().err
+
+
+def test_missing_values_are_counted_for_each_column(capsys: pytest.CaptureFixture[str]) -> None:
+    Path("gaps.csv").write_text("age;size;label\n" + "50;1;ill\n20;2;well\n" * 10 + ";2;ill\n" * 3)
+    assert main(["data", "gaps.csv"]) == 0
+    assert ["missing", "3", "in", "age"] in [line.split() for line in capsys.readouterr().out.splitlines()]

@@ -88,6 +88,35 @@ def test_the_metrics_of_actors_match_their_reports() -> None:
     assert value(found, "roleml_link_bytes_total", actor="caller", target="server") > 0
 
 
+def test_each_number_of_a_report_has_its_metric() -> None:
+    actors = Actors()
+    try:
+        report = actors.start("a", {"server": Server()}).report()
+    finally:
+        actors.stop()
+    report["roles"]["server"]["executing"] = 2
+    pending = [{"kind": "service", "target": "b/role.add", "for_s": for_s} for for_s in (1.0, 9.0)]
+    report |= {
+        "waiting": 3,
+        "redelivered": 4,
+        "rejected": {"forged": 5},
+        "sent": {"messages": 6, "nbytes": 7},
+    }
+    report |= {"arriving": [{"nbytes": 3}, {"nbytes": 5}], "waiting_for": pending}
+    found = exposed(Survey({"a": Sight("a", "online", report)}, None, 0.0))
+    assert value(found, "roleml_executing", actor="a", role="server") == 2
+    assert value(found, "roleml_rejected_messages_total", actor="a", reason="forged") == 5
+    expected = {
+        "calls_unanswered": 3,
+        "redelivered_messages_total": 4,
+        "sent_messages_total": 6,
+        "sent_bytes_total": 7,
+        "arriving_bytes": 8,
+        "calls_unanswered_seconds": 9,
+    }
+    assert {name: value(found, f"roleml_{name}", actor="a") for name in expected} == expected
+
+
 def test_offline_actors_have_the_metrics_of_the_broker() -> None:
     gone = Sight("c1", "offline", None, {"trainer": Backlog(services=1, tasks=2, running=3)}, dead_lettered=4)
     found = exposed(Survey({"c1": gone}, None, 0.0))

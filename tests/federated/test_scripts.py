@@ -124,7 +124,10 @@ def test_scripts_of_torch_and_lightning_give_the_weights_of_the_usual_trainers()
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "text"),
-    [(COUNTING, r'(?s)train.py", line 9.*IndexError'), ("print('no loop')", "it needs a loop")],
+    [
+        (COUNTING, r'(?s)train.py", line 9.*IndexError'),
+        ("print('no loop')", r"train\.py has ended .* it needs a loop"),
+    ],
     ids=["error", "no loop"],
 )
 def test_the_failure_of_a_script_is_explained(script: str, text: str) -> None:

@@ -12,7 +12,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from roleml.core.actor.conditions import OPERATORS, Condition, check_conditions
-from roleml.messaging.filters import MAX_STAMP_BYTES, OPAQUE, filter_of, passes, stamp, stamps_of
+from roleml.messaging.filters import (
+    MAX_STAMP_BYTES,
+    MAX_STAMPS,
+    MAX_STAMPS_CHARS,
+    OPAQUE,
+    filter_of,
+    passes,
+    stamp,
+    stamps_of,
+)
 
 
 class Color(str, enum.Enum):
@@ -103,3 +112,10 @@ def test_an_event_with_a_value_without_a_stamp_passes_every_filter(value: object
 def test_nan_equals_nothing_and_needs_no_stamp() -> None:
     assert stamps_of({"a": math.nan}) == {}
     assert filter_of([("a", math.nan)]) == frozenset()
+
+
+@pytest.mark.parametrize(("number", "value"), [(MAX_STAMPS, "x"), (MAX_STAMPS_CHARS // 256, "x" * 254)])
+def test_an_event_has_its_stamps_up_to_their_limits(number: int, value: str) -> None:
+    args = {f"name{each}": value for each in range(number)}
+    assert stamps_of(args) == dict.fromkeys(args, stamp(value))
+    assert stamps_of({**args, "more": 1}) == {OPAQUE: "1"}

@@ -86,8 +86,9 @@ def test_a_line_keeps_the_order_and_ends_with_the_other_station() -> None:
             for number in range(100):
                 here.send(number)
             assert [there.receive() for _ in range(100)] == list(range(100))
-        with pytest.raises(EOFError):
-            here.receive()
+        for _ in range(2):
+            with pytest.raises(EOFError):
+                here.receive()
         with pytest.raises(BrokenPipeError):
             here.send(0)
 

@@ -151,6 +151,12 @@ def test_floats_beyond_white_need_their_range(tmp_path: Path) -> None:
         read(save(tmp_path, "*", SHADES * 255, "tif"))
 
 
+def test_floats_may_be_a_hundredth_below_black(tmp_path: Path) -> None:
+    assert len(read(save(tmp_path / "near", "*", SHADES - 0.01, "tif")).arrays()[1]) == 14
+    with pytest.raises(ValueError, match=r"has floats from -0\.02 to"):
+        read(save(tmp_path / "beyond", "*", SHADES - 0.02, "tif"))
+
+
 def test_a_damaged_image_is_named_left_out_and_counted(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

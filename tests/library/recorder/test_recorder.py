@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import json
 import sys
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -182,3 +183,14 @@ def test_a_recording_that_cannot_write_leaves_the_broker(tmp_path: Path) -> None
         pass
     with Recording("embedded://unwritable", tmp_path / "run"):  # with the same name
         assert (tmp_path / "run" / "actors.json").exists()
+
+
+def test_a_recording_that_is_left_without_finishing_leaves_no_thread(actors: Actors) -> None:
+    actors.start("a", {"learner": Learner()})
+    before = set(threading.enumerate())
+    with Recording(actors.broker, None) as recording:
+        recording.follow(["a"])
+        (watching,) = (
+            each for each in set(threading.enumerate()) - before if each.name == "roleml-recording"
+        )
+    assert not watching.is_alive()

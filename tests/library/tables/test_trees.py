@@ -166,3 +166,12 @@ def test_samples_of_rows_and_columns_follow_the_seed(clinics: Any) -> None:
 def test_a_damaged_tree_of_a_client_is_refused(root: Node) -> None:
     with pytest.raises(ValueError, match="not a tree for 3 columns"):
         Tree.checked(vars(Tree.of([root, Node(), Node()])), 3)
+
+
+def test_rows_may_be_an_array_with_the_inputs_in_their_order(clinics: Any) -> None:
+    rows = {"age": [20.5, 70.5] * 20, "size": [1.5, 2.5, 3.5, 4.5] * 10, "risk": [100.5, 200.5] * 20}
+    forest = clinics(small(3), [rows]).run()
+    array = np.column_stack([rows["age"], rows["size"]])
+    assert forest.predict(array).tolist() == forest.predict(rows).tolist()
+    with pytest.raises(ValueError, match=r"the shape \(40, 1\), and the model 2 columns"):
+        forest.predict(array[:, :1])

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 from roleml.messaging.envelope import Envelope, Kind
-from roleml.messaging.rabbitmq.process import Process
+from roleml.messaging.rabbitmq.process import Nobody, Process
 from roleml.messaging.rabbitmq.publisher import Outgoing
 from roleml.messaging.rabbitmq.url import BrokerURL
+from roleml.shared.deadline import StopDeadline
 
 
 def test_events_that_are_sent_again_are_delivered_once_and_in_order() -> None:
@@ -59,3 +61,11 @@ def test_a_node_that_no_longer_stores_messages_is_left() -> None:
     assert left == []
     process._check_node()
     assert left == ["publishing", "consuming"]
+
+
+def test_an_actor_that_leaves_takes_its_bindings_from_the_queue_that_it_shares() -> None:
+    process, stop = Process(BrokerURL.parse("amqp://host/"), "leaves"), StopDeadline()
+    process.receivers.update(leaves=Nobody(), stays=Nobody())
+    process.bindings = Mock()
+    process.silence("leaves", stop)
+    process.bindings.forget.assert_called_once_with("leaves", stop)

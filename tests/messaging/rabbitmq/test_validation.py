@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from roleml.messaging.envelope import Answer, Envelope, Kind
 from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.rabbitmq import topology
-from roleml.messaging.rabbitmq.headers import MalformedError, headers_of
+from roleml.messaging.rabbitmq.headers import MAX_ADDRESS_BYTES, MalformedError, headers_of
 from roleml.messaging.rabbitmq.validation import MAX_MESSAGE_BYTES, Delivery, Reason, RejectedError, Validator
 
 CALL = Envelope(Kind.SERVICE, "1", ("alice", "boss"), ("bob", "worker"), "who")
@@ -52,6 +52,16 @@ def test_a_valid_message_passes(kind: Kind, identity: str | None) -> None:
     answer = Answer.VALUE if kind is Kind.RESULT else None
     envelope = Envelope(kind, "1", ("alice", "boss"), ("bob", "worker"), "who", answer=answer)
     assert Validator("bob", identity=identity).check(delivered(envelope)) == envelope
+
+
+@pytest.mark.parametrize(("more", "expected"), [("", None), ("r", Reason.MALFORMED)])
+@pytest.mark.parametrize("letter", ["a", "é"])
+def test_the_limit_of_an_address_counts_the_bytes_of_both_names(
+    letter: str, more: str, expected: Reason | None
+) -> None:
+    half = letter * (MAX_ADDRESS_BYTES // 2 // len(letter.encode()))
+    call = Envelope(Kind.SERVICE, "1", (half, half + more), ("bob", "worker"), "who")
+    assert reason(delivered(call), identity=None) is expected
 
 
 def test_an_event_passes() -> None:
