@@ -1,7 +1,7 @@
 """Bytes and processor time of one round with 1.6 million parameters, with and without `secure-sum`.
 
-Clients have signing keys, and none leaves. They run one after the other, without a broker; every message
-passes through the codec. All figures are for one client. The training is measured once, apart from the rest.
+Clients have signing keys. They run one after the other, without a broker; every message passes through the
+codec. The training is measured once, apart from the rest.
 """
 
 from __future__ import annotations
@@ -10,22 +10,22 @@ import argparse
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Collection, Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 
 from roleml.library.mergers.numpy import ArrayDictSum
 from roleml.library.models.parameters import fitted
 from roleml.library.secure.client import ClientSide
-from roleml.library.secure.graph import Graph
-from roleml.library.secure.identity import read_identity, write_keys
-from roleml.library.secure.messages import digest
+from roleml.library.secure.identity import Identity, read_identity, write_keys
+from roleml.library.secure.messages import request_digest
 from roleml.library.secure.server import ServerSide
-from roleml.library.secure.vector import checked, fields_of
+from roleml.library.secure.vector import Vector, checked, fields_of
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
 from roleml.messaging.codec import Body, Codec
@@ -33,28 +33,36 @@ from roleml.messaging.codec import Body, Codec
 SIZE, SAMPLES, EPOCHS = 1_663_370, 600, 5
 MODEL, TRAINED = ({"w": np.random.default_rng(seed).random(SIZE, np.float32)} for seed in (0, 1))
 ROLE: Any = SimpleNamespace(id="client/trainer", ctx=SimpleNamespace(seed=0))
+SERVER = "server"
 
 
 class Costs:
-    """The seconds and the sent bytes of the `client` and the `server`."""
+    """The seconds of each actor, and the bytes between each pair."""
 
-    def __init__(self, clients: int) -> None:
-        self._clients, self._codec = clients, Codec()
-        self.seconds: dict[str, float] = defaultdict(float)
-        self.megabytes: dict[str, float] = defaultdict(float)
+    def __init__(self) -> None:
+        self._codec = Codec()
+        self._seconds: dict[str, float] = defaultdict(float)
+        self._megabytes: dict[tuple[str, str], float] = defaultdict(float)
 
     @contextmanager
-    def at(self, side: str) -> Iterator[None]:
+    def at(self, actor: str) -> Iterator[None]:
         began_s = time.process_time()
         yield
-        self.seconds[side] += (time.process_time() - began_s) / self._clients
+        self._seconds[actor] += time.process_time() - began_s
 
-    def send(self, sender: str, value: Any) -> Any:
+    def send(self, sender: str, receiver: str, value: Any) -> Any:
         with self.at(sender):
             frame = self._codec.encode(value).to_frame()
-        self.megabytes[sender] += len(frame) / 1e6 / self._clients
-        with self.at("client" if sender == "server" else "server"):
+        self._megabytes[sender, receiver] += len(frame) / 1e6
+        with self.at(receiver):
             return self._codec.decode(Body.from_frame(frame))
+
+    def cells(self, clients: Collection[str]) -> str:
+        """Return the means of these clients, and the time of the server for all."""
+        down, up, seconds = np.mean(
+            [(self._megabytes[SERVER, c], self._megabytes[c, SERVER], self._seconds[c]) for c in clients], 0
+        )
+        return f"{down:.2f} | {up:.2f} | {seconds:.3f} | {self._seconds[SERVER]:.2f}"
 
 
 def training_s() -> float:
@@ -79,79 +87,74 @@ def training_s() -> float:
     return time.process_time() - began_s
 
 
-def plain(count: int) -> Costs:
-    costs, total = Costs(count), ArrayDictSum()
-    for _ in range(count):
-        costs.send("server", MODEL)
-        update = costs.send("client", TRAINED)
-        with costs.at("server"):
+def plain(names: list[str]) -> str:
+    costs, total = Costs(), ArrayDictSum()
+    for name in names:
+        costs.send(SERVER, name, MODEL)
+        update = costs.send(name, SERVER, TRAINED)
+        with costs.at(SERVER):
             total.add(fitted(update, MODEL), SAMPLES)
-    return costs
+    return costs.cells(names)
 
 
-def secure(count: int, sample: int, bits: int, folder: Path) -> Costs:
-    """Measure the first `sample` clients. The others send only what these need from them."""
-    names, costs = [f"client{number}" for number in range(count)], Costs(sample)
+def secure(names: list[str], measured: list[str], leaving: list[str], bits: int, folder: Path) -> str:
+    """Run a sum. Clients that are not `measured` skip their masks and the check of signatures.
+
+    The `leaving` clients leave before they send their masked values, which is the server's worst case.
+    """
     write_keys(folder, names)
-    pipeline = Pipeline([{"secure-sum": {"bits": bits}}])
-    pipeline.end(Cohort(ROLE, count, count, count, 1))
-    identities, clients, receipts = {}, {}, {}
-    for name in names[:sample]:
-        model = costs.send("server", MODEL)
-        with costs.at("client"):
-            terms = checked(pipeline.terms(TRAINED, model, ROLE, SAMPLES))  # the same at all clients
-            clients[name] = ClientSide(name, fields_of(terms), bits, 2, read_identity(folder, name))
-        receipts[name] = costs.send("client", clients[name].receipt)
-    for name in names[sample:]:
-        identities[name] = read_identity(folder, name)
-        clients[name] = ClientSide(name, fields_of(terms), bits, 2, identities[name])
-        receipts[name] = clients[name].receipt
-    server = ServerSide(receipts)
-    graph = Graph(server.plan)
-    near = {holder for name in names[:sample] for holder in graph.holders(name)}
-    for phase in server.phases():
-        for name in names[:sample]:
-            request = costs.send("server", phase.requests[name])
-            with costs.at("client"):
-                answer = getattr(clients[name], phase.name)(*[terms] * (phase.name == "mask"), **request)
-            answer = costs.send("client", answer)
-            with costs.at("server"):
+    costs, pipeline = Costs(), Pipeline([{"secure-sum": {"bits": bits}}])
+    pipeline.end(Cohort(ROLE, len(names), len(names), len(names), 1))
+    clients, receipts = {}, {}
+    for name in names:
+        model = costs.send(SERVER, name, MODEL)
+        with costs.at(name):
+            if name in measured or not clients:  # all clients have the same values
+                start = {"w": model["w"].copy()}  # as a trainer does
+                terms, asked = checked(pipeline.terms(TRAINED, start, ROLE, SAMPLES)), request_digest(model)
+            clients[name] = ClientSide(name, fields_of(terms), bits, 2, read_identity(folder, name), asked)
+        receipts[name] = costs.send(name, SERVER, clients[name].receipt)
+    with costs.at(SERVER):
+        phases = (server := ServerSide(receipts)).phases()
+    while True:
+        with costs.at(SERVER):
+            if (phase := next(phases, None)) is None:
+                total = server.result()
+                break
+        for name in phase.requests.keys() - set(leaving if phase.name == "mask" else ()):
+            request = costs.send(SERVER, name, phase.requests[name])
+            with ExitStack() as skipped:
+                for cls, method in () if name in measured else ((Vector, "mask"), (Identity, "verify")):
+                    skipped.enter_context(patch.object(cls, method, lambda *_: None))
+                with costs.at(name):
+                    answer = getattr(clients[name], phase.name)(*[terms] * (phase.name == "mask"), **request)
+            answer = costs.send(name, SERVER, answer)
+            with costs.at(SERVER):
                 phase.take(name, answer)
-        statement = digest("sharers" if phase.name == "mask" else "survivors", graph.session, sorted(names))
-        for name, identity in identities.items():
-            if phase.name == "share":
-                empty = dict.fromkeys(set(graph.holders(name)) - {name}, b"")
-                phase.take(name, clients[name].share(server.plan) if name in near else empty)
-            elif phase.name == "mask":
-                server.survivors[name] = identity.sign(statement)
-            elif phase.name == "confirm":
-                phase.take(name, identity.sign(statement))
-            else:
-                del costs.seconds["server"]  # it cannot remove the masks
-                return costs
-    with costs.at("server"):
-        total = server.result()
-    assert np.array_equal(total["update"], count * terms["update"])
-    return costs
+    if measured == names:
+        assert np.array_equal(total["update"], (len(names) - len(leaving)) * terms["update"])
+    return costs.cells([name for name in measured if name not in leaving])
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--clients", type=int, nargs="+", default=[10, 100, 1000])
     parser.add_argument("--bits", type=int, default=48)
-    parser.add_argument("--full", type=int, default=100, help="of more clients than this, measure three")
+    parser.add_argument(
+        "--full", type=int, default=100, help="of more clients than this, only ten mask, and none leaves"
+    )
     arguments = parser.parse_args()
-    print(f"training: {(train_s := training_s()):.2f} s")
-    print("| clients | measured | step | MB down | MB up | client s, with training | server s |")
+    print(f"training: {training_s():.1f} s")
+    print("| clients | step | MB down | MB up | seconds at a client | seconds at the server |")
     for count in arguments.clients:
-        sample = count if count <= arguments.full else 3
-        with tempfile.TemporaryDirectory() as folder:
-            both = {"none": plain(sample), "secure-sum": secure(count, sample, arguments.bits, Path(folder))}
-        for step, costs in both.items():
-            server = f"{costs.seconds['server']:.3f}" if "server" in costs.seconds else ""
-            sizes = f"{costs.megabytes['server']:.2f} | {costs.megabytes['client']:.2f}"
-            client_s = train_s + costs.seconds["client"]
-            print(f"| {count} | {sample} | {step} | {sizes} | {client_s:.2f} | {server} |", flush=True)
+        names, full = [f"client{number}" for number in range(count)], count <= arguments.full
+        print(f"| {count:,} | none | {plain(names)} |", flush=True)
+        cases = {"`secure-sum`": 0} | ({"`secure-sum`, a third leaves": count // 3} if full else {})
+        for case, leaving in cases.items():
+            with tempfile.TemporaryDirectory() as folder:
+                measured = names if full else names[:10]
+                cells = secure(names, measured, names[:leaving], arguments.bits, Path(folder))
+            print(f"| {count:,} | {case} | {cells} |", flush=True)
 
 
 if __name__ == "__main__":
