@@ -12,7 +12,7 @@ from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message
 from roleml.library.federated.answers import Answers
 from roleml.library.federated.coordinator import FLCoordinator
-from roleml.library.federated.evaluation import summary
+from roleml.library.federated.evaluation import DETAILS, summary
 from roleml.library.federated.round import Round
 from roleml.library.federated.schedules import Schedule
 from roleml.library.models.bases import Kind
@@ -110,4 +110,6 @@ class ScriptCoordinator(FLCoordinator):
     def _test(self, this: Round) -> None:
         super()._test(this)
         told = [(each["data_size"], each["metrics"]) for each in this.answers.values() if each.get("metrics")]
-        self._reported = this.evaluation = summary(told)
+        hidden = DETAILS if self.updates.secure else ()  # a sum does not tell the spread
+        found = {name: value for name, value in summary(told).items() if not name.endswith(hidden)}
+        self._reported = this.evaluation = found

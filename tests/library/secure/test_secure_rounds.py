@@ -20,6 +20,7 @@ from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCo
 from roleml.library.federated.scores import Tally
 from roleml.library.mergers.numpy import ArrayDictAverager
 from roleml.library.mergers.robust import CoordinateMedian
+from roleml.library.scripts.roles import ScriptCoordinator
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.trainers.memory import Memory
 from roleml.library.updates import noise
@@ -184,6 +185,12 @@ def test_metrics_and_scores_of_the_clients_are_those_of_a_plain_run(
     assert secure.keys() == {f"clients.{name}" for name in ("accuracy", "accuracy.count", *scores)}
     for name, value in secure.items():
         np.testing.assert_allclose(value, plain[name], rtol=1e-3 if "auc" in name else 1e-12)
+
+
+def test_scripts_report_no_spread_of_a_sum(actors: Actors, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tests.library.secure.study.FLCoordinator", ScriptCoordinator)
+    (study := Study(actors)).run()
+    assert study.result == pytest.approx({"clients.loss": study.mean("loss"), "clients.loss.count": 4})
 
 
 def test_a_metric_of_only_one_client_is_not_recorded(actors: Actors) -> None:
