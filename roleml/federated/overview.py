@@ -25,7 +25,7 @@ from roleml.library.short_form.models import made
 from roleml.library.short_form.options import form_of
 from roleml.library.updates.pipeline import read_steps
 from roleml.runs.folder import PAGE, RUNS
-from roleml.shared.named import UNSAVED
+from roleml.shared.named import UNSAVED, Named
 from roleml.shared.printable import printable
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.units import counted, size
@@ -91,8 +91,11 @@ class Overview:
         metric = self._options.get("metric")
         if metric is not None and data is not None and not self._changed:
             known = [*self.model.test(list(islice(data.batches("validation"), 1))), *SCORES]
-            if (name := plain_name(metric).partition(".")[0]) not in known:
-                raise ValueError(f"'metric' is {metric}, which is not measured{did_you_mean(name, known)}")
+            if (name := plain_name(metric).partition(".")[0]) in known:
+                return
+            if self.plan.options.metric is None:
+                raise ValueError(f"the model's outputs give no {name} with this loss; add 'metric: loss'")
+            raise ValueError(f"'metric' is {metric}, which is not measured{did_you_mean(name, known)}")
 
     def _understood(self) -> Iterator[Line]:
         yield from self._of_data()
@@ -113,18 +116,18 @@ class Overview:
         yield from others
 
     def _of_method(self) -> Iterator[Line]:
-        plan, options, element = self.plan, self.plan.options, self._coordinator["impl"]["model"]
+        plan, options = self.plan, self.plan.options
         if options.script:
             yield options.script, "runs in a process for each client"
         if options.model:
-            yield _name(options.model), ", ".join(self._of_model(element))
+            yield _name(options.model), ", ".join(self._of_model())
         selected, metric = self._options.get("clients"), self._options.get("metric")
-        who = f"{selected:.0%} of the" if isinstance(selected, float) else selected
+        share = "all clients" if selected == 1 else f"{100 * (selected or 0):g}% of the clients"
+        who = counted(selected, "client") if isinstance(selected, int) else share
         limit = "up to " if options.patience else ""
         parts = [
             f"{limit}{self._options.get('rounds')} of {_name(options.algorithm)}",
-            f"each with {'all' if who == '100% of the' else who} clients"
-            + ("" if options.script else f" for {counted(options.epochs, 'epoch')}"),
+            f"each with {who}" + ("" if options.script else f" for {counted(options.epochs, 'epoch')}"),
         ]
         yield "rounds", ", ".join(parts) + (f"; {metric} chooses the model" if metric else "")
         if steps := self._options.get("updates"):
@@ -138,7 +141,7 @@ class Overview:
         elif options.epsilon and plan.clients < 100:
             yield "note", "the noise hides a whole client; with fewer than 100 of them, models learn little"
 
-    def _of_model(self, element: Mapping[str, Any]) -> Iterator[str]:
+    def _of_model(self) -> Iterator[str]:
         options, params = self.plan.options, self.model.get_params()
         trained = Entries.of(self.model).trained(params) if isinstance(params, Mapping) else params
         number = sum(math.prod(getattr(each, "shape", ())) for each in leaves(trained))
@@ -156,9 +159,7 @@ class Overview:
             yield f"{type(optimizer).__name__} with lr {optimizer.defaults.get('lr')}"
         yield f"batches of {options.batch_size}"
         if (loss := getattr(self.model, "criterion", None)) is not None:
-            standardised = "scale" in (element.get("constructor_args") or {})
-            loss = loss.loss if standardised else loss
-            yield getattr(loss, "__name__", type(loss).__name__) + " of standardised targets" * standardised
+            yield getattr(loss, "__name__", type(loss).__name__)
 
     def summary(self, outcome: Outcome, command: str | None = None) -> str:
         """Return the result, its cost, and the next steps. `command` repeats the run; Python has none."""
@@ -184,11 +185,13 @@ class Overview:
         yield "result", f"{numbers} {where}, with {chosen}"
         spread = [name.removesuffix(".best") for name in result if name.endswith(".best")]
         main = plain_name(self._options.get("metric") or "accuracy")
-        if name := max(spread, key=lambda name: ("test_" in name, plain_name(name) == main), default=None):
+        spread.sort(key=lambda name: ("test_" not in name, plain_name(name) != main, name))
+        for name in spread[:1]:
             ends = ", ".join(
                 f"{end} {_number(result[f'{name}.{end}'])}" for end in ("best", "median", "worst")
             )
-            yield "clients", f"{plain_name(name)} on their own data: {ends}"
+            where = "in their last answers" if self.plan.options.script else "on their own data"
+            yield "clients", f"{plain_name(name)} {where}: {ends}"
         if "epsilon" in result:
             yield "privacy", f"epsilon {result['epsilon']:.3g} is spent"
         yield from self._cost(outcome)
@@ -240,7 +243,9 @@ def _with_options(command: str | None, options: Mapping[str, Any]) -> str:
 
 
 def _name(value: Any) -> str:
-    return str(value["type"] if isinstance(value, Mapping) else value).removeprefix(UNSAVED).partition("#")[0]
+    given = value["type"] if isinstance(value, Mapping) else value
+    name = str(given).removeprefix(UNSAVED).partition("#")[0]
+    return name.rpartition(".")[2] if isinstance(given, Named) and len(name) > 20 else name
 
 
 def _numbers(metrics: Mapping[str, Any], prefix: str) -> str:

@@ -13,6 +13,7 @@ from typing import Any
 from roleml.core.builders.value_types import Record
 from roleml.federated.overview import Overview, rounds_of
 from roleml.federated.tables import overview_of
+from roleml.library.models.arrays import as_array, as_labels
 from roleml.library.recorder.progress import PlainDisplay
 from roleml.library.short_form.options import STUDY, TRAINING
 from roleml.library.trees.forest import Forest
@@ -48,25 +49,28 @@ class Trained:
 
     @cached_property
     def model(self) -> Any:
-        """The best model, of the kind that was given. Of scripts, it is a dict of arrays."""
+        """The best model, of the kind that was given. Of scripts, it is a dict of arrays.
+
+        A torch module that has learnt standardised numbers is the `module` of one that predicts real ones.
+        """
         return self._model.unwrapped() if hasattr(self._model, "unwrapped") else self._model
 
     def predict(self, samples: Any) -> list[Any]:
-        """Return the names of the classes, or the numbers, for new rows, image files, arrays or texts."""
+        """Return the classes, or the numbers, for new rows, image files, arrays or texts."""
         if isinstance(self._model, Forest):
-            return list(map(str if self._model.classes else float, self._model.predict(samples)))
+            return list(self._model.predict(samples).tolist())
         if self.data is None or self.data.schema.task == "text" or not hasattr(self._model, "scores"):
             raise TypeError("this run predicts neither classes nor numbers; use its 'model'")
         schema, step = self.data.schema, self.data.options.batch_size
         x = samples if isinstance(samples, list) and not schema.shape else self.data.encode(samples)
-        rows = [
-            row for start in range(0, len(x), step) for row in self._model.scores(x[start : start + step])
-        ]
+        batches = (as_array(self._model.scores(x[start : start + step])) for start in range(0, len(x), step))
+        rows, labels = [row for batch in batches for row in batch], as_labels(schema.classes)
         if schema.task == "regression":
-            return [row.squeeze().tolist() for row in rows]
+            return [(row.item() if row.size == 1 else row.tolist()) for row in rows]
         if schema.task == "multilabel":
-            return [[name for name, p in zip(schema.classes, row, strict=True) if p > 0.5] for row in rows]
-        return [schema.classes[row.argmax()] for row in rows]
+            return [labels[row.reshape(-1) > 0.5].tolist() for row in rows]
+        # a single output is the probability of the second class
+        return [labels[int(row.item() > 0.5) if row.size == 1 else row.argmax(0)].tolist() for row in rows]
 
     def __fspath__(self) -> str:
         return str(self.folder)

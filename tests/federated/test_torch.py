@@ -104,6 +104,73 @@ def test_prices_are_predicted_in_their_unit() -> None:
     assert run.predict(X[:3]) == pytest.approx(prices[:3], rel=0.01)
 
 
+@pytest.mark.parametrize(
+    ("last", "loss"),
+    [
+        ([], None),
+        ([nn.Sigmoid()], None),
+        ([nn.Sigmoid(), nn.Flatten(0)], "binary"),
+        ([], nn.functional.binary_cross_entropy_with_logits),
+    ],
+)
+def test_one_output_tells_two_classes_apart(last: list[nn.Module], loss: Any) -> None:
+    y = np.where(X[:, 0] > 0, 2, 1)
+    run = train(lambda: nn.Sequential(nn.Linear(4, 1), *last), (X, y), loss=loss, lr=0.5, batch_size=8)
+    x, numbers = run.data.arrays("test")
+    assert np.mean(run.predict(x) == numbers + 1) == run.result["test_accuracy"] > 0.85
+
+
+def test_a_softmax_at_the_end_is_not_applied_twice() -> None:
+    module = nn.Linear(4, 3)
+    usual, own = (
+        train(each, lr=0.5, scores=["auc"]) for each in (module, nn.Sequential(module, nn.Softmax(1)))
+    )
+    for name in ("test_loss", "test_auc"):
+        assert own.result[name] == pytest.approx(usual.result[name], rel=1e-4)
+
+
+@pytest.mark.parametrize("loss", [None, lambda outputs, y: (outputs - y).square().mean()])
+def test_several_numbers_are_predicted_as_they_are(loss: Any) -> None:
+    y = 100 * X[:, :2]
+    run = train(data=(X, y), loss=loss, lr=0.2, batch_size=4)
+    assert run.result["test_r2"] > 0.999
+    np.testing.assert_allclose(run.predict(X[:3]), y[:3], atol=0.5)
+
+
+def test_a_trained_regression_can_be_trained_further() -> None:
+    data = X, 300_000.5 + 50_000 * X[:, 0]
+    first = train(data=data, batch_size=4)
+    assert train(first.model, data, rounds=1, lr=1e-9).predict(X[:3]) == pytest.approx(first.predict(X[:3]))
+
+
+def test_a_regression_that_ends_with_relu_reaches_numbers_below_the_mean() -> None:
+    module = nn.Sequential(nn.Linear(4, 1), nn.ReLU())
+    nn.init.ones_(module[0].bias)
+    assert train(module, (X, 5 + X[:, 0]), batch_size=4).result["test_r2"] > 0.99
+
+
+def test_each_pixel_may_have_a_class_or_a_number() -> None:
+    images = X.reshape(-1, 1, 2, 2)
+    masks = (images[:, 0] > 0).astype(int)
+    run = train(lambda: nn.Conv2d(1, 2, 1), (images, masks), lr=0.5, batch_size=8)
+    assert np.mean(run.predict(images) == masks) > 0.95
+    run = train(lambda: nn.Conv2d(1, 1, 1), (images, 2 * images), lr=0.2, batch_size=8)
+    np.testing.assert_allclose(run.predict(images[:2]), 2 * images[:2], atol=0.01)
+
+
+@pytest.mark.parametrize(
+    ("model", "x"),
+    [
+        (nn.Linear, (3 * X).round().astype(int)),
+        (lambda: nn.Linear(4, 3).double(), X),
+        (lambda: nn.Sequential(nn.EmbeddingBag(3, 8), nn.Linear(8, 3)), np.tile(Y[:, None], 5)),
+        (lambda input_dim, output_dim: nn.Linear(input_dim, output_dim), X),  # the names count
+    ],
+)
+def test_the_samples_and_the_model_are_made_to_fit(model: Any, x: Any) -> None:
+    assert np.mean(train(model, (x, Y), lr=0.3, batch_size=8).predict(x) == Y) > 0.8
+
+
 def test_a_loop_of_ones_own_gives_the_weights_of_the_usual_one() -> None:
     def loop(model: nn.Module, batches: Any) -> Any:
         optimizer = torch.optim.SGD(model.parameters(), lr=0.3)
@@ -140,6 +207,9 @@ def test_fedbn_is_judged_by_the_clients() -> None:
         ({"algorithm": "scaffold", "fit": lambda model, batches: 0}, "give 'fit' the parameter 'optimizer'"),
         ({"algorithm": "fedbn"}, "has no batch normalisation"),
         ({"lr": 0.1, "fit": lambda model, batches: 0}, "'lr' has no effect"),
+        ({"fit": lambda model, batches, epochs: 0}, "'epochs'; set other arguments with functools.partial"),
+        ({"data": X}, "'data' have no labels"),
+        ({"model": nn.Linear(4, 1), "loss": lambda outputs, y: outputs.sum()}, "add 'metric: loss'"),
         ({"optimizer": "adm"}, "did you mean 'adam'"),
         ({"optimizer": torch.optim.SGD(nn.Linear(1, 1).parameters())}, "each client needs its own"),
         ({"metric": "acuracy"}, "did you mean 'accuracy'"),

@@ -15,6 +15,7 @@ import pytest
 from sklearn.ensemble import RandomForestClassifier
 from sklearn.linear_model import LogisticRegression, SGDClassifier, SGDRegressor
 from sklearn.neural_network import MLPClassifier, MLPRegressor
+from sklearn.pipeline import make_pipeline
 from sklearn.svm import SVC
 
 from roleml import federated, runs
@@ -108,6 +109,25 @@ def test_estimators_come_back_trained(model: Any, y: Any, options: dict[str, Any
     assert not hasattr(model, "n_features_in_")
 
 
+@pytest.mark.parametrize("model", [LogisticRegression, SGDClassifier, MLPClassifier(learning_rate_init=0.03)])
+@pytest.mark.parametrize(
+    ("y", "classes"), [(Y + 1, None), (np.array(["b", "c", "a"])[Y], ["b", "c", "a"]), (Y == 1, None)]
+)
+def test_an_estimator_predicts_the_labels_that_it_was_given(model: Any, y: Any, classes: Any) -> None:
+    trained = train(model, (X, y), classes=classes)
+    assert trained.predict(X) == trained.model.predict(X).tolist()
+    assert min(trained.model.score(X, y), trained.result["test_accuracy"]) > 0.8
+
+
+def test_classes_are_balanced_at_clients_that_lack_some() -> None:
+    assert train(LogisticRegression(class_weight="balanced"), classes_per_client=2).model.score(X, Y) > 0.85
+
+
+def test_without_a_test_part_no_client_is_asked_for_it(caplog: Any) -> None:
+    assert "on the validation part" in str(train(test=0))
+    assert not [each for each in caplog.records if each.levelname == "WARNING"]
+
+
 @pytest.mark.parametrize("workers", [1, pytest.param(2, marks=[pytest.mark.slow, pytest.mark.extra])])
 def test_an_algorithm_of_ones_own_runs_at_the_clients(workers: int) -> None:
     class Mine(federated.Algorithm):
@@ -163,6 +183,7 @@ def test_data_that_were_changed_in_place_are_read_again() -> None:
         ({"model": "train.py"}, "pass it as 'script'"),
         ({"model": SVC}, "cannot go on training"),
         ({"model": RandomForestClassifier(2)}, "cannot go on training"),
+        ({"model": make_pipeline(SGDClassifier())}, "pass its last step"),
         ({"model": SGDRegressor}, "not for the task classification"),
         ({"model": SGDClassifier, "lr": 0.1}, "'lr' has no effect"),
         ({"algorithm": "scafold"}, "did you mean 'scaffold'"),

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import numpy as np
 import numpy.typing as npt
 
-__all__ = ["as_array", "as_like", "is_float", "is_numeric", "is_tensor", "leaves", "named"]
+__all__ = ["as_array", "as_labels", "as_like", "is_float", "is_numeric", "is_tensor", "leaves", "named"]
 
 
 def named(params: Any) -> Mapping[str, Any]:
@@ -61,3 +61,11 @@ def as_like(array: npt.NDArray[Any], like: Any) -> Any:
         return tensor.to(like.device, like.dtype if like.dtype.is_floating_point else tensor.dtype)
     kind = np.asarray(like).dtype
     return array.astype(kind) if np.issubdtype(kind, np.floating) else array
+
+
+def as_labels(classes: Sequence[str]) -> Any:
+    """Return the names of classes as an array: of whole numbers or booleans, if all names are such."""
+    if set(classes) == {"false", "true"}:
+        return np.array(classes) == "true"
+    whole = all(each.removeprefix("-").isdecimal() and str(int(each)) == each for each in classes)
+    return np.array([int(each) for each in classes] if whole else classes)

@@ -8,8 +8,10 @@ from typing import Any
 
 import numpy as np
 from sklearn.base import BaseEstimator, clone, is_classifier
+from sklearn.utils.class_weight import compute_sample_weight
 
 from roleml.core.role.helpers import check_cancelled
+from roleml.library.models.arrays import as_labels
 from roleml.shared.importing import as_definition
 
 __all__ = ["EstimatorModel", "load_weights", "weights_of"]
@@ -56,6 +58,7 @@ class EstimatorModel:
         scale: Sequence[Sequence[float]] | None = None,
         fit: Any = None,
         seed: int = 0,
+        classes: Sequence[str] | None = None,
     ) -> None:
         """
         Args:
@@ -66,6 +69,7 @@ class EstimatorModel:
             scale: the means and deviations of the numbers to predict. A perceptron learns standardised ones.
             fit: a function that gets the estimator and the batches, and trains for one epoch.
             seed: the estimator's `random_state`, unless it has one.
+            classes: the names of the classes, which the estimator gets instead of their numbers.
 
         Raises:
             TypeError: the estimator cannot go on training, or is for another task.
@@ -73,6 +77,7 @@ class EstimatorModel:
         given = as_definition(estimator)
         given = given if isinstance(given, BaseEstimator) else given(**(arguments or {}))
         self._task, self._outputs, self._fit = task, outputs, as_definition(fit)
+        self._labels = np.arange(outputs) if classes is None else as_labels(classes)
         self._blank = self._fitted(clone(given), features, seed)
         standardises = hasattr(self._blank, "coefs_") and getattr(given, "loss", "") != "poisson"
         self._mean, self._deviation = np.array(scale if scale and standardises else (0.0, 1.0))
@@ -84,6 +89,8 @@ class EstimatorModel:
     def _fitted(self, estimator: Any, features: int, seed: int) -> Any:
         """Fit an estimator to zeros, since scikit-learn makes the weights with the first data."""
         options, name = estimator.get_params(), type(estimator).__name__
+        if "steps" in options:
+            raise TypeError(f"{name} cannot be averaged; pass its last step, with 'normalize: true'")
         if "warm_start" not in options:
             raise TypeError(f"{name} cannot go on training from a mean of weights; {_SUITABLE}")
         if is_classifier(estimator) == (self._task == "regression"):
@@ -93,14 +100,12 @@ class EstimatorModel:
         if options.get("random_state", 0) is None:
             estimator.set_params(random_state=seed % 2**32)
         size = options["batch_size"] if isinstance(options.get("batch_size"), int) else 2
-        y: Any = np.tile(np.arange(self._outputs), size)
+        y: Any = np.tile(self._labels, size)
         if self._task != "classification":
             y = np.ones((len(y), self._outputs) if self._outputs > 1 else len(y))
         x = np.zeros((len(y), features))
         if hasattr(estimator, "partial_fit"):
-            estimator.partial_fit(
-                x, y, **({"classes": range(self._outputs)} if is_classifier(estimator) else {})
-            )
+            estimator.partial_fit(x, y, **({"classes": self._labels} if is_classifier(estimator) else {}))
         else:
             estimator.set_params(warm_start=True).fit(x, y)
         if "coef_" in (weights := weights_of(estimator)):
@@ -124,6 +129,8 @@ class EstimatorModel:
             self.estimator.t_ = state_dict["steps"]
 
     def train(self, data: Iterable[tuple[Any, Any]], **_: Any) -> dict[str, float]:
+        if self._task == "classification":
+            data = ((x, self._labels[y]) for x, y in data)
         if self._fit is not None:
             result = self._fit(self.estimator, [(_flat(x), y) for x, y in data])
             return dict(result) if isinstance(result, Mapping) else {}
@@ -136,9 +143,12 @@ class EstimatorModel:
         elif every := list(batches):
             x, y = map(np.concatenate, zip(*every, strict=True))
             # `fit` would drop the classes that this client lacks, so each gets a sample without weight
-            absent = np.setdiff1d(np.arange(0 if scaled else self._outputs), y)
+            absent = y[:0] if scaled else np.setdiff1d(self._labels, y)
             weights = np.concatenate([np.ones(len(y)), np.zeros(len(absent))])
             if len(absent):
+                if getattr(self._blank, "class_weight", None) == "balanced":  # would divide by that weight
+                    weights[: len(y)] = compute_sample_weight("balanced", y)
+                    self.estimator.set_params(class_weight=None)
                 x, y = np.pad(x, ((0, len(absent)), (0, 0))), np.concatenate([y, absent])
             self.estimator.fit(x, y, sample_weight=weights)
         return {}
@@ -161,11 +171,12 @@ class EstimatorModel:
         """Return the predicted numbers, or the probabilities. Without these, return a softmax of margins."""
         if self._task == "regression":
             return self.estimator.predict(_flat(x)) * self._deviation + self._mean
+        order = np.argsort(np.argsort(self._labels))  # scikit-learn sorts the classes
         if hasattr(self.estimator, "predict_proba"):
-            return self.estimator.predict_proba(_flat(x))
+            return self.estimator.predict_proba(_flat(x))[:, order]
         margins = self.estimator.decision_function(_flat(x))
         margins = np.column_stack([np.zeros(len(margins)), margins]) if margins.ndim == 1 else margins
-        return np.exp(margins - np.logaddexp.reduce(margins, axis=1, keepdims=True))
+        return np.exp(margins - np.logaddexp.reduce(margins, axis=1, keepdims=True))[:, order]
 
     def unwrapped(self) -> Any:
         """Return a copy of the estimator that predicts in the real unit."""

@@ -179,7 +179,7 @@ def _choice(plan: Plan, method: Method, updates: Pipeline, model: type) -> Confi
         "patience": options.patience,
         "scores": scores or None,
         "evaluate_every": 1 if str(metric).startswith(CLIENTS) else None,
-        "test_at_clients": may_ask or None,
+        "test_at_clients": (may_ask and plan.has("test")) or None,
     }
 
 

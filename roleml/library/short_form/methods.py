@@ -68,8 +68,21 @@ def method_of(plan: Plan) -> Method:
 
 
 def takes_optimizer(plan: Plan) -> bool:
-    """Tell whether the user's function `fit` trains with the optimiser of the options."""
-    return "optimizer" in inspect.signature(as_definition(plan.options.fit)).parameters
+    """Tell whether the user's function `fit` trains with the optimiser of the options.
+
+    Raises:
+        TypeError: the function needs other arguments.
+    """
+    signature = inspect.signature(as_definition(plan.options.fit))
+    more = {"optimizer": None} if "optimizer" in signature.parameters else {}
+    try:
+        signature.bind(None, None, **more)
+    except TypeError as error:
+        raise TypeError(
+            f"'fit' is called with the model, the batches and an optional 'optimizer': {error}; set other "
+            "arguments with functools.partial"
+        ) from None
+    return bool(more)
 
 
 def steps_of(plan: Plan) -> list[Any]:

@@ -25,6 +25,9 @@ Config = dict[str, Any]
 _OF_TORCH = ("loss", "optimizer", "lr", "fit", "device")
 #: losses of differences, which work on standardised numbers too
 _OF_DIFFERENCES = (None, "mse", "mae", "huber")
+#: the usual names of parameters that get the sizes of the data
+_OUTPUTS = "classes num_classes n_classes outputs out_features output_dim output_size".split()
+_INPUTS = "inputs in_features n_features num_features input_dim".split()
 
 
 def model_of(plan: Plan) -> Config:
@@ -37,13 +40,16 @@ def model_of(plan: Plan) -> Config:
     if not isinstance(name, Named) and name not in SHORT_NAMES:
         if name.endswith(".py"):
             raise ValueError(f"'model' is the file {name}; name a class in it, or pass it as 'script'")
-        if "/" in name or os.path.isdir(plan.located(name)):
+        # older names at Hugging Face, such as gpt2, have no owner
+        if "/" in name or os.path.isdir(plan.located(name)) or (_has_texts(plan) and "." not in name):
             return _pretrained(plan, name=plan.located(name))
         if "." not in name:
             raise ValueError(
                 f"'model' is {name!r}; write a name such as my_app.CNN, or 'owner/name' of Hugging Face"
                 f"{did_you_mean(name, ['mlp', 'lenet5'], list_all_up_to=0)}"
             )
+    if plan.schema.task == "none":
+        raise ValueError("'data' have no labels; name their column as 'target', or pass (x, y), or (x, x)")
     given = as_definition(name)
     if isinstance(given, type) and issubclass(given, TrainableModel):
         return _own(plan, given)
@@ -87,6 +93,8 @@ def _estimator(plan: Plan, more: Config) -> Config:
     plan.refuse(set(_OF_TORCH) - {"fit"}, "on an estimator, which has its own arguments")
     _refuse_texts(plan)
     arguments = {"estimator": plan.options.model, **more, "features": math.prod(plan.schema.shape)}
+    if plan.schema.task == "classification":
+        arguments["classes"] = list(plan.schema.classes)
     return {"class": "estimator", "constructor_args": arguments | _task(plan) | _scale(plan) | _passed(plan)}
 
 
@@ -118,14 +126,14 @@ def _own(plan: Plan, cls: type) -> Config:
 def _arguments(plan: Plan, make: Any) -> Config:
     """Return `model_args`, and the sizes of the data for parameters with the usual names."""
     shape = plan.schema.shape
-    sizes = dict.fromkeys(
-        ("classes", "num_classes", "n_classes", "outputs", "out_features"), plan.schema.outputs
-    )
+    sizes = dict.fromkeys(_OUTPUTS, plan.schema.outputs)
     if len(shape) == 3:
         sizes |= dict.fromkeys(("channels", "in_channels", "num_channels"), shape[0])
-    sizes |= dict.fromkeys(("inputs", "in_features", "n_features"), math.prod(shape))
+    sizes |= dict.fromkeys(_INPUTS, math.prod(shape))
     signature = inspect.signature(make)
     found = {name: size for name, size in sizes.items() if name in signature.parameters}
+    if getattr(make, "__module__", "").startswith("torchvision.models") and inspect.isfunction(make):
+        found["num_classes"] = plan.schema.outputs  # these functions pass it on as one of their **kwargs
     found |= plan.options.model_args or {}
     try:
         signature.bind(**found)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import copy
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import torch
@@ -12,6 +14,7 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.role.helpers import check_cancelled
+from roleml.library.models.torch.batches import as_batch
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
@@ -26,6 +29,20 @@ LOSSES: dict[str, type[nn.Module]] = {
     "mae": nn.L1Loss,
     "huber": nn.HuberLoss,
 }
+#: The class of a function tells which labels it needs, and what the outputs mean.
+_CLASSES: dict[Any, type[nn.Module]] = {
+    nn.functional.cross_entropy: nn.CrossEntropyLoss,
+    nn.functional.nll_loss: nn.NLLLoss,
+    nn.functional.binary_cross_entropy: nn.BCELoss,
+    nn.functional.binary_cross_entropy_with_logits: nn.BCEWithLogitsLoss,
+    nn.functional.mse_loss: nn.MSELoss,
+    nn.functional.l1_loss: nn.L1Loss,
+    nn.functional.huber_loss: nn.HuberLoss,
+    nn.functional.smooth_l1_loss: nn.SmoothL1Loss,
+}
+#: Operations in autograd's graph that only arrange numbers, and those whose results have a limited range.
+_ARRANGING = ("View", "UnsafeView", "ReshapeAlias", "Squeeze", "Unsqueeze", "Select", "Slice", "Clone")
+_LIMITED = ("Sigmoid", "Softmax", "Tanh", "Hardtanh", "Relu", "Softplus", "Exp", "Abs", "Clamp", "ClampMin")
 OPTIMIZERS = {"sgd": torch.optim.SGD, "adam": torch.optim.Adam, "adamw": torch.optim.AdamW}
 #: The learning rate of SGD. Its own default of 0.001 hardly changes a model in a few rounds.
 SGD_LR = 0.05
@@ -56,7 +73,8 @@ class ModuleModel(SimpleTorchXYModel):
             dtype: the type of the samples.
             task: `classification`, `regression` or `multilabel`. It selects the default loss.
             outputs: the number of classes, or of numbers to predict.
-            scale: the means and deviations of the numbers to predict. The module learns standardised ones.
+            scale: the means and deviations of the numbers to predict. The module learns standardised ones,
+                unless it predicts images, or ends with a function of limited range such as ReLU.
             loss: a name in `LOSSES`, or a loss, its class or its dotted name.
             optimizer: see `make_optimizer`.
             fit: a function that trains for one epoch. It gets the module and the batches, and `optimizer`
@@ -69,13 +87,14 @@ class ModuleModel(SimpleTorchXYModel):
         made = copy.deepcopy(given) if isinstance(given, nn.Module) else given(**(arguments or {}))
         if not isinstance(made, nn.Module):
             raise TypeError(f"{module} makes a {type(made).__qualname__}; a torch module is needed")
-        result = _tried(made.cpu(), shape, dtype)
+        result = _tried(made.cpu(), shape, getattr(torch, dtype))
         if hasattr(result, "logits"):
             made, result = _Logits(made), result.logits
-        criterion = _named(loss or _usual_loss(result, task, outputs), LOSSES, "loss")
-        criterion = criterion() if isinstance(criterion, type) else criterion
-        if scale is not None:
-            made, criterion = Rescaled(made, *scale), _StandardisedLoss(criterion, scale[1])
+        self._task, self._last = task, _last_operation(result)
+        criterion = _criterion(loss or _usual_loss(result, task, outputs), self._last)
+        if scale is not None and self._last not in _LIMITED and getattr(result, "ndim", 3) <= 2:
+            made = made if isinstance(made, Rescaled) else Rescaled(made, *scale)  # an earlier result has one
+            criterion = _StandardisedLoss(criterion, scale[1])
         self._fit: Callable[..., Any] | None = as_definition(fit)
         return made, make_optimizer(made, optimizer, optimizer_args, lr), criterion
 
@@ -92,6 +111,20 @@ class ModuleModel(SimpleTorchXYModel):
             for name, value in metrics.items()
             if hasattr(value, "__float__")
         }
+
+    def scores(self, x: Any) -> torch.Tensor:
+        """Return the probabilities of the classes, or the predicted numbers, as the task needs."""
+        if isinstance(self.criterion, nn.PoissonNLLLoss):
+            return super().scores(x)
+        with torch.no_grad():
+            samples, _ = as_batch(self.module, self.criterion, x, [0], self.device)
+            outputs: torch.Tensor = self.module.eval()(samples).cpu().double()
+        if self._task == "regression" or self._last == "Softmax":
+            return outputs
+        if self._task == "multilabel" or outputs.numel() == len(outputs):
+            is_probability = self._last == "Sigmoid" or isinstance(self.criterion, nn.BCELoss)
+            return outputs if is_probability else outputs.sigmoid()
+        return outputs.softmax(dim=1)
 
     def unwrapped(self) -> nn.Module:
         """Return the module, ready for new samples."""
@@ -142,11 +175,18 @@ class _StandardisedLoss(nn.Module):
 
     def __init__(self, loss: nn.Module, deviation: Sequence[float]) -> None:
         super().__init__()
-        self.loss = loss
+        self.loss, self.__name__ = loss, f"{type(loss).__name__} of standardised targets"
         self.register_buffer("deviation", torch.tensor(deviation), persistent=False)
 
     def forward(self, outputs: Any, y: Any) -> Any:
         return self.loss(outputs / self.deviation, y.reshape(outputs.shape) / self.deviation)
+
+
+class CrossEntropyOfProbabilities(nn.Module):
+    """The cross entropy for a module that ends with a softmax, which torch's own loss would apply again."""
+
+    def forward(self, outputs: Any, y: Any) -> Any:
+        return nn.functional.nll_loss(outputs.clamp_min(torch.finfo(outputs.dtype).tiny).log(), y)
 
 
 class _Logits(nn.Module):
@@ -188,12 +228,22 @@ def _named(value: Any, known: Mapping[str, Any], option: str) -> Any:
     return known[value.lower()]
 
 
-def _tried(module: nn.Module, shape: Sequence[int], dtype: str) -> Any:
-    """Return the outputs for a batch of zeros. This gives lazy layers their shape."""
+def _tried(module: nn.Module, shape: Sequence[int], dtype: torch.dtype) -> Any:
+    """Return the outputs for a batch of zeros. This gives lazy layers their shape.
+
+    If the module fails, it gets a hook that converts the samples to the type of its weights. So whole numbers
+    reach an embedding as they are, and a linear layer as floats.
+    """
+    samples = torch.zeros(2, *shape, dtype=dtype)
+    own = next((each.dtype for each in module.parameters() if each.is_floating_point()), dtype)
     try:
-        with torch.no_grad():
-            return module.eval()(torch.zeros(2, *shape, dtype=getattr(torch, dtype)))
-    except RuntimeError as error:
+        with torch.enable_grad():
+            if own != dtype:
+                with suppress(RuntimeError, ValueError):
+                    return module.eval()(samples)
+                module.register_forward_pre_hook(partial(_converted, own))
+            return module.eval()(samples)
+    except (RuntimeError, AssertionError, IndexError) as error:
         fix = "the options 'size' and 'grey'" if len(shape) == 3 else "the number of its inputs"
         raise ValueError(
             f"the model cannot read samples of the shape {tuple(shape)}: {error}; change {fix}, or use lazy "
@@ -201,10 +251,34 @@ def _tried(module: nn.Module, shape: Sequence[int], dtype: str) -> Any:
         ) from error
 
 
+def _converted(dtype: torch.dtype, _: nn.Module, inputs: tuple[Any, ...]) -> tuple[Any, ...]:
+    return inputs[0].to(dtype), *inputs[1:]
+
+
+def _last_operation(result: Any) -> str:
+    """Return the name of the operation that has computed a tensor, such as `Sigmoid`."""
+    node = getattr(result, "grad_fn", None)
+    while node is not None:
+        if (name := str(node.name()).partition("Backward")[0]) not in _ARRANGING:
+            return name
+        node = node.next_functions[0][0]
+    return ""
+
+
+def _criterion(loss: Any, last: str) -> Any:
+    """Return a loss. That of a name does not repeat the sigmoid or softmax with which the module ends."""
+    if type(loss) is str and (loss.lower(), last) in (("binary", "Sigmoid"), ("cross-entropy", "Softmax")):
+        return nn.BCELoss() if last == "Sigmoid" else CrossEntropyOfProbabilities()
+    found = _named(loss, LOSSES, "loss")
+    found = _CLASSES.get(found, found) if inspect.isfunction(found) else found
+    return found() if isinstance(found, type) else found
+
+
 def _usual_loss(result: Any, task: str, outputs: int) -> str:
     if not isinstance(result, torch.Tensor):
         raise TypeError(f"the model returns a {type(result).__qualname__}; return a tensor, or add a 'loss'")
-    found = result[0].numel()
+    of_pixels = task == "classification" and result.dim() > 2 and result.shape[1] == outputs
+    found = outputs if of_pixels else result[0].numel()
     if task == "classification" and (found, outputs) == (1, 2):
         return "binary"
     if found != outputs:
