@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from textwrap import fill
 from typing import Any
 
 from matplotlib import colormaps, rc_context
@@ -42,7 +43,7 @@ def plot(comparison: Comparison, file: Path) -> None:
         for i, group in enumerate(groups):
             curve = group.curve(metric)
             color = colors(i if distinct else i / len(groups))
-            _draw(axes, list(curve), list(curve.values()), color, group.label)
+            _draw(axes, list(curve), list(curve.values()), color, fill(group.label, 40))
         axes.set_title(metric, loc="left", fontsize=10, color=INK, weight="bold")
         axes.set_xlabel("step", fontsize=9, color=FAINT)
         axes.xaxis.set_major_locator(MaxNLocator(integer=True, steps=[1, 2, 5, 10]))
