@@ -85,7 +85,7 @@ def train(script: str, **options: Any) -> federated.Trained:
 
 def test_alone_the_loop_runs_once_with_all_data() -> None:
     seen = []
-    for this in federated.rounds({}, data=(np.eye(10), np.arange(10) % 2), test=0, validation=0):
+    for this in federated.rounds({}, data=(np.eye(10), np.arange(10) % 2), test=0, validation=0, alpha=1):
         seen.append((this.number, len(this.arrays()[1]), federated.client()))
         this.answer(samples=np.int64(10), loss=np.float32(1))
     assert seen == [(1, 10, (0, 1))]
@@ -103,6 +103,27 @@ def test_each_process_ends_with_the_weighted_mean(updates: str | None) -> None:
     assert run.model["w"].tolist() == [6, 6]
     assert [np.load(file).tolist() for file in Path().glob("end-*")] == [[6, 6]] * 2
     assert [row["clients.loss"] for row in run.metrics] == [0.75, 0.75]
+    assert "loss in their last answers: best 0, median 0.500, worst 1.000" in str(run)
+
+
+@pytest.mark.slow
+@pytest.mark.extra
+def test_a_secure_sum_tells_the_mean_of_the_scripts_and_no_spread() -> None:
+    run = train(COUNTING, script_args=[9], updates="secure-sum", clients=3, rounds=1)
+    assert run.model["w"] == pytest.approx([13, 13], abs=0.01)
+    assert run.result["clients.loss"] == pytest.approx(13 / 9, abs=0.01)
+    assert "clients.loss.worst" not in run.result
+
+
+@pytest.mark.slow
+def test_the_data_of_the_run_replace_those_of_the_script_with_their_division() -> None:
+    rows = [f"{'AAAB'[number % 4]},{number % 7},{number % 3}" for number in range(40)]
+    Path("visits.csv").write_text("\n".join(["site,age,kind", *rows]))
+    script = COUNTING.replace("rounds(model)", "rounds(model, 'digits', alpha=0.1)")
+    script = script.replace("loss=number", "loss=len(round.arrays()[1])")
+    options = {"by": "site", "target": "kind", "test": 0, "validation": 0}
+    result = train(script, script_args=[1], data="visits.csv", rounds=1, **options).result
+    assert (result["clients.loss.best"], result["clients.loss.worst"]) == (10, 30)
 
 
 @pytest.mark.slow

@@ -8,11 +8,23 @@ from typing import Annotated, Any, Literal, SupportsIndex, get_args
 
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["PARTS", "BatchOptions", "DataOptions", "Part", "ReadOptions", "Task", "check_part", "listed"]
+__all__ = [
+    "DIVISION",
+    "PARTS",
+    "BatchOptions",
+    "DataOptions",
+    "Part",
+    "ReadOptions",
+    "Task",
+    "check_part",
+    "listed",
+]
 
 Part = Literal["train", "validation", "test"]
 Task = Literal["classification", "regression", "multilabel", "text"]
 PARTS: tuple[Part, ...] = get_args(Part)
+#: the options that divide data among simulated clients
+DIVISION = ("by", "clients", "alpha", "classes_per_client", "sizes", "division")
 
 
 @dataclass(frozen=True, kw_only=True)

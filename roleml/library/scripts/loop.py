@@ -16,6 +16,7 @@ from multiprocessing.connection import Connection
 from typing import Any, NamedTuple
 
 from roleml.library.data.data import Data, read
+from roleml.library.data.options import DIVISION
 from roleml.library.federated.evaluation import as_number
 from roleml.library.scripts.weights import ArrayWeights, weights_in
 
@@ -39,10 +40,16 @@ def client() -> Client:
 
 
 class _Share:
-    """This client's share of the data, which are read at their first use."""
+    """This client's share of the data, which are read at their first use.
 
-    def __init__(self, options: Mapping[str, Any], weights: ArrayWeights) -> None:
-        self._options, self._weights = dict(options), weights
+    The options of the run replace the script's `own`. Those that divide the data hold only for the script's
+    own data in a simulation.
+    """
+
+    def __init__(self, own: Mapping[str, Any], of_run: Mapping[str, Any], weights: ArrayWeights) -> None:
+        unused = DIVISION[1:] if client().total == 1 else DIVISION if "source" in of_run else ()
+        self._options = {**{name: each for name, each in own.items() if name not in unused}, **of_run}
+        self._weights = weights
         self._batches: dict[str, Any] = {}
         self.client = None
         if client().total > 1:
@@ -110,7 +117,7 @@ def rounds(model: Any, data: Any = None, **options: Any) -> Iterator[Round]:
     """
     weights, own = weights_in(model), {"source": data, **options}
     if CLIENT not in os.environ:
-        yield (this := Round(1, _Share(own, weights)))
+        yield (this := Round(1, _Share(own, {}, weights)))
         this._result()
         return
     if SOCKET not in os.environ:
@@ -118,7 +125,7 @@ def rounds(model: Any, data: Any = None, **options: Any) -> Iterator[Round]:
     with Connection(int(os.environ.pop(SOCKET))) as actor:
         os.set_inheritable(actor.fileno(), False)
         try:
-            share = _Share({**own, **actor.recv()}, weights)
+            share = _Share(own, actor.recv(), weights)
             if not weights.exist():
                 yield Round(0, share)
                 weights.forget()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Any
 
@@ -12,7 +13,7 @@ from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message
 from roleml.library.federated.answers import Answers
 from roleml.library.federated.coordinator import FLCoordinator
-from roleml.library.federated.evaluation import DETAILS, summary
+from roleml.library.federated.evaluation import CLIENTS, DETAILS, mode_of, summary
 from roleml.library.federated.round import Round
 from roleml.library.federated.schedules import Schedule
 from roleml.library.models.bases import Kind
@@ -113,3 +114,8 @@ class ScriptCoordinator(FLCoordinator):
         hidden = DETAILS if self.updates.secure else ()  # a sum does not tell the spread
         found = {name: value for name, value in summary(told).items() if not name.endswith(hidden)}
         self._reported = this.evaluation = found
+        for name in {name for _, metrics in told for name in metrics}:
+            if f"{CLIENTS}{name}.worst" in self._reported:
+                values = [metrics[name] for _, metrics in told if not math.isnan(metrics.get(name, math.nan))]
+                best = min(values) if mode_of(name) == "min" else max(values)
+                self._reported = {**self._reported, f"{CLIENTS}{name}.best": best}

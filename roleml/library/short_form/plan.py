@@ -10,6 +10,7 @@ from typing import Any
 
 from roleml.core.builders.value_types import without_empty
 from roleml.library.data.data import Data, read
+from roleml.library.data.options import DIVISION
 from roleml.library.data.schema import Schema
 from roleml.library.short_form.options import DATA_KEYS, TRAINING, Training
 from roleml.shared.named import with_objects
@@ -18,8 +19,6 @@ __all__ = ["Plan"]
 
 #: the number of clients if neither the options nor the data say it
 CLIENTS = 10
-#: the options that divide data among simulated clients
-DIVISION = ("by", "clients", "alpha", "classes_per_client", "sizes", "division")
 
 
 class Plan:
