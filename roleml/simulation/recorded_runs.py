@@ -219,7 +219,7 @@ def _refuse_other_config(folder: Path, experiment: Experiment) -> None:
 def _prepared(experiment: Experiment, run: Run | None) -> Experiment:
     """Return the experiment that the actors get, and leave the note for its checkpoints."""
     with importing_from(experiment.sources):
-        start = _Start(experiment, run and run.folder, run and run.seed)
+        start = _Start(experiment, None) if run is None else _Start(experiment, run.folder, run.seed)
         if start.folder is not None:
             now = start.describe()
             if run is not None:

@@ -105,3 +105,17 @@ def test_templates_and_pages_are_part_of_the_package(tmp_path: Path) -> None:
         assert f"roleml/cli/new/templates/{kind}/config.yaml.tmpl" in names
     assert {f"roleml/cli/explain/pages/{file_name(code)}" for code in codes()} <= set(names)
     assert "roleml/py.typed" in names
+
+
+@pytest.mark.extra
+@pytest.mark.slow
+def test_the_test_of_an_application_finds_its_own_images(tmp_path: Path) -> None:
+    from tests.manual import write_photos  # needs Pillow
+
+    folder = tmp_path / "my-app"
+    assert main(["new", "torch", str(folder)]) == 0
+    write_photos(folder / "photos")
+    text = (folder / "config.yaml").read_text().replace("data: mnist", "data: photos")
+    (folder / "config.yaml").write_text(text.replace("clients: 10", "clients: 5").replace("alpha: 0.5", ""))
+    code, said = run_program(tmp_path, "pytest", "-q", "-p", "no:cacheprovider", "my-app")
+    assert code == 0, said
