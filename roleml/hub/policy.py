@@ -21,9 +21,9 @@ from roleml.hub.settings import DeviceSettings
 from roleml.hub.signatures import is_signed_by
 from roleml.hub.submission import DATA, SCRIPT, SCRIPT_FILE, Study, Submission
 from roleml.names import SHORT_NAMES
+from roleml.runs.folder import IN_RUN
 from roleml.runs.settings import settings as values_in
 from roleml.simulation.experiment import CONDUCTOR
-from roleml.simulation.recorded_runs import IN_RUN
 
 __all__ = ["Allowed", "is_trusted", "localised", "refusal", "runs_script"]
 

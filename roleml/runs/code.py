@@ -106,7 +106,9 @@ def _homes_of(top: str) -> list[Path]:
         spec = find_spec(top) if top.isidentifier() else None
     except (ImportError, ValueError):  # a module without a file
         return []
-    places = [] if spec is None else spec.submodule_search_locations or [spec.origin] * spec.has_location
+    if spec is None:
+        return []
+    places = spec.submodule_search_locations or [spec.origin if spec.has_location and spec.origin else ""]
     return [Path(each).parent for each in places if each and "-packages" not in each]
 
 
@@ -144,7 +146,7 @@ class _Definitions:
             self._add_definition(value)
         else:
             self.add(type(value))
-            if type(value).__repr__ is object.__repr__ and not _is_installed(type(value)):
+            if not _is_installed(type(value)) and repr(value) == object.__repr__(value):
                 self._add_all(getattr(value, "__dict__", {}))  # its name in the settings says nothing
 
     def _add_definition(self, value: type | FunctionType) -> None:

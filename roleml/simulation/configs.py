@@ -64,8 +64,10 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
 
     def alike(self) -> list[list[str]]:
         """Return groups of actors that differ only in members, contacts, and arguments of their elements."""
+        if not isinstance(self._roles, RolesByActor):
+            return []
         groups: dict[Hashable, list[str]] = {}
-        for name in self._names if isinstance(self._roles, RolesByActor) else ():
+        for name in self._names:
             if name != CONDUCTOR:
                 links = self._links.get(name, {}).items()
                 kind = self._roles.kind_of(name), *self._relationships.get(name, ()), *links
