@@ -50,7 +50,7 @@ def measured(call: Callable[..., Any], *args: Any, **options: Any) -> tuple[Any,
     """Return the result of a run, its processor time, and the megabytes that all actors have sent."""
     with tempfile.TemporaryDirectory() as folder:
         began_s = time.process_time()
-        result = call(*args, output=folder, quiet=True, **CLIENTS, **options)
+        result = call(*args, output=folder, quiet=True, **CLIENTS | options)
         sent = json.loads((result.folder / "outcome.json").read_text())["bytes_sent"]
         return result, time.process_time() - began_s, sent / 1e6
 
@@ -78,28 +78,31 @@ def statistics(rows: pd.DataFrame) -> str:
 
 
 def trees(rows: pd.DataFrame, way: str) -> str:
-    """Test on a fifth of the rows. In a small table, each fifth has its turn, in several divisions."""
-    x, y, results = rows.drop(columns="target"), rows["target"], []
+    """Test on a fifth of the rows. In a small table, each fifth has its turn, in several divisions.
+
+    Summed histograms give the same trees for any clients. After checking this, one client saves time.
+    """
+    x, y, scores = rows.drop(columns="target"), rows["target"], []
     kind, metric = (xgboost.XGBClassifier, "accuracy") if y.nunique() == 2 else (xgboost.XGBRegressor, "r2")
-    folds = [np.random.default_rng(seed).permutation(len(rows)) % FOLDS for seed in range(REPEATS)]
+    model = kind(n_estimators=ROUNDS, max_depth=DEPTH, enable_categorical=True, n_jobs=1)
+    seeds = range(REPEATS if way == "histograms" else 1)
+    folds = [np.random.default_rng(seed).permutation(len(rows)) % FOLDS for seed in seeds]
     tests = [each == fold for each in folds for fold in range(FOLDS)]
+    train = partial(measured, federated.train, model, test=0, validation=0)
+    alone = WAYS[way] if way == "bagging" else {"clients": 1, "alpha": None}
+    first, seconds, megabytes = train(rows[~tests[0]], **WAYS[way])
+    cost = f"{seconds:.1f} s, {megabytes:.1f} MB"
     for test in tests if len(rows) < 1000 else tests[:1]:
-        model = kind(n_estimators=ROUNDS, max_depth=DEPTH, enable_categorical=True, n_jobs=1)
-        train = partial(measured, federated.train, model, rows[~test], test=0, validation=0)
-        run, *cost = train(**WAYS[way])
+        content = train(rows[~test], **alone)[0].model.to_json()
+        if not scores and content != first.model.to_json():
+            raise SystemExit("the trees depend on the clients")
         if way == "secure-sum":
-            same = run.model.to_json() == train()[0].model.to_json()
-            return "{} trees, {:.1f} s, {:.1f} MB".format("the same" if same else "OTHER", *cost)
-        (ours := kind()).load_model(bytearray(run.model.to_json()))
-        began_s = time.process_time()
-        model.fit(x[~test], y[~test])
-        central_s = time.process_time() - began_s
-        results.append([ours.score(x[test], y[test]), *cost, model.score(x[test], y[test]), central_s])
-    text = "{} {:.2%}, {:.1f} s, {:.1f} MB; XGBoost {:.2%}, {:.2f} s".format(
-        metric, *np.mean(results, axis=0)
-    )
-    if len(results) > 1:
-        points = 100 * np.reshape([each[0] - each[3] for each in results], (REPEATS, FOLDS)).mean(axis=1)
+            return f"the same trees, {cost}"
+        (ours := kind()).load_model(bytearray(content))
+        scores.append([each.score(x[test], y[test]) for each in (ours, model.fit(x[~test], y[~test]))])
+    text = "{} {:.2%}, XGBoost {:.2%}, {}".format(metric, *np.mean(scores, axis=0), cost)
+    if len(scores) > FOLDS:
+        points = -100 * np.diff(scores).reshape(-1, FOLDS).mean(axis=1)
         text += f"; in single divisions {points.min():+.2f} to {points.max():+.2f} points"
     return text
 
