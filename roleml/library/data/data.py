@@ -229,12 +229,12 @@ def _read(source: Any, given: dict[str, Any], *, anew: bool) -> Data:
     token = source.token if isinstance(source, Named) else None
     source, given = with_objects(source), with_objects(given)
     if isinstance(source, Data):
-        data, options = source, DataOptions.of({**vars(source.options), **given})
+        data, options = source, DataOptions.checked({**vars(source.options), **given})
         for name in given.keys() - _BATCHING:
             if given[name] is not (own := getattr(data.options, name)) and given[name] != own:
                 raise ValueError(f"the data are already read and divided; pass {name!r} to 'read'")
     else:
-        options = DataOptions.of(given)
+        options = DataOptions.checked(given)
         is_path = isinstance(source, str | os.PathLike)
         name = os.fspath(source) if is_path else "the data"
         reading = [token, *(getattr(options, each) for each in _READING)]

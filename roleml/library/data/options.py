@@ -121,7 +121,7 @@ class DataOptions(BatchOptions, ReadOptions):
                 check_part(part)
 
     @staticmethod
-    def of(given: Mapping[str, Any]) -> DataOptions:
+    def checked(given: Mapping[str, Any]) -> DataOptions:
         """Return the options in a mapping. Raises TypeError for an unknown name."""
         known = [each.name for each in fields(DataOptions)]
         for name in given.keys() - known:
