@@ -415,6 +415,8 @@ def _explained(error: yaml.MarkedYAMLError, filename: str) -> BrokenFileError:
     if error.context and error.context_mark is not None and error.context_mark is not mark:
         problem += f" ({error.context} that began in line {error.context_mark.line + 1})"
     remedy = next((text for part, text in _REMEDIES.items() if part in problem), None)
+    if os.path.isfile(filename) and ":\xa0".encode() in Path(filename).read_bytes():
+        remedy = "the file has a no-break space after a colon, as web pages have; type an ordinary space"
     text = problem + (f"; {remedy}" if remedy else "")
     place = None if mark is None else Mark(mark.name, mark.line + 1, mark.column + 1)
     return BrokenFileError(text, place, filename)

@@ -331,6 +331,7 @@ def test_marks_refer_to_included_files_and_anchors(write: Write) -> None:
 
 BROKEN = {
     "a: 1\n\tb: 2\n": (2, 1, "spaces instead of tabs"),
+    "a:\xa01\nb: 2\n": (2, 2, "no-break space"),
     "a: b: c\n": (1, 5, "in quotes"),
     "a: 1\nbroken line\nb: 2\n": (3, 1, "put ': '"),
     "a:\n  - 1\n b: 2\n": (3, 2, "align this line"),

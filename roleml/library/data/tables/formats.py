@@ -6,7 +6,7 @@ import re
 import zipfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
-from itertools import islice, takewhile
+from itertools import compress, islice, takewhile
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
@@ -91,11 +91,11 @@ def _vectors(values: Any) -> Array | None:
         is_nested = isinstance(value, list) or (isinstance(value, np.ndarray) and value.dtype == object)
         return list(map(plain, value)) if is_nested else np.nan if value is None else value
 
-    present = [value is not None for value in values]
+    present = [not isinstance(value, float | None) for value in values]  # pandas has NaN for a missing list
     if not any(present) or not isinstance(values[present.index(True)], list | np.ndarray):
         return None
     try:
-        vectors = np.array([plain(value) for value in values if value is not None])
+        vectors = np.array([plain(value) for value in compress(values, present)])
     except ValueError:  # lists of different lengths
         return None
     if vectors.dtype.kind not in "fiu" or not vectors.size:
@@ -192,7 +192,7 @@ def _parquet(path: Path, _: ReadOptions) -> Grid:
             for batch in file.iter_batches(chunk_rows(len(names)), use_threads=False):
                 columns = flattened(arrow.Table.from_batches([batch])).columns
                 own = [each.to_pylist() if arrow.types.is_dictionary(each.type) else each for each in columns]
-                yield own + [[cell] * len(batch) for cell in partition.values()]
+                yield [[cell] * len(batch) for cell in partition.values()] + own
 
     with _reading_parquet(path) as file:
         names = flattened(file.schema_arrow.empty_table()).column_names
@@ -200,7 +200,7 @@ def _parquet(path: Path, _: ReadOptions) -> Grid:
     folders = takewhile(lambda folder: "=" in folder.name, path.parents)
     pairs = (unquote(each.name).removesuffix("__HIVE_DEFAULT_PARTITION__").split("=", 1) for each in folders)
     partition = {name: cell for name, cell in pairs if name not in names}
-    return Grid(str(path), unique_names([*names, *partition]), lambda: _numbered(blocks()))
+    return Grid(str(path), unique_names([*partition, *names]), lambda: _numbered(blocks()))
 
 
 def _workbook(path: Path, options: ReadOptions) -> Grid:

@@ -195,5 +195,5 @@ def _body(rows: Iterable[Row], header: list[str] | None, grid: Grid) -> Iterator
     if end:
         grid.note(f"the totals or remarks from line {end[0][0]} on are left out")
     for total, count in totals.items():
-        if count > 1:
+        if count > 1 and "total" in total.lower():
             grid.note(f"{count:,} rows with {total!r} are read as samples; remove them if they are summaries")
