@@ -78,7 +78,7 @@ def picture_of(image: Image.Image) -> Picture:
     bits, signed = tags.get(_BITS, (16,))[0], tags.get(_FORMAT, (_UNSIGNED,))[0] == _SIGNED
     if not signed and not image.mode.startswith(("I", "F")):
         return image
-    values = np.atleast_3d(image)
+    values: Array = np.atleast_3d(np.asarray(image))
     if tags and image.mode in ("L", "I") and bits == 8 * values.itemsize:
         values = values.view(f"{'i' if signed else 'u'}{values.itemsize}")
     kind, white = f"integers of {bits} bits", 2 ** (bits - signed) - 1

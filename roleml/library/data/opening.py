@@ -39,7 +39,7 @@ def open_source(source: Any, options: DataOptions) -> Source:
     pieces = [piece for each in given for piece in _pieces(each, options, warnings)]
     if isinstance(first := pieces[0].content, tuple) and is_frame(first[0]):
         options = replace(options, target=_target_names(*first))
-        pieces = [each._replace(content=_joined(*each.content, names=options.target)) for each in pieces]
+        pieces = [each._replace(content=_joined(options.target, *each.content)) for each in pieces]
     kinds = {_kind(piece.content) for piece in pieces}
     if len(kinds) > 1:
         raise ValueError(f"the data are a mix of {' and '.join(sorted(kinds))}; use one kind")
@@ -145,7 +145,7 @@ def _target_names(x: Any, y: Any) -> list[str]:
     ]
 
 
-def _joined(x: Any, y: Any, names: list[str]) -> Any:
+def _joined(names: list[str], x: Any, y: Any) -> Any:
     """Return a table with the labels as further columns, matched by position."""
     if len(x) != len(y):
         raise ValueError(f"there are {len(x)} samples x, but {len(y)} labels y")

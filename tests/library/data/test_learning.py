@@ -14,11 +14,13 @@ from PIL import Image
 from sklearn import datasets, linear_model, metrics, preprocessing
 from torch import nn
 
+from roleml.federated import train
 from roleml.library.data.batches import labelled_batches
 from roleml.library.data.data import Data, read
 from roleml.library.models.sklearn import MLPClassifierModel
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.trainers.epoch import EpochTrainer
+from roleml.shared.errors import RoleMLError
 from tests.library.federated.test_rounds import Federation, Host
 
 
@@ -93,6 +95,12 @@ def test_several_labels_on_images_reach_the_result_of_a_plain_loop(host: Host, t
     theirs = metrics.roc_auc_score(y[test].numpy(), plain.module(x[test]).detach().numpy())
     ours = federated(host, data, "auc", loss=nn.BCEWithLogitsLoss, lr=1.0)
     assert 0.9 < ours == pytest.approx(theirs, abs=0.005)
+
+
+@pytest.mark.parametrize("shape", [(8, 8), (8, 8, 3)])
+def test_arrays_of_images_need_their_channels_first(shape: tuple[int, ...]) -> None:
+    with pytest.raises(RoleMLError, match=r"change the images to the shape \(channels, height, width\)"):
+        train(nn.Conv2d(3, 2, 1), (np.zeros((40, *shape), np.uint8), [0, 1] * 20), clients=2)
 
 
 @pytest.mark.parametrize("method", ["train", "test"])

@@ -245,6 +245,8 @@ def _tried(module: nn.Module, shape: Sequence[int], dtype: torch.dtype) -> Any:
             return module.eval()(samples)
     except (RuntimeError, AssertionError, IndexError) as error:
         fix = "the options 'size' and 'grey'" if len(shape) == 3 else "the number of its inputs"
+        if "channels" in str(error) and (len(shape) == 2 or (len(shape) == 3 and shape[0] > 4)):
+            fix = "the images to the shape (channels, height, width)"
         raise ValueError(
             f"the model cannot read samples of the shape {tuple(shape)}: {error}; change {fix}, or use lazy "
             "layers such as nn.LazyLinear"
