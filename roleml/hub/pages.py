@@ -20,6 +20,7 @@ _STYLE = """<style>
 .card { background: var(--card); border: 1px solid var(--edge); border-radius: 10px; overflow-wrap: anywhere;
   padding: .7rem .9rem; }
 .card p { margin: .2rem 0 0; } .card .progress { margin: .5rem 0; }
+.cards p { -webkit-box-orient: vertical; -webkit-line-clamp: 4; display: -webkit-box; overflow: hidden; }
 .row { align-items: center; display: flex; gap: .6rem; } .row > :first-child { margin-right: auto; }
 .row a, .back { color: var(--ink); font-weight: 600; text-decoration-color: var(--soft); }
 .mark { color: var(--soft); flex: none; font-size: .8rem; }
@@ -43,22 +44,22 @@ def document(title: str, body: str, *, live: bool) -> str:
 
 
 def fleet(overview: Overview) -> str:
-    """Return the runs, the open ones first, and the devices."""
+    """Return the open runs, the devices, and the ended runs, of which there may be a thousand."""
     states = Counter([*(each.state for each in overview.runs), *(each.state for each in overview.devices)])
     online = f"{len(overview.devices) - states['offline']} of {len(overview.devices)}"
     numbers = {
         "devices online": online,
         **{state: states[state] for state in ("running", "queued", "finished")},
     }
-    runs = sorted(overview.runs, key=lambda run: (0, run.number) if run.state in OPEN else (1, -run.number))
-    cards = "".join(_run(run, f"runs/{run.number}/") for run in runs)
+    cards = "".join(_run(run, f"runs/{run.number}/") for run in overview.runs if run.state in OPEN)
+    ended = "".join(_run(run, f"runs/{run.number}/") for run in overview.runs[::-1] if run.state not in OPEN)
     devices = "".join(map(_device, overview.devices))
     return (
         f'<div class="title"><h1>RoleML</h1><span class="state">{escape(overview.user)}</span></div>'
         f'<ul class="facts">{"".join(f"<li><b>{n}</b>{what}</li>" for what, n in numbers.items())}</ul>'
-        f'<h2>Runs</h2><div class="cards">{cards or _note("None yet: roleml submit FILE")}</div>'
+        f'<h2>Open runs</h2><div class="cards">{cards or _note("None: roleml submit FILE")}</div>'
         f'<h2>Devices</h2><div class="cards small">{devices or _note("None yet: roleml join")}</div>'
-    )
+    ) + (ended and f'<h2>Ended runs</h2><div class="cards">{ended}</div>')
 
 
 def banner(run: RunView) -> str:
