@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from PIL import Image, ImageOps, TiffImagePlugin
+from PIL import Image, ImageOps, TiffImagePlugin, UnidentifiedImageError
 
 from roleml.library.data.sources import Array
 
@@ -63,7 +63,7 @@ def decode(file: Path, mode: str, size: int) -> tuple[Picture, bool]:
         raise
     except Image.DecompressionBombError as error:
         raise UnreadableError("too many pixels for Pillow") from error
-    except Image.UnidentifiedImageError as error:
+    except UnidentifiedImageError as error:
         raise UnreadableError(_kind_of_tiff(file) or "damaged") from error
     except _DAMAGED as error:
         raise UnreadableError("damaged" if file.exists() else "not found") from error
