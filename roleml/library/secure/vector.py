@@ -124,7 +124,7 @@ class Vector:
         }
 
     def _rows(self, words: npt.NDArray[Any]) -> npt.NDArray[Any]:
-        return words.view("<u2").reshape(-1, words.itemsize // 2).T[: self._bits // 16]
+        return np.asarray(words.view("<u2").reshape(-1, words.itemsize // 2).T[: self._bits // 16])
 
     def _slots(self) -> bytes:
         return (self._wide & (1 << 8 * self._wide_bytes) - 1).to_bytes(self._wide_bytes, "little")
