@@ -90,14 +90,14 @@ class Round:
 
         The model is sent at the end of the pass.
         """
-        samples = as_number(samples)
-        if not isinstance(samples, int) or samples < 0:
+        count: object = as_number(samples)
+        if not isinstance(count, int) or count < 0:
             raise ValueError(f"'samples' is {samples!r}; write the number of samples that the model has seen")
         numbers = {name: as_number(value) for name, value in metrics.items()}
         for name, value in numbers.items():
             if not isinstance(value, int | float):
                 raise TypeError(f"the metric {name!r} is a {type(value).__qualname__}; report one number")
-        self._answer = samples, numbers
+        self._answer = count, numbers
 
     def _result(self) -> tuple[int, dict[str, float]]:
         if self._answer is None:
