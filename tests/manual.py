@@ -26,11 +26,11 @@ NOT_RUN = {
     "needs the machines of a hub and its devices": r"^standing-devices\.md: ",
     "is run by test_readme.py": r"^README\.md: (make demo|.*\.venv/bin/roleml)",
 }
-#: Options that shorten the commands which take minutes.
+#: Sweeps that take minutes run with fewer values, seeds and rounds: a pattern, and its replacement.
 SHORTER = {
-    "roleml sweep examples/drift/": "--seeds 1 --set num_epochs=1 -c 'start --num_rounds 1'",
-    "roleml sweep examples/updates/": "-c 'call coordinator run num_rounds=1'",
-    "roleml sweep examples/fedavg/": "--seeds 1 -c 'start --num_rounds 2'",
+    r"(sweep examples/drift/.*),scaffold,.*": r"\1' --seeds 1 --set num_epochs=1 -c 'start --num_rounds 1'",
+    r"(examples/updates/.*updates=\[\w*\]),.*(,\[delta.*)": r"\1\2 -c 'call coordinator run num_rounds=1'",
+    r"(sweep examples/fedavg/.*)": r"\1 --seeds 1 -c 'start --num_rounds 2'",
 }
 
 
@@ -48,11 +48,11 @@ def command_lines(page: Path) -> list[str]:
 
 def commands_to_run(page: Path) -> list[str]:
     """Return the commands of a page that a test can run."""
-    return [
-        " ".join([line, *(more for start, more in SHORTER.items() if line.startswith(start))])
-        for line in command_lines(page)
-        if not any(re.search(pattern, f"{page.name}: {line}") for pattern in NOT_RUN.values())
-    ]
+    excluded = re.compile("|".join(NOT_RUN.values()))
+    lines = [line for line in command_lines(page) if not excluded.search(f"{page.name}: {line}")]
+    for pattern, shorter in SHORTER.items():
+        lines = [re.sub(pattern, shorter, line) for line in lines]
+    return lines
 
 
 def prepare(folder: Path, page: Path) -> None:
@@ -83,12 +83,12 @@ def write_patients(file: Path) -> None:
 
 def type_in(folder: Path, lines: Iterable[str], **environment: str) -> str:
     """Run commands in one shell, as in an active environment, and return their output. All must succeed."""
-    programs = f'python() {{ "{sys.executable}" "$@"; }}; roleml() {{ python -m roleml "$@"; }}'
+    path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
     inherited = {name: value for name, value in os.environ.items() if name != "ROLEML_BROKER"}
     done = subprocess.run(
-        ["bash", "--norc", "-e", "-v", "-c", "\n".join([programs, *lines])],
+        ["bash", "--norc", "-e", "-v", "-c", "\n".join(lines)],
         cwd=folder,
-        env={**inherited, "PYTHONPATH": str(ROOT), **environment},
+        env={**inherited, "PATH": path, "PYTHONPATH": str(ROOT), **environment},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
