@@ -19,7 +19,7 @@ from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["ModuleModel", "Rescaled", "TensorBatches", "make_optimizer"]
+__all__ = ["CrossEntropyOfProbabilities", "ModuleModel", "Rescaled", "TensorBatches", "make_optimizer"]
 
 LOSSES: dict[str, type[nn.Module]] = {
     "cross-entropy": nn.CrossEntropyLoss,
