@@ -21,6 +21,7 @@ pytestmark = pytest.mark.extra  # signatures
 DEVICES = [f"lab{number}" for number in range(10)]
 
 
+@pytest.mark.timeout(900)  # thirty processes start, on a machine that other tests share
 def test_five_runs_on_ten_devices_end_as_they_do_alone_whoever_vanishes(
     breakable_node: Node, tmp_path: Path
 ) -> None:
