@@ -44,11 +44,14 @@ class Named(str):
             dumps = pickle.dumps
         if "pickled" not in vars(self):  # a simulation tries this for each client
             vars(self)["pickled"] = dumps(self.value)
-        return _unpickled, (str(self), vars(self)["pickled"])
+        return _unpickled, (str(self), vars(self)["pickled"], getattr(self.value, "__qualname__", ""))
 
 
-def _unpickled(name: str, pickled: bytes) -> Named:
-    return Named(name, pickle.loads(pickled))
+def _unpickled(name: str, pickled: bytes, qualified: str) -> Named:
+    value = pickle.loads(pickled)
+    if inspect.isclass(value) and value.__qualname__ != qualified:  # cloudpickle loses it for inner classes
+        value.__qualname__ = qualified
+    return Named(name, value)
 
 
 def as_named(value: Any) -> Named:
