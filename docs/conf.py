@@ -25,8 +25,8 @@ extensions = ["myst_parser", "sphinx.ext.autodoc"]
 autodoc_member_order = "bysource"
 autodoc_typehints = "description"
 autodoc_typehints_description_target = "documented"
-# Optional packages are not installed for the manual, and not needed to document a class.
-autodoc_mock_imports = ["numpy", "sklearn", "torch", "torchvision"]
+# These are not installed for the manual. NumPy is, since modules compute constants with it.
+autodoc_mock_imports = ["sklearn", "torch", "torchvision"]
 myst_enable_extensions = ["colon_fence", "deflist"]
 myst_heading_anchors = 3
 exclude_patterns = ["_build"]
