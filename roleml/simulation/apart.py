@@ -19,6 +19,7 @@ from roleml.core.logs import logged_warnings
 from roleml.core.role.types import ErrorHandlingStrategy
 from roleml.hosting.session import running_apart
 from roleml.library.recorder.progress import OnProgress
+from roleml.messaging.observers import new_session
 from roleml.messaging.stats import Sent
 from roleml.runs.run import Run
 from roleml.shared.importing import importing_from
@@ -99,7 +100,8 @@ def _execute(
     with (
         _one_thread(),
         importing_from(experiment.sources),
-        recorded(broker, record, on_progress) as recording,
+        # as a session of the Conductor, the recorder needs no broker user of its own
+        recorded(broker, record, on_progress, name=new_session(CONDUCTOR)) as recording,
         session as actors,
     ):
         conductor = conductor_of(actors[CONDUCTOR])

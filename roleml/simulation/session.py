@@ -158,7 +158,7 @@ class Unrecorded:
 
 @contextmanager
 def recorded(
-    broker: str, folder: Path | None, on_progress: OnProgress | None = None
+    broker: str, folder: Path | None, on_progress: OnProgress | None = None, *, name: str | None = None
 ) -> Iterator[Recording | Unrecorded]:
     """Provide a recording if there is a folder or a display for it, or else a placeholder.
 
@@ -170,7 +170,7 @@ def recorded(
         if folder is not None or on_progress is not None:
             try:
                 recording = stack.enter_context(
-                    Recording(broker, folder, from_start=True, on_progress=on_progress)
+                    Recording(broker, folder, name=name, from_start=True, on_progress=on_progress)
                 )
             except (MsgConnectionError, ValueError) as error:
                 if folder is not None:

@@ -205,3 +205,6 @@ def test_an_application_of_roleml_new_runs_with_a_user_for_each_actor(
         Path.cwd(), "roleml", "simulate", "config.yaml", "--processes", **{variable: url}
     )
     assert code == 0, text
+    [reports] = Path("runs").glob("*/actors.json")
+    assert {"server", "client1"} <= set(json.loads(reports.read_text(encoding="utf-8"))["actors"])
+    assert not (reports.parent / "gaps.txt").exists()
