@@ -60,7 +60,7 @@ HEAVY = {
     "wandb": ("roleml/library/",),
     "optuna": ("roleml/simulation/sweep/search.py",),
     "tensorboardX": ("roleml/library/",),
-    "cloudpickle": ("roleml/messaging/",),
+    "cloudpickle": ("roleml/messaging/", "roleml/shared/named.py"),
     "numpy": ("roleml/library/", "roleml/messaging/codec", "roleml/cli/"),
 }
 

@@ -5,16 +5,19 @@ from __future__ import annotations
 import importlib
 import inspect
 import pkgutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import numpy as np
 import pytest
 import torch
+from sklearn.linear_model import SGDClassifier
 
 from roleml.library import models
 from roleml.library.data.digits import DigitsDataset, MNIST5kDataset
 from roleml.library.models import bases
+from roleml.library.models.torch.pretrained import PretrainedModel
 from roleml.library.models.zoo.vgg import VGGModel
 
 
@@ -28,6 +31,8 @@ class Goal(NamedTuple):
     accuracy: float
     #: the digits, from 0
     classes: int = 10
+    #: the options without a default
+    required: Mapping[str, Any] = MappingProxyType({})
 
 
 GOALS = {
@@ -35,6 +40,22 @@ GOALS = {
     "LeNet5Model": Goal(MNIST5kDataset, (1, 28, 28), 200, 32, 0.75),
     "LeNet5RGBModel": Goal(MNIST5kDataset, (3, 32, 32), 300, 32, 0.6),
     "VGGLiteModel": Goal(DigitsDataset, (1, 32, 32), 12, 16, 0.8, classes=2),
+    "EstimatorModel": Goal(
+        DigitsDataset,
+        (64,),
+        300,
+        16,
+        0.85,
+        required={"estimator": SGDClassifier, "features": 64, "outputs": 10},
+    ),
+    "ModuleModel": Goal(
+        DigitsDataset,
+        (64,),
+        300,
+        16,
+        0.85,
+        required={"module": lambda: torch.nn.Linear(64, 10), "shape": (64,), "outputs": 10},
+    ),
 }
 
 
@@ -62,13 +83,16 @@ def images(goal: Goal, part: Any) -> tuple[Any, Any]:
     return digits.x[chosen], digits.y[chosen]
 
 
+# Pretrained models read texts. They learn in tests/examples/test_lora.py.
 @pytest.mark.parametrize(
-    "cls", [each for each in all_models() if each is not VGGModel], ids=lambda cls: cls.__name__
+    "cls",
+    [each for each in all_models() if each not in (VGGModel, PretrainedModel)],
+    ids=lambda cls: cls.__name__,
 )
 def test_a_model_learns_with_its_defaults(cls: type[Any]) -> None:
     assert cls.__name__ in GOALS, "add a row for this model"
     goal = GOALS[cls.__name__]
-    model, (x, y), order = cls(seed=0), images(goal, "train"), np.random.default_rng(0)
+    model, (x, y), order = cls(seed=0, **goal.required), images(goal, "train"), np.random.default_rng(0)
     for _ in range(goal.batches):
         batch = order.integers(len(y), size=goal.batch_size)
         model.train([(scaled(x[batch], goal.shape), y[batch])])
