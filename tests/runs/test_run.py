@@ -194,3 +194,12 @@ def test_a_mean_that_is_not_over_seeds_has_a_warning() -> None:
     assert f"{first.id}, {second.id} have other seeds, and the same numbers" in str(runs.compare())
     third = simulate("toy", "--seed=1")
     assert f"{second.id}, {third.id} have the same settings, code and seed" in runs.compare().to_latex()
+
+
+def test_a_simulation_runs_without_a_record_if_the_default_folder_cannot_be_made(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    Path("runs").write_text("a file")
+    assert main(["simulate", "toy.yaml", "-q"]) == 0
+    assert "the run is not recorded: cannot use runs" in capsys.readouterr().err
+    assert Path("runs").read_text() == "a file"

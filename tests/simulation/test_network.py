@@ -146,13 +146,15 @@ def test_a_task_call_does_not_wait_for_an_offline_device(now: Now, called_s: flo
     device = Device(latency_s=0.5, online=Intervals([[0, 1], [5, None]]))
     with wrapped_transports(lambda transport: SimulatedTransport(transport, device, now)):
         actors.start("device", {"worker": Worker()})
-    actors.start("server", {"caller": caller})
+    server = actors.start("server", {"caller": caller})
     try:
         now.move_to(called_s)
         task = in_thread(caller.call_task, worker, "work").result(DEADLINE_S)
         group = in_thread(caller.call_task_group, [worker], "work").result(DEADLINE_S)
         with pytest.raises(TaskResultTimeoutError):
             task.result(0)
+        waiting = [each for each in server.report()["waiting_for"] if each["kind"] == "task"]
+        assert [each["accepted"] for each in waiting] == [False, False], "they are stored, and have not begun"
         now.hurry()
         assert task.result(DEADLINE_S) == group[worker].result(DEADLINE_S) == "done"
     finally:
