@@ -230,3 +230,11 @@ def test_a_metric_does_not_hide_the_setting_of_its_name(tmp_path: Path) -> None:
     folders = [record(tmp_path / str(lr), {"lr": [lr / 2]}, config(lr)) for lr in (1, 2)]
     rows = Table(compare([read_run(folder) for folder in folders])).rows()
     assert [(row["lr"], row["final lr"]) for row in rows] == [("1", 0.5), ("2", 1.0)]
+
+
+@pytest.mark.parametrize("diverged", [float("nan"), float("inf")])
+def test_a_client_that_has_diverged_is_left_out_of_the_mean_of_its_step(diverged: float) -> None:
+    curves = Curves()
+    for client, loss in enumerate([1.0, diverged, 3.0]):
+        curves.add(Entry(0, rml.RoleInstanceID(f"client{client}", "trainer"), 1, {"loss": loss}))
+    assert list(curves.steps()) == [("trainer", 1, {"loss": 2.0})]
