@@ -37,7 +37,8 @@ def process(pid: int) -> dict[str, float]:
 
 #: RabbitMQ 4.3 keeps 1.2 kB in memory for each change of a queue or binding, until its log of them is full.
 EMPTY_LOG = "catch ra_log_wal:force_roll_over(ra_coordination_log_wal)"
-#: RabbitMQ keeps the newest file of its message store in memory. It fills up to 16 MiB, and is then emptied.
+#: A vhost has two message stores, for persistent and for transient messages. RabbitMQ keeps the newest file
+#: of each in memory. It fills up to 16 MiB, and is then emptied.
 CACHE_BYTES = (
     "lists:sum([erlang:external_size(ets:tab2list(T)) || T <- ets:all(), "
     "ets:info(T, name) == rabbit_msg_store_cur_file])"

@@ -55,7 +55,7 @@ LOOK_S = 5.0
 #: The allowed growth of each measure after the warm-up. All others must not grow at all.
 TOLERANCES = {
     "memory MiB": Tolerance(8.0, 0.08),
-    "message cache MiB": Tolerance(16.0),
+    "message cache MiB": Tolerance(2 * 16.0),  # see `CACHE_BYTES`
     "threads": Tolerance(2),
     "descriptors": Tolerance(2),
     # Channels are pooled. Each has some Erlang processes.
