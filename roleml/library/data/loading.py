@@ -36,7 +36,7 @@ class Finish:
             scales = (self._schema.mean, self._schema.std)
             mean, std = np.array(scales).reshape(2, -1, *[1] * (x.ndim - 2))
             x = ((x - mean) / np.where(std, std, 1)).astype(np.float32)
-        return x
+        return np.ascontiguousarray(x)  # torch keeps the order in memory, and 'view' fails on any other
 
     def _transformed(self, sample: Array) -> Array:
         tensor = extra("torch", "vision", "a transform").tensor(sample)
