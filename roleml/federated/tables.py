@@ -71,7 +71,7 @@ class _OfTrees(_OfTables):
 
     def trained(self, folder: Path) -> Any:
         forest, given = Forest.load(folder / MODEL_FILE), self.plan.given
-        keys = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet")
+        keys = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet", "rename")
         forest.reading = {key: given[key] for key in keys if key in given}
         return forest
 

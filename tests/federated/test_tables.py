@@ -117,3 +117,13 @@ def test_options_that_do_not_fit_trees_are_refused(options: Any, text: str) -> N
 def test_options_that_do_not_fit_a_study_are_refused(options: Any) -> None:
     with pytest.raises(ConfigError, match=repr(next(iter(options)))):
         federated.statistics(CLINICS, **options)
+
+
+def test_trees_predict_single_rows_in_the_spelling_of_any_client() -> None:
+    north = {"Sex": ["F", "M"] * 30, "ill": ["yes", "no"] * 30}
+    south = {"Gender": ["female", "male"] * 30, "ill": ["yes", "no"] * 30}
+    rename = {"Gender": "Sex", "Sex": {"female": "F", "male": "M"}}
+    run = federated.train("trees", [north, south], rename=rename, rounds=2, quiet=True)
+    assert run.model.problem.categories == {"Sex": ["F", "M"]}
+    rows = ({"Gender": "female"}, {"Gender": "male"}, {"Sex": "F"})
+    assert [run.predict(row) for row in rows] == [["yes"], ["no"], ["yes"]]

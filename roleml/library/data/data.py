@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import logging
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import fields, replace
 from pathlib import Path
 from typing import Any
@@ -17,12 +17,13 @@ from roleml.library.data.cache import Cache
 from roleml.library.data.description import describe
 from roleml.library.data.loading import Batches, Finish, Share
 from roleml.library.data.opening import open_source
-from roleml.library.data.options import BatchOptions, DataOptions, ReadOptions, listed
+from roleml.library.data.options import BatchOptions, DataOptions, ReadOptions
 from roleml.library.data.parts import Parts
 from roleml.library.data.schema import Schema, moments
 from roleml.library.data.sources import LEFT_OUT, Array, Source, blocks, some
+from roleml.library.data.tables.formats import as_rows
 from roleml.library.data.tables.inputs import Encoder, inputs_of
-from roleml.library.data.tables.source import IMAGE_SUFFIXES, TableSource
+from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
 from roleml.shared.named import Named, with_objects
 
@@ -107,22 +108,29 @@ class Data:
         return {name: self._rows().table.values(name, indices) for name in self.kinds}
 
     def encode(self, samples: Any) -> Array:
-        """Return new rows, image files or arrays as the model gets them. They need no labels."""
+        """Return new rows, images or arrays as the model gets them. They need no labels."""
         schema = self.schema.to_dict()
         options = replace(
             self.options, schema=schema, target=False, by=None, test=0, validation=0, types=None
         )
         finish = Finish(self.schema, "test", options)
-        if self.source.files and all(str(each).lower().endswith(IMAGE_SUFFIXES) for each in listed(samples)):
-            from roleml.library.data.pixels import ImageFiles  # needs Pillow
+        samples = list(samples) if isinstance(samples, Iterator) else samples
+        if self.source.files:
+            from roleml.library.data.pixels import new_images  # needs Pillow
 
-            files = list(map(Path, listed(samples)))
-            return finish(ImageFiles(files, options)(np.arange(len(files))))
-        source = open_source(samples, options)
+            if (pixels := new_images(samples, options)) is not None:
+                return finish(pixels)
+        source = open_source(as_rows(samples) if self.source.noun == "rows" else samples, options)
         take = self._encoder(source)
         for warning in getattr(take, "warnings", []):
             warn_once(logger, warning)
-        return finish(take(np.arange(len(source.parts))))
+        x = take(np.arange(len(source.parts)))
+        if self.source.files and (x.ndim != 4 or x.shape[1] != (1 if options.grey else 3)):
+            raise ValueError(
+                f"the array has the shape {x.shape}, which is not (images, channels, height, width); pass "
+                "files or images of Pillow, which are scaled as in training"
+            )
+        return finish(x)
 
     def describe(self) -> list[tuple[str, str]]:
         """Return labelled lines that say what was understood, guessed and left out."""
@@ -171,10 +179,13 @@ class Data:
             return (
                 f"{self.name} has no inputs, only {some(self.kinds)}; set 'delimiter', 'columns' or 'files'"
             )
-        for grid in source.table.grids:
-            if lacking := sorted(set(source.inputs) - set(grid.names)):
-                return f"{grid.name} lacks the columns {some(lacking)}; add them, or list them in 'ignore'"
-        return None
+        gaps = [
+            f"{grid.name} lacks the columns {some(lacking)}"
+            for grid in source.table.grids
+            if (lacking := sorted(set(source.inputs) - set(grid.names)))
+        ]
+        advice = "add them, even if empty, or use 'rename' or 'ignore'"
+        return "; ".join([*gaps[:3], advice]) if gaps else None
 
 
 _sources: Cache[Source] = Cache()

@@ -44,6 +44,9 @@ class ReadOptions:
     types: Annotated[dict[str, Any] | None, "number, date, category or a list of categories, by column"] = (
         None
     )
+    rename: Annotated[
+        dict[Any, Any] | None, "new names of columns and values, as in {Gender: Sex, Sex: {female: F}}"
+    ] = None
     text: Annotated[str | None, "the column with texts, which the model gets as strings"] = None
     files: Annotated[str | None, "the column with the names of image files"] = None
     header: Annotated[int | None, "the line with the names of the columns, from 1; 0 for none"] = None
@@ -114,6 +117,16 @@ class DataOptions(BatchOptions, ReadOptions):
         ends = listed(self.pixel_range)
         if ends and (len(ends) != 2 or ends[0] == ends[1]):
             raise ValueError(f"'pixel_range' is {self.pixel_range}; write black and white, as in [0, 4095]")
+        if self.rename is not None and not (
+            isinstance(self.rename, Mapping)
+            and all(isinstance(each, str | int | Mapping) for each in self.rename.values())
+        ):
+            raise ValueError(f"'rename' is {self.rename!r}; write {{Gender: Sex}}, or {{Sex: {{female: F}}}}")
+        for name, new in (self.rename or {}).items():
+            if any(isinstance(each, bool) for each in (new.values() if isinstance(new, Mapping) else [new])):
+                raise ValueError(
+                    f"'rename' has true or false for {name!r}; put yes, no and the like in quotes"
+                )
         if len(self.ways) > 1:
             raise ValueError(f"{self.ways[0]!r} and {self.ways[1]!r} both divide the samples; remove one")
         if isinstance(self.transforms, Mapping):

@@ -3,23 +3,26 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.sources import LEFT_OUT, Array, Source, some
+from roleml.library.data.tables.formats import FORMATS, suffix_of
 from roleml.shared.errors import noted
 
 try:
-    from PIL import Image, ImageOps
+    from PIL import ExifTags, Image, ImageOps
 
     from roleml.library.data.decoding import Deep, Picture, UnreadableError, decode, picture_of
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError("Pillow reads the images: install the extra 'images'") from error
 
-__all__ = ["ImageFiles", "as_pixels", "is_image"]
+__all__ = ["ImageFiles", "as_pixels", "is_image", "new_images"]
 
 logger = logging.getLogger("roleml.images")
 
@@ -95,6 +98,38 @@ def is_image(file: Path) -> bool:
 def as_pixels(image: Image.Image, options: ReadOptions) -> Array:
     """Return an image as float32 `(channels, size, size)`."""
     return _from_0_to_1(_scaled(picture_of(image), options, "an image"))
+
+
+def new_images(given: Any, options: ReadOptions) -> Array | None:
+    """Return one or several files or images of Pillow as a batch, and None for other samples.
+
+    Raises:
+        ValueError: there are no images, or the path is a folder of them, which has no evident order.
+    """
+    if isinstance(given, str | os.PathLike | Image.Image):
+        given = [given]
+    if not isinstance(given, list | tuple) and getattr(given, "ndim", 0) != 1:
+        return None
+    if not (every := list(given)):
+        raise ValueError("the list of images is empty")
+    if all(isinstance(each, Image.Image) for each in every):
+        return np.stack([as_pixels(_upright(each), options) for each in every])
+    if not all(isinstance(each, str | os.PathLike) for each in every):
+        return None
+    files = list(map(Path, every))
+    if files[0].is_dir():
+        inner = [each for each in files[0].iterdir() if not each.name.startswith(".")]
+        if inner and all(map(is_image, inner)):
+            raise ValueError(f"{files[0]} is a folder; pass its files, as in sorted(glob('{files[0]}/*'))")
+        return None
+    if suffix_of(files[0]) in (*FORMATS, ".npz"):
+        return None
+    return ImageFiles(files, options)(np.arange(len(files)))
+
+
+def _upright(image: Image.Image) -> Image.Image:
+    is_turned = image.getexif().get(ExifTags.Base.Orientation, 1) != 1
+    return ImageOps.exif_transpose(image) if is_turned else image  # a copy loses the tags of a TIFF file
 
 
 def _from_0_to_1(pixels: Array) -> Array:

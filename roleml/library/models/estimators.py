@@ -16,7 +16,9 @@ from roleml.shared.importing import as_definition
 
 __all__ = ["EstimatorModel", "load_weights", "weights_of"]
 
-_SUITABLE = "use LogisticRegression, SGDClassifier, SGDRegressor, MLPClassifier or MLPRegressor"
+_SUITABLE = (
+    "use LogisticRegression, SGDClassifier, SGDRegressor, MLPClassifier or MLPRegressor, or the model 'trees'"
+)
 
 
 def weights_of(estimator: Any) -> dict[str, Any]:

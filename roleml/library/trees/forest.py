@@ -14,6 +14,7 @@ import numpy as np
 from roleml.core.logs import warn_once
 from roleml.library.data.data import read
 from roleml.library.data.sources import extra, key_of
+from roleml.library.data.tables.formats import as_rows
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import positions
 from roleml.library.tables.integers import Array
@@ -104,7 +105,7 @@ class Forest:
             if rows.shape[1:] != (len(inputs),):
                 raise ValueError(f"the rows have the shape {rows.shape}, and the model {len(inputs)} columns")
             rows = {name: column.tolist() for name, column in zip(inputs, rows.T, strict=True)}
-        options = {**self.reading, "target": False, "test": 0, "validation": 0}
+        rows, options = as_rows(rows), {**self.reading, "target": False, "test": 0, "validation": 0}
         given = {key_of(name): name for name in read(rows, **options).kinds}
         names = {name: given[key_of(name)] for name in inputs if key_of(name) in given}
         if not names:

@@ -223,3 +223,24 @@ def test_each_part_has_its_transforms(tmp_path: Path) -> None:
     np.testing.assert_allclose(first("test", normalize=True), (SHADES - 0.5) / SHADES.std(), atol=1e-5)
     with pytest.raises(ValueError, match="did you mean 'RandomCrop'"):
         first("train", augment=["RandomCorp"])
+
+
+@pytest.mark.parametrize("options", [{}, {"normalize": True}, {"keep": False}])
+def test_a_network_can_view_the_result_of_a_convolution(tmp_path: Path, options: Any) -> None:
+    data = read(save(tmp_path, "*"), size=4, **options)
+    for x in (next(iter(data.batches()))[0], data.encode(sorted(tmp_path.glob("cat/*")))):
+        assert torch.nn.Conv2d(3, 2, 3)(torch.as_tensor(x)).view(len(x), -1).shape == (len(x), 8)
+
+
+def test_new_images_are_files_or_those_of_pillow(tmp_path: Path) -> None:
+    data, file = read(save(tmp_path, "*"), size=4), tmp_path / "cat" / "0.png"
+    for given in (file, str(file), [file], tmp_path.glob("cat/0.*"), Image.fromarray(GREY)):
+        np.testing.assert_allclose(data.encode(given), [[GREY / 255] * 3], atol=1e-6)
+    assert len(data.encode(tmp_path)) == 20
+    for given, message in (
+        (file.parent, "pass its files"),
+        (tmp_path.glob("*.jpg"), "is empty"),
+        (np.zeros((4, 4, 3), np.uint8), r"not \(images, channels"),
+    ):
+        with pytest.raises(ValueError, match=message):
+            data.encode(given)

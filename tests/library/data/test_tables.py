@@ -208,7 +208,7 @@ def test_real_clients_get_the_numbers_of_the_simulation() -> None:
     for own, simulated in zip(south.arrays(), whole.arrays(client="south"), strict=True):
         np.testing.assert_allclose(own, simulated)
     assert south.warnings == ["the column 'label' of s/south.csv has no rows of the classes ill"]
-    with pytest.raises(ValueError, match=r"west\.csv has no column 'city', which the other clients have"):
+    with pytest.raises(ValueError, match=r"west\.csv has no column 'city', which the model needs"):
         read(save("age,label\n3,ill\n", "s/west.csv"), schema=schema)
     assert read("s").columns(client="west")["city"].tolist() == [None]
     with pytest.raises(ValueError, match=r"west\.csv lacks the columns city"):
@@ -323,3 +323,56 @@ def test_a_large_table_stays_on_disk(monkeypatch: pytest.MonkeyPatch) -> None:
         tracemalloc.stop()
     assert peak < values.nbytes / 2
     np.testing.assert_allclose(data.arrays("all")[0], values[:-1].T, rtol=1e-6)
+
+
+def save_clinics() -> str:
+    save("age,Sex,ill\n30,female,1\n40,male,0\n", "clinics/a.csv")
+    save("Age,ill,Gender\n50,yes,F\n60,no,M\n", "clinics/b.csv")
+    save("Age,Sex,ill\n70,M,no\n80,F,yes\n", "clinics/c.csv")
+    return "clinics"
+
+
+def test_rename_joins_columns_and_values_that_files_spell_differently() -> None:
+    rename = {"gender": "Sex", "sex": {"Female": "F", "male": "M"}, "ill": {1: "yes", 0: "no"}, "Wrd": "x"}
+    data = read(save_clinics(), rename=rename, **WHOLE)
+    assert {name: each.tolist() for name, each in data.columns().items()} == {
+        "Age": [30, 40, 50, 60, 70, 80],
+        "Sex": list("FMFMMF"),
+        "ill": ["yes", "no", "yes", "no", "no", "yes"],
+    }
+    assert [note for note in data.source.notes if "'rename'" in note] == [
+        "'rename' names columns that no table has: Wrd"
+    ]
+    assert data.encode({"age": 55, "Gender": "female"}).tolist() == [[0, 1, 0]]
+
+
+def test_notes_point_at_columns_and_categories_that_only_some_files_have() -> None:
+    data = read(save_clinics(), **WHOLE)
+    text = "\n".join(line for _, line in data.describe())
+    assert data.schema.target == ["ill"]  # not the last of all columns, which only one file has
+    assert "write 'rename: {Gender: Sex}'" in text
+    for name in ("ill", "Sex"):
+        assert f"the categories of {name!r} in {Path('clinics/a.csv').absolute()} are in no other" in text
+    assert "a.csv lacks the columns Gender; " in text
+    assert "b.csv lacks the columns Sex; " in text
+
+
+@pytest.mark.parametrize(
+    ("rename", "message"),
+    [
+        ({"city": "Area"}, "two columns 'Area'"),
+        ({"city": {"Paris": True}}, "in quotes"),
+        ({"city": ["a"]}, "write {Gender: Sex}"),
+    ],
+)
+def test_a_wrong_rename_is_refused(rename: Any, message: str) -> None:
+    with pytest.raises(ValueError, match=message):
+        read(save(PLAIN), rename=rename)
+
+
+def test_a_single_row_is_encoded_like_a_table_with_one_row() -> None:
+    import pandas as pd
+
+    data = read(save(PLAIN), **WHOLE)
+    for row in (ROWS[1], pd.DataFrame(ROWS).iloc[1], {name: [each] for name, each in ROWS[1].items()}):
+        assert data.encode(row).tolist() == data.encode("t.csv")[1:2].tolist()

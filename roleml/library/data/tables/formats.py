@@ -20,7 +20,7 @@ from roleml.library.data.tables.grid import Chunk, Grid, Rows, chunk_rows, grid_
 from roleml.library.data.tables.records import Records, flat, json_records
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["FORMATS", "as_cell", "columns_of", "grid_of", "has_images", "is_frame", "suffix_of"]
+__all__ = ["FORMATS", "as_cell", "as_rows", "columns_of", "grid_of", "has_images", "is_frame", "suffix_of"]
 
 
 def suffix_of(path: Path) -> str:
@@ -38,6 +38,15 @@ def columns_of(frame: Any) -> list[Any]:
     return list(
         frame if isinstance(frame, Mapping) else getattr(frame, "column_names", None) or frame.columns
     )
+
+
+def as_rows(samples: Any) -> Any:
+    """Return a single row, which is a dict or a Series, in a list. Return other samples as they are."""
+    if not isinstance(samples, Mapping) and not (hasattr(samples, "iloc") and samples.ndim == 1):
+        return samples
+    row = dict(samples.items())
+    is_row = any(isinstance(each, str) or not hasattr(each, "__len__") for each in row.values())
+    return [row] if is_row else samples
 
 
 def has_images(path: Path) -> bool:

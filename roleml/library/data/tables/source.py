@@ -14,6 +14,7 @@ from roleml.library.data.layout import PART_NAMES
 from roleml.library.data.options import PARTS, ReadOptions, listed
 from roleml.library.data.sources import LEFT_OUT, Array, Piece, Source, key_of, some
 from roleml.library.data.tables.formats import grid_of
+from roleml.library.data.tables.spellings import hints, rename
 from roleml.library.data.tables.table import Table, common_names
 from roleml.shared.suggestions import did_you_mean
 
@@ -43,6 +44,7 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
         ValueError: a table cannot be read, or lacks a column that an option names.
     """
     grids = [grid_of(piece.content, options) for piece in pieces]
+    unknown = rename(grids, options.rename or {})
     schema = options.schema or {}
     agreed = {each["name"]: each["kind"] for each in schema.get("inputs", ())}
     names = common_names(grids, [*agreed, *schema.get("target", ())])
@@ -53,7 +55,7 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     def find(option: str, given: Any) -> list[str]:
         found = {str(name): spelling.get(name) or spelling.get(key_of(name)) for name in listed(given)}
         for name in (name for name in found if not found[name]):
-            who = "the other clients have" if option == "schema" else f"{option!r} names"
+            who = "the model needs" if option == "schema" else f"{option!r} names"
             hint = did_you_mean(name, names) or f"; it has {some(names)}"
             raise ValueError(f"{grids[0].name} has no column {name!r}, which {who}{hint}")
         return list(filter(None, found.values()))
@@ -83,7 +85,7 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     source = TableSource(
         "rows", table.rows.__getitem__, None, *Source.places(pieces, table.sizes), table=table
     )
-    source.notes = [*(note for grid in grids for note in grid.notes), *table.notes]
+    source.notes = [*unknown, *(note for grid in grids for note in grid.notes), *table.notes]
     _read_structure(source, by, [name for name in splits if name in table.columns and name not in target])
     free = [name for name, each in table.columns.items() if each.filled and name not in source.structure]
     files = files or ([] if chosen else [name for name in free if _names_images(table, name)][:1])
@@ -94,6 +96,7 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     if files:
         return _images(source, files[0], pieces, options)
     source.inputs = [name for name in chosen if name not in target] or _guess_inputs(source, free)
+    source.notes[:0] = hints(table, [*target, *source.inputs])
     if texts := [name for name in source.inputs if table.columns[name].kind == "text"]:
         if len(source.inputs) > 1:
             raise ValueError(
@@ -138,6 +141,9 @@ def _guess_target(source: TableSource, names: list[str], optional: bool) -> list
     only_texts = all(source.table.columns[name].kind == "text" for name in rest)
     if usual or optional or only_texts:
         return usual[:1]
+    rest = [
+        name for name in rest if all(name in grid.names for grid in source.table.grids if grid not in tests)
+    ] or rest
     source.notes.append(f"the target is the last column, {rest[-1]!r}; else set 'target'")
     return rest[-1:]
 

@@ -41,14 +41,14 @@ class Column:
 
 
 def common_names(grids: Sequence[Grid], known: Iterable[str] = ()) -> list[str]:
-    """Give a column the same name in all grids, that in `known` if it is there. Return all names."""
-    spelling = {key_of(name): name for name in known}
+    """Give a column one name in all grids: that in `known`, or the most frequent. Return all names."""
+    usual = Counter(name for grid in grids for name in grid.names).most_common()
+    spelling = {key_of(name): name for name, _ in reversed(usual)} | {key_of(name): name for name in known}
     for grid in grids:
         keys = list(map(key_of, grid.names))
         count = Counter(keys)
         grid.names = [
-            spelling.setdefault(key, name) if count[key] == 1 else name
-            for key, name in zip(keys, grid.names, strict=True)
+            spelling[key] if count[key] == 1 else name for key, name in zip(keys, grid.names, strict=True)
         ]
     return list({name: None for grid in grids for name in grid.names})
 
