@@ -97,7 +97,7 @@ def _in_short(problem: Problem, short: Mapping[str, Any], marks: Marks | None) -
         return problem
     name = options.form_of(short).name
     path = (name, *(key for key in problem.path[-1:] if key in short[name]))
-    return replace(problem, path=path, mark=marks and marks.key(path))
+    return replace(problem, path=path, mark=None if marks is None else marks.key(path))
 
 
 def _check_library(check: Check) -> None:

@@ -83,7 +83,9 @@ class Check:
         self.findings.warnings.append(self._problem(path, text, code, at_value=at_value))
 
     def _problem(self, path: KeyPath, text: str, code: Code, *, at_value: bool) -> Problem:
-        mark = self.marks and (self.marks.value(path) if at_value else self.marks.key(path))
+        mark = None
+        if self.marks is not None:
+            mark = self.marks.value(path) if at_value else self.marks.key(path)
         return Problem(path, text, ConfigError, mark, code=code.value)
 
     def role(
