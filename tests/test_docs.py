@@ -20,7 +20,7 @@ from roleml.checks.files import check_file
 from roleml.cli.main import parser
 from roleml.cli.new.project import create
 from roleml.core.builders.errors import Problems
-from roleml.core.builders.keys import json_schema
+from roleml.core.builders.keys import ELEMENT_IMPLEMENTATION, json_schema
 from roleml.hub.settings import DEVICE_FILE, HUB_FILE
 from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.types import validate_run_spec_template
@@ -87,7 +87,7 @@ def test_the_broken_configuration_in_the_manual_is_refused_as_shown(
 
 #: Files that the reader creates.
 WRITTEN_BY_READERS = {"my_app.py"}
-#: Names from Flower, pandas, RoleML 0.3 and Python's library that are in the manual.
+#: Names from Flower, pandas, polars, RoleML 0.3 and Python's library that are in the manual.
 OF_OTHERS = {
     "ClientApp",
     "DataLoader",
@@ -97,6 +97,7 @@ OF_OTHERS = {
     "ServerApp",
     "SuperLink",
     "SuperNode",
+    "read_csv",
 }
 WITH_CODE = [page for page in PAGES if code_blocks(page, "python")]
 #: The commands of these pages need RabbitMQ, and test_readme.py runs them.
@@ -193,7 +194,7 @@ SECTIONS = {"federated": TRAINING, "fleet": FLEET, "sweep": SWEEP}
 def test_parts_of_configurations_in_the_manual_are_yaml(page: Path, tmp_path: Path) -> None:
     for number, block in enumerate(code_blocks(page, "yml")):
         file = tmp_path / f"{number}.yml"
-        file.write_text(block, encoding="utf-8")
+        file.write_text(block.replace("9f2c...", "9f2c" * 16), encoding="utf-8")
         content = load_yaml(str(file))
         assert isinstance(content, dict)
         if "experiment" in content:
@@ -208,6 +209,10 @@ def test_parts_of_configurations_in_the_manual_are_yaml(page: Path, tmp_path: Pa
         if sections := SECTIONS.keys() & content.keys():
             for name in sections:
                 SECTIONS[name].check(content[name], (name,), problems)
+            problems.raise_if_any()
+        elif "dataset" in content:  # the elements of a role
+            for name, element in content.items():
+                ELEMENT_IMPLEMENTATION.check(element, (name,), problems)
             problems.raise_if_any()
         elif page.name == "standing-devices.md":
             (HUB_FILE if "users" in content else DEVICE_FILE).check(content, (), problems)
