@@ -43,7 +43,8 @@ class _Current(Generic[S]):
     """Settings that follow their file. A change that is wrong, or empties the file, is ignored."""
 
     def __init__(self, cls: type[S], file: Path | None, given: dict[str, Any]) -> None:
-        self._file, self._read = file, lambda: read_settings(cls, file, **given)
+        self._file = file
+        self._read: Callable[[], S] = lambda: read_settings(cls, file, **given)
         self._changed = file.stat().st_mtime_ns if file and file.exists() else 0
         self._settings = self._read()
 
