@@ -117,9 +117,10 @@ class DataOptions(BatchOptions, ReadOptions):
         ends = listed(self.pixel_range)
         if ends and (len(ends) != 2 or ends[0] == ends[1]):
             raise ValueError(f"'pixel_range' is {self.pixel_range}; write black and white, as in [0, 4095]")
-        if self.rename is not None and not (
-            isinstance(self.rename, Mapping)
-            and all(isinstance(each, str | int | Mapping) for each in self.rename.values())
+        rename: object = self.rename  # a configuration may have any type here
+        if rename is not None and not (
+            isinstance(rename, Mapping)
+            and all(isinstance(each, str | int | Mapping) for each in rename.values())
         ):
             raise ValueError(f"'rename' is {self.rename!r}; write {{Gender: Sex}}, or {{Sex: {{female: F}}}}")
         for name, new in (self.rename or {}).items():

@@ -135,7 +135,7 @@ class TableServer(Role):
         try:
             total = self.secure.add_up(self.each("answer", payloads), like={"row": row})
         except TooFewClientsError as error:
-            reasons = dict.fromkeys(error.lost, "it is offline") | error.failed
+            reasons = {**dict.fromkeys(error.lost, "it is offline"), **error.failed}
             raise self._without(reasons or dict.fromkeys(self.members, str(error))) from error
         self.nbytes += total.nbytes
         if missing := set(self.members) - set(total.clients):

@@ -71,7 +71,7 @@ class Histograms:
             rows = np.flatnonzero(slot >= 0)
             bins = (self._bins[rows] + self._width * slot[rows, None]).ravel()
             for each in np.rint(both[:, rows] * UNIT):
-                weights = np.repeat(each, self._bins.shape[1])
+                weights = np.repeat(each, self._x.shape[1])
                 sums.append(np.bincount(bins, weights, len(wanted) * self._width))
         return joined(sums)
 

@@ -73,7 +73,7 @@ class Tree:
         """Return the node at which each row ends. `x` has 32-bit numbers, codes of categories, and NaN."""
         left, column = self.nodes[3:5].astype(np.intp)
         threshold, missing_right = self.nodes[5], self.nodes[6] == 0
-        categorical, width = self.categories.any(axis=1), self.categories.shape[1]
+        categorical, width = np.asarray(self.categories.any(axis=1)), self.categories.shape[1]
         places, rows = np.zeros(len(x), np.intp), np.arange(len(x))
         while len(rows := rows[left[places[rows]] >= 0]):
             at = places[rows]

@@ -57,7 +57,8 @@ class SecureSum(Step):
         if limit is None and bits == 16:
             raise ValueError("16 bits need a 'limit'; write the largest change times the number of samples")
         self.limit = 2.0 ** (bits // 2 - 4) if limit is None else limit
-        for name, value in (("limit", self.limit), ("timeout_s", timeout_s)):
+        given: dict[str, object] = {"limit": self.limit, "timeout_s": timeout_s}
+        for name, value in given.items():
             if not isinstance(value, int | float) or not 0 < value < math.inf:
                 raise ValueError(f"{name!r} is {value!r}; write a positive number")
         self.threshold, self.bits, self.timeout_s = threshold, bits, timeout_s

@@ -54,7 +54,7 @@ class Sender:
         """The least number of clients in a secure sum that this role requires, also for its noise."""
         options = {"secure-sum": "threshold", "noise": "together"}
         asked = (spec.arguments[options[spec.name]] for spec in self.required if spec.name in options)
-        return math.ceil(max([2, *asked]))
+        return math.ceil(max([2.0, *map(float, asked)]))
 
     def prepare(self, caller: RoleInstanceID, request: Sequence[Mapping[str, Any]] | None) -> None:
         """Use the steps that a caller asks for.

@@ -127,7 +127,7 @@ class MeanLoss:
             elif y.dim() == 1:
                 weight -= y.tolist().count(ignored)  # for a batch, much quicker than operations of torch
             else:
-                weight = (y != ignored).sum().item()
+                weight = torch.as_tensor(y != ignored).sum().item()
         if weight:
             self._sum += loss if getattr(self._criterion, "reduction", "mean") == "sum" else loss * weight
             self._weight += weight
