@@ -21,7 +21,7 @@ from roleml.library.data.options import BatchOptions, DataOptions, ReadOptions
 from roleml.library.data.parts import Parts
 from roleml.library.data.schema import Schema, moments
 from roleml.library.data.sources import LEFT_OUT, Array, Source, blocks, some
-from roleml.library.data.tables.formats import as_rows
+from roleml.library.data.tables.formats import FORMATS, as_rows
 from roleml.library.data.tables.inputs import Encoder, inputs_of
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
@@ -118,7 +118,7 @@ class Data:
         if self.source.files:
             from roleml.library.data.pixels import new_images  # needs Pillow
 
-            if (pixels := new_images(samples, options)) is not None:
+            if (pixels := new_images(samples, options, (*FORMATS, ".gz", ".npz"))) is not None:
                 return finish(pixels)
         source = open_source(as_rows(samples) if self.source.noun == "rows" else samples, options)
         take = self._encoder(source)

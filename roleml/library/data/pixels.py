@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +12,6 @@ import numpy as np
 
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.sources import LEFT_OUT, Array, Source, some
-from roleml.library.data.tables.formats import FORMATS, suffix_of
 from roleml.shared.errors import noted
 
 try:
@@ -100,8 +99,10 @@ def as_pixels(image: Image.Image, options: ReadOptions) -> Array:
     return _from_0_to_1(_scaled(picture_of(image), options, "an image"))
 
 
-def new_images(given: Any, options: ReadOptions) -> Array | None:
+def new_images(given: Any, options: ReadOptions, others: Collection[str]) -> Array | None:
     """Return one or several files or images of Pillow as a batch, and None for other samples.
+
+    `others` are the suffixes of files that are not images.
 
     Raises:
         ValueError: there are no images, or the path is a folder of them, which has no evident order.
@@ -122,7 +123,7 @@ def new_images(given: Any, options: ReadOptions) -> Array | None:
         if inner and all(map(is_image, inner)):
             raise ValueError(f"{files[0]} is a folder; pass its files, as in sorted(glob('{files[0]}/*'))")
         return None
-    if suffix_of(files[0]) in (*FORMATS, ".npz"):
+    if files[0].suffix.lower() in others:
         return None
     return ImageFiles(files, options)(np.arange(len(files)))
 
