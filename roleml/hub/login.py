@@ -12,7 +12,7 @@ from roleml.hosting.launch import chosen_broker
 from roleml.messaging.transport import check_url
 from roleml.shared.usage import CommandError
 
-__all__ = ["login"]
+__all__ = ["login", "with_host"]
 
 _FILES = re.compile("(?<=[?&])(password_file|cafile|certfile|keyfile)=([^&]+)")
 
@@ -37,10 +37,15 @@ def login(broker: str | None, name: str | None = None) -> tuple[str, str]:
         name = name or (user or os.environ.get("ROLEML_BROKER_USER", "")).removeprefix(f"{vhost}.")
         if name in ("", "{actor}"):
             raise ValueError("the broker URL has no user: write amqp://NAME@host/vhost, or add --name NAME")
-        name = check_name("actor", name.replace("{host}", re.sub(r"[^\w-]", "-", socket.gethostname())))
+        name = check_name("actor", with_host(name))
         if user == name and vhost not in ("", "/"):
             url = url.replace(f"//{user}", "//{actor}", 1)
         check_url(url, name)
     except ValueError as error:
         raise CommandError(str(error)) from error
     return name, url
+
+
+def with_host(name: str) -> str:
+    """Replace ``{host}`` by the machine's name."""
+    return name.replace("{host}", re.sub(r"[^\w-]", "-", socket.gethostname()))

@@ -21,6 +21,7 @@ from roleml.core.builders.value_types import (
     Text,
     without_empty,
 )
+from roleml.hub.login import with_host
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
 
@@ -153,6 +154,8 @@ def _checked(record: Record, document: Any, problems: Problems, base: Path) -> d
 
     if isinstance(document, Mapping) and isinstance(document.get("data"), str):
         document = {**document, "data": {ANY: document["data"]}}
+    if isinstance(document, Mapping) and isinstance(document.get("name"), str):
+        document = {**document, "name": with_host(document["name"])}
     record.check(document, (), problems)
     problems.raise_if_any()
     values = without_empty(document)

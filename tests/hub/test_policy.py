@@ -205,6 +205,12 @@ def test_a_device_works_in_its_hours(hours: str, free: list[str], busy: list[str
     ] == free
 
 
+def test_a_device_can_be_named_after_its_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("socket.gethostname", lambda: "lab.example")
+    assert read_settings(DeviceSettings, None, name="device-{host}").name == "device-lab-example"
+    assert read_settings(DeviceSettings, write(tmp_path / "a.yaml", {"name": "{host}"})).name == "lab-example"
+
+
 def test_paths_begin_at_the_file_and_errors_name_its_line(tmp_path: Path) -> None:
     file = write(tmp_path / "north.yaml", {"data": "scans", "labels": ["eu"]})
     with pytest.raises(CommandError, match="scans does not exist"):
