@@ -6,6 +6,7 @@ import math
 import os
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -244,6 +245,8 @@ def _with_options(command: str | None, options: Mapping[str, Any]) -> str:
 
 def _name(value: Any) -> str:
     given = value["type"] if isinstance(value, Mapping) else value
+    if isinstance(given, Named) and isinstance(given.value, partial):
+        return str(getattr(given.value.func, "__name__", "partial"))
     name = str(given).removeprefix(UNSAVED).partition("#")[0]
     return name.rpartition(".")[2] if isinstance(given, Named) and len(name) > 20 else name
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -11,11 +13,12 @@ import pytest
 import torch
 from PIL import Image
 from torch import nn
-from torch.utils.data import TensorDataset
+from torch.utils.data import DataLoader, TensorDataset
 
 from roleml import federated
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
+from roleml.library.data.data import read
 from roleml.shared.importing import importing_from, load_definition
 
 X = np.random.default_rng(0).normal(size=(300, 4)).astype(np.float32)
@@ -220,3 +223,51 @@ def test_what_does_not_fit_is_refused_before_the_run(options: dict[str, Any], te
     with pytest.raises(ConfigError, match=text):
         train(**options)
     assert not Path("runs").exists()
+
+
+def loaders(number: int) -> tuple[DataLoader[Any], DataLoader[Any]]:
+    """Return the data of a client as in Flower's templates. The clients train with 20, 40 and 60 samples."""
+    x, y, size = torch.as_tensor(X[number::3]), torch.as_tensor(Y[number::3]), 20 * (number + 1)
+    return DataLoader(TensorDataset(x[:size], y[:size]), 8), DataLoader(TensorDataset(x[size:], y[size:]), 50)
+
+
+def one_epoch(model: nn.Module, loader: Any, lr: float) -> None:
+    optimizer = torch.optim.SGD(model.parameters(), lr=lr)
+    for x, y in loader:
+        optimizer.zero_grad()
+        nn.functional.cross_entropy(model(x), y).backward()
+        optimizer.step()
+
+
+def test_the_loaders_of_a_flower_app_give_its_model_and_keep_their_test_samples(capsys: Any) -> None:
+    first, fit = nn.Linear(4, 3), partial(one_epoch, lr=0.1)
+    run = train(first, loaders, fit=fit, rounds=1, validation=0, batch_size=8, shuffle=False)
+    expected = torch.zeros(3, 4)
+    for number in range(3):
+        fit(own := copy.deepcopy(first), loaders(number)[0])
+        expected += own.weight * (number + 1) / 6
+    torch.testing.assert_close(run.model.weight, expected)
+    said = capsys.readouterr().out
+    assert "120 to train, 180 to test" in said
+    assert "trained by one_epoch" in said
+    assert "batch_size" not in said
+    assert "add 'batch_size: 8'" in dict(read(loaders, clients=3).describe())["note"]
+
+
+def test_a_tuple_of_a_client_has_its_parts() -> None:
+    pairs = (X[:50], Y[:50]), (X[50:70], Y[50:70]), (X[70:100], Y[70:100])
+    for source, sizes in (
+        ([loaders(0), loaders(1)], [20, 0, 80]),
+        ({"north": loaders(0), "south": loaders(1)}, [20, 0, 80]),
+        ([pairs, pairs], [50, 20, 30]),
+        (loaders(0), [20, 0, 0]),  # not within a client, so these are two clients
+    ):
+        data = read(source, validation=0, test=0)
+        assert [data.size(part, 0) for part in ("train", "validation", "test")] == sizes
+
+
+def test_a_function_with_further_parameters_is_refused_with_advice() -> None:
+    with pytest.raises(ConfigError, match=r"federated\.data: .*'total'.*functools\.partial"):
+        train(data=lambda number, total: loaders(number % total))
+    with pytest.raises(ConfigError, match=r"federated\.test: .*must return samples"):
+        train(test=one_epoch)

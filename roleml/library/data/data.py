@@ -135,6 +135,8 @@ class Data:
     def describe(self) -> list[tuple[str, str]]:
         """Return labelled lines that say what was understood, guessed and left out."""
         notes = [*self.source.notes[:10], *self.targets.notes]
+        if (own := self.source.batch_size) not in (None, self.options.batch_size):
+            notes.append(f"only the samples of a loader are used; for its batches, add 'batch_size: {own}'")
         return [
             *describe(Path(self.name).name or self.name, self.source, self.schema, self.parts),
             *(("note", note) for note in notes),

@@ -51,6 +51,8 @@ def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     labels = None if filled[0].labels is None else np.concatenate([_labels(each) for each in filled])
     noun = "texts" if first.dtype == object else "images" if first.ndim == 4 else "samples"
     source = Source(noun, take, labels, *Source.places(pieces, sizes))
+    training = (piece.content for piece in pieces if piece.part in (None, "train"))
+    source.batch_size = next((each.batch_size for each in training if hasattr(each, "batch_sampler")), None)
     if labels is not None and labels.dtype == object:
         source.classes = list({name: None for each in filled for name in each.classes or ()}) or None
     if filled[0].owners is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import os
 import re
 from collections.abc import Iterator, Mapping
@@ -23,6 +24,8 @@ from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["open_source"]
 
+#: the parts in a client's tuple, by its length
+_IN_TUPLE = {2: ("train", "test"), 3: ("train", "validation", "test")}
 _UNUSED_IMAGES = "the images beside the table are not used; if a column has their names, name it in 'files'"
 
 
@@ -71,6 +74,7 @@ def _pieces(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
             return
         inner = [Piece(loaded, client, part)]
     elif callable(content) and not hasattr(content, "__len__"):
+        _check_function(content, part)
         if options.clients is None:
             raise ValueError("the data are a function of the client's number; add 'clients'")
         inner = [Piece(content(number), str(number), part) for number in range(options.clients)]
@@ -87,6 +91,8 @@ def _pieces(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
     elif isinstance(content, list | tuple) and _is_pair(content):
         yield Piece(tuple(content), client, part)
         return
+    elif client is not None and part is None and _are_parts(content):
+        inner = [Piece(each, client, own) for own, each in zip(_IN_TUPLE[len(content)], content, strict=True)]
     elif isinstance(content, list | tuple) and content and _is_source(content[0], among_clients=True):
         inner = [Piece(each, client or str(number), part) for number, each in enumerate(content)]
     else:
@@ -94,6 +100,26 @@ def _pieces(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
         return
     for each in inner:
         yield from _pieces(each, options, warnings)
+
+
+def _check_function(function: Any, part: str | None) -> None:
+    """Raise ValueError if a function cannot be called with the number of a client."""
+    try:
+        inspect.signature(function).bind(0)
+    except TypeError as error:
+        raise ValueError(
+            f"{part or 'data'!r} is a function, so it gets a client's number and must return samples: "
+            f"{error}; set other arguments with functools.partial"
+        ) from None
+
+
+def _are_parts(value: Any) -> bool:
+    """Tell whether the data of a client are a tuple such as `(train_loader, test_loader)`."""
+    return (
+        isinstance(value, tuple)
+        and len(value) in _IN_TUPLE
+        and all(_is_source(each) and not isinstance(each, Mapping) for each in value)
+    )
 
 
 def _is_pair(value: list[Any] | tuple[Any, ...]) -> bool:
@@ -111,11 +137,9 @@ def _is_source(value: Any, *, among_clients: bool = False) -> bool:
         suffix = re.fullmatch(r"\S+(\.\w+)", value)
         return os.path.exists(value) or bool(suffix and suffix[1].lower() in FORMATS)
     if isinstance(value, tuple | list):
-        return (
-            _is_pair(value) and _length(value[0]) == len(value[1])
-            if isinstance(value, tuple)
-            else among_clients
-        )
+        if isinstance(value, list):
+            return among_clients
+        return _length(value[0]) == len(value[1]) if _is_pair(value) else _are_parts(value)
     if isinstance(value, Mapping):
         return all(
             _is_source(each, among_clients=True) or getattr(each, "shape", ()) for each in value.values()

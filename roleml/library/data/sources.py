@@ -69,6 +69,8 @@ class Source:
     #: the task, if the format defines it
     task: str | None = None
     files: list[Path] = field(default_factory=list)
+    #: the size of the batches, if the samples for training came in a loader
+    batch_size: int | None = field(default=None, init=False)
     #: guesses that a user should check
     notes: list[str] = field(default_factory=list)
     #: samples that are left out, and other things that a user must know
