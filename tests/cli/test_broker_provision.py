@@ -8,6 +8,7 @@ import pytest
 
 from roleml.cli.main import main
 from roleml.library.secure.identity import read_identity
+from roleml.library.secure.messages import ForgeryError
 
 ACTOR = "name: server\nbroker: amqp://broker.example:5673/fl?heartbeat=5\n"
 BATCH = "profiles:\n- name: client1\n- {name: client2, address: here}\n"
@@ -178,6 +179,14 @@ def test_signing_keys_are_private_and_change_only_on_request(folder: Path) -> No
     with pytest.raises(ValueError, match="does not match"):
         read_identity(folder / "keys", "client1")
     assert list(public("server.yaml", "--remove", "client2")) == ["client1", "server"]
+
+
+def test_only_the_devices_of_a_hub_get_signing_keys(folder: Path) -> None:
+    (folder / "hub.yaml").write_text("devices: [north, south]\nusers: [alice]\nadmins: [carol]\n")
+    assert provision("hub.yaml", "--vhost", "fl", "--keys", "keys") == 0
+    assert {file.name for file in (folder / "keys").iterdir()} == {"north.key", "south.key", "public.txt"}
+    with pytest.raises(ForgeryError, match="hub/trainer has no key"):
+        read_identity(folder / "keys", "north").require_known(["south/trainer", "hub/trainer"])
 
 
 def test_damaged_signing_keys_are_not_replaced(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -27,6 +27,8 @@ class Members:
     broker: str | None
     #: a hub, with its devices and users
     standing: tuple[str, ...] = ()
+    #: those of them that are not devices
+    without_data: tuple[str, ...] = ()
 
 
 def read_members(files: Sequence[Path]) -> Members:
@@ -41,9 +43,12 @@ def read_members(files: Sequence[Path]) -> Members:
     actors: dict[str, None] = {}
     brokers: dict[str, Path] = {}
     standing: list[str] = []
+    devices: list[str] = []
     for file in files:
         document = _load(file)
-        standing += _of_hub(document, file)
+        if of_hub := _of_hub(document, file):
+            standing += of_hub
+            devices += map(str, document.get("devices") or ())
         actors |= dict.fromkeys(standing)
         for config in _configs(document, file):
             if "name" in config:
@@ -58,7 +63,8 @@ def read_members(files: Sequence[Path]) -> Members:
     if len(brokers) > 1:
         named = "; ".join(f"{_without_password(broker)} in {file}" for broker, file in brokers.items())
         raise CommandError(f"the actors use different brokers; provision each broker separately: {named}")
-    return Members(tuple(actors), next(iter(brokers), None), tuple(standing))
+    without_data = tuple(name for name in standing if name not in devices)
+    return Members(tuple(actors), next(iter(brokers), None), tuple(standing), without_data)
 
 
 def _load(file: Path) -> Any:

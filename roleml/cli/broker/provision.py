@@ -232,10 +232,11 @@ def remember(arguments: argparse.Namespace, provision: Provision, known: dict[st
 
 
 def write_signing_keys(arguments: argparse.Namespace, members: Members) -> None:
-    """Give each actor a key for secure sums, and say where the files belong."""
+    """Give each possible client a key for secure sums, and say where the files belong."""
     from roleml.library.secure.messages import require_cryptography
 
-    folder, actors = arguments.keys, [actor for actor in members.actors if actor not in arguments.observer]
+    others = {*arguments.observer, *members.without_data}  # whoever has a key counts as a client
+    folder, actors = arguments.keys, [actor for actor in members.actors if actor not in others]
     try:
         require_cryptography()
         from roleml.library.secure.identity import PUBLIC, write_keys
