@@ -80,8 +80,11 @@ def parser() -> argparse.ArgumentParser:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command, and return its exit code: 0 done, 1 failed, 2 usage error, 130 interrupted."""
     with surviving_its_reader():
-        options = parser().parse_args(arguments)
-        options.words_given = list(sys.argv[1:] if arguments is None else arguments)
+        root, words = parser(), list(sys.argv[1:] if arguments is None else arguments)
+        if not words:
+            root.exit(2, root.format_help())
+        options = root.parse_args(words)
+        options.words_given = words
         return _run(options)
 
 

@@ -104,3 +104,7 @@ def test_a_command_ends_when_its_output_is_closed(arguments: list[str]) -> None:
         )
     assert done.stderr == ""
     assert done.returncode == 141
+
+
+def test_without_arguments_the_commands_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
+    assert "train a model on your data" in " ".join(asked_wrongly(capsys).split())

@@ -119,3 +119,12 @@ def test_the_test_of_an_application_finds_its_own_images(tmp_path: Path) -> None
     (folder / "config.yaml").write_text(text.replace("clients: 10", "clients: 5").replace("alpha: 0.5", ""))
     code, said = run_program(tmp_path, "pytest", "-q", "-p", "no:cacheprovider", "my-app")
     assert code == 0, said
+
+
+def test_the_extras_that_a_template_lacks_are_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for module in ("torch", "mlxtend"):
+        monkeypatch.setitem(sys.modules, module, None)
+    assert main(["new", "torch", str(tmp_path / "my-app")]) == 0
+    assert "install:  pip install 'roleml[torch,mnist]'" in capsys.readouterr().out

@@ -6,6 +6,7 @@ import inspect
 import json
 import re
 import shlex
+import sys
 from dataclasses import fields
 from pathlib import Path
 from typing import Any
@@ -249,3 +250,10 @@ def test_with_a_schema_only_the_clients_read_data() -> None:
     assert list(config["roles"]["server"]["coordinator"]["impl"]) == ["model"]
     np.savez("own.npz", x=X, y=Y)
     assert run(Experiment(Path("a.yaml").absolute(), config).quieter()).result["clients.test_accuracy"] > 0.8
+
+
+def test_a_model_without_its_package_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "torch", None)
+    Path("needs_torch.py").write_text("import torch\n")
+    with pytest.raises(ConfigError, match=r"torch is not installed: pip install 'roleml\[torch\]'"):
+        federated.train("needs_torch.CNN", [(X, X[:, 0] > 0)] * 2)

@@ -32,6 +32,8 @@ __all__ = ["complete", "planning"]
 
 Config = dict[str, Any]
 
+#: the extras with the packages that a user's model usually imports
+_EXTRAS = {"torch": "torch", "safetensors": "torch", "torchvision": "vision", "sklearn": "digits"}
 _WRITE_NPZ = "roleml.library.recorder.model_file.write_npz"
 _RESTORING = "roleml.library.models.files.restoring"
 
@@ -77,6 +79,8 @@ def planning(
         own = [place for place, _ in places_in_code(error) if "site-packages" not in place]
         if isinstance(error, ModuleNotFoundError) and error.name in ("peft", "transformers"):
             text = "a pretrained model needs peft and transformers; install RoleML with the extra 'lora'"
+        elif isinstance(error, ModuleNotFoundError) and error.name in _EXTRAS and "install" not in text:
+            text = f"{error.name} is not installed: pip install 'roleml[{_EXTRAS[error.name]}]'"
         path = (form.name, named[1]) if named and named[1] in config[form.name] else (form.name,)
         problems.add(path, f"{text} (at {own[-1]})" if own else text, cause=error)
         problems.raise_if_any()
