@@ -68,6 +68,7 @@ class Reporter:
 
     def on_progress(self, progress: Progress) -> None:
         metrics = list(progress.steps[-1].metrics.items()) if progress.steps else []
+        metrics.sort(key=lambda each: "accuracy" not in each[0])  # tables show it, so it must not be cut off
         self.update(position=progress.position, metrics=dict(metrics[:MOST_METRICS]))
 
     def leave(self, code: int, **fields: Any) -> NoReturn:
