@@ -199,6 +199,11 @@ def describe_labels(labels: Any) -> str:
 
 def generator_of(seed: int) -> np.random.RandomState:
     """Return a random generator whose numbers are the same in every version of NumPy."""
+    if seed < 0:
+        raise ValueError(
+            f"the 'seed' of the data is {seed}; write 0 or more, since all clients need the same division. "
+            "For a random one, remove it, and write 'seed: -1' in the section 'experiment'"
+        )
     # RandomState alone accepts only 32 bits, but the seed of an actor has up to 63
     return np.random.RandomState(np.random.MT19937(np.random.SeedSequence(seed)))
 

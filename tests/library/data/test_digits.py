@@ -111,3 +111,9 @@ def test_without_mlxtend_the_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> 
             monkeypatch.setitem(sys.modules, name, None)
     with pytest.raises(ModuleNotFoundError, match=r"pip install 'roleml\[mnist\]'"):
         MNIST5kDataset.read()
+
+
+@pytest.mark.parametrize("alpha", [None, 0.5])
+def test_a_negative_seed_is_refused_with_the_way_to_a_random_one(alpha: float | None) -> None:
+    with pytest.raises(ValueError, match=r"'seed' of the data is -1.*section 'experiment'"):
+        DigitsDataset(client=0, clients=2, alpha=alpha, seed=-1)
