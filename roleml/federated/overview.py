@@ -236,6 +236,8 @@ def _with_options(command: str | None, options: Mapping[str, Any]) -> str:
         return "the same call with " + ", ".join(f"{name}={value!r}" for name, value in options.items())
     words = []
     for name, value in options.items():
+        if value is True and f"--{name}" in command.split():
+            continue
         if name in ("resume", "output") or command.startswith("roleml train"):
             words += [f"--{name.replace('_', '-')}", *([] if value is True else [str(value)])]
         else:

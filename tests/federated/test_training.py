@@ -81,7 +81,9 @@ def test_the_suggested_commands_continue_and_compare(line: str, more: list[str],
     first = capsys.readouterr().out
     for label in ("continue", "compare"):
         assert main(shlex.split(re.findall(rf"{label} +roleml (.*)", first)[0])) == 0
-    before, after = re.findall(r"result .* loss ([\d.]+)", first + capsys.readouterr().out)
+    later = capsys.readouterr().out
+    assert "--resume --resume" not in later
+    before, after = re.findall(r"result .* loss ([\d.]+)", first + later)
     assert float(after) < float(before)
 
 

@@ -14,6 +14,7 @@ import roleml.essentials as rml
 from roleml.cli.main import main
 from roleml.library.recorder.entries import Entry
 from roleml.runs.compare.comparison import Comparison, Group, Value, compare
+from roleml.runs.compare.differences import differences
 from roleml.runs.compare.runs import Curves, find_runs, read_run
 from roleml.runs.compare.table import Table, to_latex, to_text
 from roleml.shared.yaml_files import save_yaml
@@ -238,3 +239,9 @@ def test_a_client_that_has_diverged_is_left_out_of_the_mean_of_its_step(diverged
     for client, loss in enumerate([1.0, diverged, 3.0]):
         curves.add(Entry(0, rml.RoleInstanceID(f"client{client}", "trainer"), 1, {"loss": loss}))
     assert list(curves.steps()) == [("trainer", 1, {"loss": 2.0})]
+
+
+def test_the_algorithms_that_trainers_allow_are_a_column_only_if_they_tell_rows_apart() -> None:
+    own, plain = {"algorithm": "my.Own", "algorithms": ["my.Own"]}, {"algorithm": "fedavg", "algorithms": []}
+    assert differences([own, plain]) == {"algorithm": ["my.Own", "fedavg"]}
+    assert list(differences([own, plain, {**own, "algorithm": "fedavg"}])) == ["algorithm", "algorithms"]

@@ -76,6 +76,9 @@ def differences(configs: Sequence[Any]) -> dict[str, list[str]]:
             candidates[:2] = [names[-2:]] * 2
         short = map(".".join, candidates[1:] if last[name] > 1 else candidates)
         columns[next((each for each in short if each not in columns), str(place.names))] = texts
+    allowed, chosen = columns.get("algorithms"), columns.get("algorithm")
+    if allowed and chosen and len(set(zip(allowed, chosen, strict=True))) == len(set(chosen)):
+        del columns["algorithms"]  # the trainers only allow what the server has chosen
     return columns
 
 
