@@ -8,17 +8,23 @@ transferred.
 from __future__ import annotations
 
 import copy
+import inspect
+import logging
 import math
+from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
+from types import CodeType
 from typing import Any
 from uuid import uuid4
 
 from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
 from roleml.library.models.entries import Entries
 from roleml.shared.importing import load
+from roleml.shared.suggestions import nearest
 
 __all__ = [
     "ALGORITHMS",
@@ -31,7 +37,10 @@ __all__ = [
     "Scaffold",
     "make_algorithm",
     "name_of",
+    "saved_state",
 ]
+
+logger = logging.getLogger("roleml.algorithms")
 
 Params = Mapping[str, Any]
 Answers = Mapping[RoleInstanceID, Mapping[str, Any]]
@@ -57,12 +66,13 @@ class LocalTraining:
         """Return a copy of those parameters that are trained, without statistics and counters."""
         return copy.deepcopy(Entries.of(self.model).trained(self.model.get_params()))
 
-    def train(self, *, prefix: str = "", **hooks: Callable[[Params], Any]) -> None:
+    def train(self, *, prefix: str = "", **hooks: Callable[[Params], Any] | bool) -> None:
         """Train the model for the epochs of this round.
 
         Args:
             prefix: added to the names of the metrics, if a client trains a second model.
-            hooks: `loss_term` and `correct`, which modify each step: see `HookedModel`.
+            hooks: `loss_term` and `correct`, which modify each step: see `HookedModel`. A torch model also
+                accepts `keep_graph=True`, for a term that uses outputs of layers.
         """
         with self.model.hooked(**hooks) if hooks else nullcontext():
             self.metrics.update(self.run_epochs(prefix))
@@ -98,6 +108,9 @@ class Algorithm:
 
     personal: Any = None
     """The state (`state_dict`) of a client's own model, if the client does not use the server's model."""
+
+    #: the attributes after the constructor, each with its length
+    _initial: Mapping[str, tuple[Any, int | None]] | None = None
 
     def require_hooks(self, model: type) -> None:
         """Raise TypeError if this algorithm cannot train models of the given class."""
@@ -450,4 +463,53 @@ def make_algorithm(spec: Any = None) -> Algorithm:
     algorithm: Algorithm = load(spec or "fedavg", Algorithm, builtin_sources=ALGORITHMS)
     options = spec.get("options") if isinstance(spec, Mapping) else None
     algorithm.spec = {"type": name_of(type(algorithm)), "options": dict(options or {})}
+    algorithm._initial = _attributes(algorithm)
+    _warn_of_misspelt_methods(type(algorithm))
     return algorithm
+
+
+def saved_state(algorithm: Algorithm) -> dict[str, Any]:
+    """Return the state for a checkpoint. Warn if the algorithm has changed attributes that it would lose."""
+    cls, initial = type(algorithm), algorithm._initial
+    lacking = [name for name in ("state_dict", "load_state_dict") if _inherits(cls, name)]
+    if lacking and initial is not None:
+        changed = [
+            name
+            for name, (value, length) in _attributes(algorithm).items()
+            if name not in initial or initial[name][0] is not value or initial[name][1] != length
+        ]
+        if changed:
+            warn_once(
+                logger,
+                f"checkpoints lose {', '.join(map(repr, changed))} of the algorithm {name_of(cls)}, so a "
+                f"resumed run may have other results; write {' and '.join(lacking)}",
+            )
+    return algorithm.state_dict()
+
+
+def _attributes(algorithm: Algorithm) -> dict[str, tuple[Any, int | None]]:
+    """Return the algorithm's own attributes. The length of a container shows that it was filled."""
+    return {
+        name: (value, len(value) if isinstance(value, Mapping | list | set | deque) else None)
+        for name, value in vars(algorithm).items()
+        if name not in ("spec", "entries", "clients", "_initial")
+    }
+
+
+def _inherits(cls: type[Algorithm], method: str) -> bool:
+    return getattr(cls, method) is getattr(Algorithm, method)
+
+
+def _warn_of_misspelt_methods(cls: type[Algorithm]) -> None:
+    """Warn of a method that nothing calls, and whose name is like that of a step which the class lacks."""
+    methods = {name: each for name, each in inspect.getmembers(cls, inspect.isfunction) if name[0] != "_"}
+    steps = [name for name in methods if hasattr(Algorithm, name) and _inherits(cls, name)]
+    used = {name for _, each in inspect.getmembers(cls, inspect.isfunction) for name in _names(each.__code__)}
+    for name in methods:
+        if not hasattr(Algorithm, name) and name not in used and (meant := nearest(name, steps)):
+            warn_once(logger, f"nothing calls {cls.__qualname__}.{name}; did you mean {meant!r}?")
+
+
+def _names(code: CodeType) -> set[str]:
+    """Return the names that a function uses, also in the functions within it."""
+    return set(code.co_names).union(*(_names(each) for each in code.co_consts if isinstance(each, CodeType)))

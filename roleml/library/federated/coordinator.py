@@ -17,7 +17,7 @@ from roleml.core.role.exceptions import CallerError
 from roleml.core.role.metrics import Metrics
 from roleml.core.role.types import Message
 from roleml.library.data.bases import IterableDataset
-from roleml.library.federated.algorithm import Algorithm, make_algorithm
+from roleml.library.federated.algorithm import Algorithm, make_algorithm, saved_state
 from roleml.library.federated.answers import Answer, Answers, messages_for
 from roleml.library.federated.clients import CLIENT, Clients
 from roleml.library.federated.deadline import RoundDeadline
@@ -200,7 +200,7 @@ class FLCoordinator(Role):
             "progress": self._progress and self._progress.to_state(),
             "finished": self._finished,
             "arguments": self._arguments,
-            "algorithm": self.algorithm.state_dict(),
+            "algorithm": saved_state(self.algorithm),
             "updates": self.updates.state_dict(),
         }
 

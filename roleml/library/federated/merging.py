@@ -206,7 +206,13 @@ class Merging:
         # an algorithm need not know how to add flags
         numbers = {**self.entries.statistics(merged), **self.entries.trained(merged)}
         before = {name: this.params[name] for name in numbers}
-        trained = self.entries.trained(self._algorithm.next_model(before, numbers, answers, known))
+        returned = self._algorithm.next_model(before, numbers, answers, known)
+        if not isinstance(returned, Mapping):
+            raise TypeError(
+                f"{type(self._algorithm).__qualname__}.next_model must return the parameters by name, like "
+                f"its argument 'merged'; it returned {type(returned).__name__}"
+            )
+        trained = self.entries.trained(returned)
         proposal = {**merged, **trained}
         return {
             **this.params,

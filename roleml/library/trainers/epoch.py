@@ -25,6 +25,7 @@ from roleml.library.federated.algorithm import (
     LocalTraining,
     make_algorithm,
     name_of,
+    saved_state,
 )
 from roleml.library.models.arrays import named
 from roleml.library.models.entries import Entries
@@ -82,7 +83,7 @@ class EpochTrainer(SummingTrainer):
         return Passes()
 
     def state_dict(self) -> dict[str, Any]:
-        algorithm = {"spec": self._algorithm.spec, "state": self._algorithm.state_dict()}
+        algorithm = {"spec": self._algorithm.spec, "state": saved_state(self._algorithm)}
         return {
             **super().state_dict(),
             "current_epoch": self.current_epoch,
@@ -212,7 +213,13 @@ class EpochTrainer(SummingTrainer):
             del start
             local = LocalTraining(self.id, model, lambda prefix: self._train(num_epochs, options, prefix))
             with self._fixed_statistics(model):
-                trained, told = algorithm.train(local, state)
+                returned = algorithm.train(local, state)
+            if not isinstance(returned, tuple | list) or len(returned) != 2:
+                raise TypeError(
+                    f"{type(algorithm).__qualname__}.train must return the weights and a further answer, as "
+                    f"in 'return local.weights(), None'; it returned {type(returned).__name__}"
+                )
+            trained, told = returned
             self.require(
                 told is None or not self.private,
                 f"{self.id} sends only updates with noise, and the algorithm {algorithm.spec['type']!r} "

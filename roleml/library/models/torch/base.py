@@ -7,7 +7,7 @@ import logging
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from typing import Any
 
@@ -20,6 +20,7 @@ from roleml.library.models.arrays import named
 from roleml.library.models.bases import Kind
 from roleml.library.models.torch.devices import choose_device, move
 from roleml.library.models.torch.kinds import module_kinds, origins
+from roleml.library.models.torch.loss_terms import add_gradients, expecting_term
 from roleml.library.models.torch.memory import FreeableModel
 from roleml.library.models.torch.normalisation import fixed_buffers
 from roleml.library.models.torch.parts import Part, copied, parts_in, restore, save
@@ -204,23 +205,26 @@ class SimpleTorchModel(FreeableModel, ABC):
         *,
         loss_term: Callable[[Mapping[str, torch.Tensor]], torch.Tensor] | None = None,
         correct: Callable[[Mapping[str, torch.Tensor]], None] | None = None,
+        keep_graph: bool = False,
     ) -> Iterator[None]:
         """Call functions before each step of the optimiser: see `bases.HookedModel`.
 
         This works with any training that uses `optimizer`. Parameters without a gradient are left out.
+        With `keep_graph`, `loss_term` can use outputs of layers, if `default_xy_train` trains the module.
         """
 
         def before_step(*_: Any) -> None:
             weights = {name: each for name, each in self.module.named_parameters() if each.grad is not None}
             if loss_term is not None:
                 with torch.enable_grad():
-                    loss_term(weights).backward()  # type: ignore[no-untyped-call]
+                    add_gradients(loss_term(weights))
             if correct is not None:
                 correct({name: weight.grad for name, weight in weights.items() if weight.grad is not None})
 
         handle = self.optimizer.register_step_pre_hook(before_step)
         try:
-            yield
+            with expecting_term(self.optimizer) if keep_graph else nullcontext():
+                yield
         finally:
             handle.remove()
 

@@ -25,6 +25,7 @@ from torch.optim import Optimizer
 
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.torch.batches import MeanLoss, as_batch, clear_gradients, loss_of
+from roleml.library.models.torch.loss_terms import backward
 from roleml.library.models.torch.normalisation import norms_of_one
 from roleml.shared.executors import shared_pool, waiting
 
@@ -107,8 +108,9 @@ class _Epoch:
             if self.loss is None:
                 clear_gradients(optimizer)  # it may have failed halfway
                 loss, labels = loss_of(module, criterion, self.x, self.y, before)
-                loss.backward()  # type: ignore[no-untyped-call]  # not annotated in every torch version
+                backward(loss, optimizer)
                 self.loss = float(loss.item())
+                del loss  # with its graph, before the next one is built
             optimizer.step()
             mean.add(self.loss, labels)
             before = self.x, self.y

@@ -12,6 +12,7 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.mistakes import explaining
 from roleml.library.models.torch.batches import MeanLoss, as_batch, clear_gradients, loss_of
 from roleml.library.models.torch.batching import batching
+from roleml.library.models.torch.loss_terms import backward
 from roleml.shared.executors import shared_pool
 
 __all__ = ["default_xy_train"]
@@ -51,8 +52,9 @@ def _train(
         batch = as_batch(module, criterion, x, y, device)
         clear_gradients(optimizer)
         loss, labels = loss_of(module, criterion, *batch, before)
-        loss.backward()  # type: ignore[no-untyped-call]  # not annotated in every torch version
+        backward(loss, optimizer)
         optimizer.step()
         mean.add(loss.item(), labels)
         before = batch
+        del loss  # with its graph, before the next one is built
     return mean.metrics()
