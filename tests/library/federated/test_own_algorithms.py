@@ -28,7 +28,7 @@ MANUAL = Path(__file__).resolve().parents[3] / "docs" / "algorithms.md"
 
 
 class Net(SimpleTorchXYModel):
-    def build_model(self) -> Any:
+    def build_model(self, **_: Any) -> Any:
         module = nn.Sequential(OrderedDict(body=nn.Linear(4, 5), tanh=nn.Tanh(), head=nn.Linear(5, 2)))
         return module, torch.optim.SGD(module.parameters(), lr=0.3), nn.CrossEntropyLoss()
 
@@ -63,7 +63,7 @@ def test_feddecorr_of_the_manual_minimises_the_sum_of_loss_and_term() -> None:
         if len(x) > 1:
             loss = loss + 2.0 * ((torch.corrcoef(z.T) * (len(x) - 1) / len(x)) ** 2).mean()
         optimizer.zero_grad()
-        loss.backward()
+        torch.autograd.backward(loss)
         optimizer.step()
     torch.testing.assert_close(weights, dict(plain.state_dict()))
 
@@ -98,7 +98,7 @@ class NoPair(Algorithm):
 
 
 class NoModel(Algorithm):
-    def next_model(self, *_: Any) -> None:  # type: ignore[override]
+    def next_model(self, *_: Any) -> None:
         pass
 
 
