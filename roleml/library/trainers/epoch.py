@@ -213,7 +213,7 @@ class EpochTrainer(SummingTrainer):
             del start
             local = LocalTraining(self.id, model, lambda prefix: self._train(num_epochs, options, prefix))
             with self._fixed_statistics(model):
-                returned = algorithm.train(local, state)
+                returned: object = algorithm.train(local, state)
             if not isinstance(returned, tuple | list) or len(returned) != 2:
                 raise TypeError(
                     f"{type(algorithm).__qualname__}.train must return the weights and a further answer, as "
