@@ -462,16 +462,16 @@ class AtOnce(ElasticPool):
 
 def test_the_clock_runs_jobs_in_the_order_they_are_due() -> None:
     clock, order = Clock(AtOnce()), queue.SimpleQueue[str]()
-    clock.after(0.06, lambda: order.put("late"))
-    clock.after(0.03, lambda: order.put("middle"))
+    clock.after(1.0, lambda: order.put("late"))
+    clock.after(0.5, lambda: order.put("middle"))
     clock.after(0.0, lambda: order.put("now"))
     assert [order.get(timeout=DEADLINE_S) for _ in range(3)] == ["now", "middle", "late"]
 
 
 def test_a_cancelled_job_does_not_run_and_can_be_cancelled_again() -> None:
     clock, order = Clock(AtOnce()), queue.SimpleQueue[str]()
-    cancel = clock.after(0.02, lambda: order.put("cancelled"))
-    clock.after(0.04, lambda: order.put("kept"))
+    cancel = clock.after(0.5, lambda: order.put("cancelled"))
+    clock.after(0.52, lambda: order.put("kept"))
     cancel()
     cancel()
     assert order.get(timeout=DEADLINE_S) == "kept"

@@ -16,24 +16,23 @@ from roleml.shared.waiting import Milestone, first_result, take
 from tests.actors import DEADLINE_S, in_thread
 
 
-def wait_for_actor() -> None:
-    with rml.Actor(Context.build(ActorProfile("alone"))) as actor:
-        actor.run()
-
-
 @pytest.mark.parametrize(
     "wait",
     [
         pytest.param(lambda: take(queue.SimpleQueue()), id="for an item"),
         pytest.param(lambda: first_result(Future()), id="for a result"),
         pytest.param(lambda: Milestone().wait(), id="for a milestone"),
-        pytest.param(wait_for_actor, id="for the end of an actor"),
     ],
 )
 def test_a_signal_that_another_thread_receives_ends_the_wait(wait: Callable[[], object]) -> None:
     """Python runs the signal handler in the main thread, which must wake up from its wait for this."""
     with pytest.raises(KeyboardInterrupt):
         _interrupted(wait)
+
+
+def test_a_signal_that_another_thread_receives_ends_the_run_of_an_actor() -> None:
+    with rml.Actor(Context.build(ActorProfile("alone"))) as actor, pytest.raises(KeyboardInterrupt):
+        _interrupted(actor.run)
 
 
 def _interrupted(wait: Callable[[], object]) -> None:
