@@ -370,6 +370,7 @@ def test_a_wrong_rename_is_refused(rename: Any, message: str) -> None:
         read(save(PLAIN), rename=rename)
 
 
+@pytest.mark.extra
 def test_a_single_row_is_encoded_like_a_table_with_one_row() -> None:
     import pandas as pd
 
