@@ -172,7 +172,7 @@ def test_the_header_is_told_from_the_rows(content: str, names: list[str], rows: 
         ("", {}, "t.csv is empty"),
         ("a,b\n", {}, "t.csv has no rows"),
         (b"PK\3\4abc", {}, "t.csv is not a text file"),
-        (gzip.compress(b"a,b"), {}, "t.csv is not a text file"),
+        (gzip.compress(b"a,b", mtime=0), {}, "t.csv is not a text file"),
         (PLAIN, {"target": "prize"}, "no column 'prize', which 'target' names; did you mean 'price'"),
         (PLAIN, {"target": "city", "task": "regression"}, "needs numbers in the column 'city' of t.csv"),
         ("a,b\n" + "".join(f"{i},n{i}\n" for i in range(30)), {}, "column 'b' .* too many classes"),
