@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import importlib
 import pkgutil
+import sys
 import re
 import traceback
 from pathlib import Path
@@ -120,6 +121,7 @@ NOT_SEEN = {
     "FilteredOut": "a filter rejects a value with it",
     "Interruption": "a signal interrupts the main thread with it",
     "MalformedError": "a message from outside that is rejected, logged and counted",
+    "UnreadableError": "an image file is named, left out and counted",
     "NotTakenError": "a stopping actor leaves a task to its next process",
     "Refused": "a type of the codec refuses a value; the codec adds the place",
     "RejectedError": "a message from outside that is rejected, logged and counted",
@@ -181,17 +183,15 @@ def test_a_page_shows_the_actual_error(code: str, tmp_path: Path, monkeypatch: p
     monkeypatch.syspath_prepend(str(tmp_path))
     (tmp_path / "application.py").write_text(APPLICATION, encoding="utf-8")
     (tmp_path / "broken.py").write_text("import nothing_of_that_name\n", encoding="utf-8")
+    for name in ("application", "broken"):  # other tests have modules of these names
+        monkeypatch.delitem(sys.modules, name, raising=False)
     with pytest.raises(RoleMLError) as raised:
         PROVOKED[code](tmp_path)
     assert raised.value.code == code
     assert f"```text\n{raised.value}\n```" in page(code)
-    for name in ("application", "broken"):
-        monkeypatch.delitem(importlib.import_module("sys").modules, name, raising=False)
 
 
 def test_the_pages_of_check_show_its_actual_findings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    import sys
-
     monkeypatch.chdir(tmp_path)
     monkeypatch.delitem(sys.modules, "application", raising=False)
     (tmp_path / "application.py").write_text(APPLICATION, encoding="utf-8")
