@@ -5,8 +5,8 @@ from __future__ import annotations
 import ast
 import importlib
 import pkgutil
-import sys
 import re
+import sys
 import traceback
 from pathlib import Path
 

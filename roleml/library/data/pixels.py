@@ -12,7 +12,6 @@ import numpy as np
 
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.sources import LEFT_OUT, Array, Source, some
-from roleml.shared.errors import noted
 
 try:
     from PIL import ExifTags, Image, ImageOps
@@ -82,8 +81,11 @@ class ImageFiles:
         if index in self._kept:
             return self._kept[index]
         file = self._files[index]
-        with noted(f"this is the image {file}"):
-            return _scaled(self._open(file)[0], self._options, file)
+        try:
+            image, _ = self._open(file)
+        except UnreadableError as error:
+            raise ValueError(f"the image {file} cannot be read: {error}") from error
+        return _scaled(image, self._options, file)
 
     def _open(self, file: Path) -> tuple[Picture, bool]:
         return decode(file, "L" if self._options.grey else "RGB", self._options.size)

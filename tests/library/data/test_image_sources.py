@@ -244,3 +244,10 @@ def test_new_images_are_files_or_those_of_pillow(tmp_path: Path) -> None:
     ):
         with pytest.raises(ValueError, match=message):
             data.encode(given)
+
+
+def test_a_new_image_that_is_damaged_is_named(tmp_path: Path) -> None:
+    data = read(save(tmp_path / "photos", "*"))
+    (file := tmp_path / "new.png").write_bytes(b"no image")
+    with pytest.raises(ValueError, match=r"new\.png cannot be read: damaged"):
+        data.encode(file)
