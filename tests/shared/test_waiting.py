@@ -30,9 +30,11 @@ def test_a_signal_that_another_thread_receives_ends_the_wait(wait: Callable[[], 
         _interrupted(wait)
 
 
-def test_a_signal_that_another_thread_receives_ends_the_run_of_an_actor() -> None:
-    with rml.Actor(Context.build(ActorProfile("alone"))) as actor, pytest.raises(KeyboardInterrupt):
-        _interrupted(actor.run)
+def test_a_signal_that_another_thread_receives_ends_the_wait_for_an_actor() -> None:
+    with rml.Actor(Context.build(ActorProfile("alone"))) as actor:
+        actor.start()  # on a busy machine, the signal would interrupt this instead of the wait
+        with pytest.raises(KeyboardInterrupt):
+            _interrupted(actor.wait)
 
 
 def _interrupted(wait: Callable[[], object]) -> None:
