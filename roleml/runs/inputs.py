@@ -16,7 +16,7 @@ __all__ = ["DATA_CHECKSUM", "data_checksum"]
 DATA_CHECKSUM = "data_checksum"
 #: The arguments with which the library's datasets get their files.
 _ARGUMENTS = {"source", "file", "folder"}
-#: Of further data, only names and sizes count.
+#: The checksum reads this much. Further data count only with their names and sizes.
 _MOST_BYTES = 64_000_000
 
 

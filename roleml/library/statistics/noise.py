@@ -92,7 +92,7 @@ def _ranges(ask: Ask, columns: list[str], deviation: float, least: int) -> dict[
             if not len(used := np.flatnonzero(counts > CLEARLY * deviation + least)):
                 continue
             first, last = max(used[0] - 1, int(zoom > 0)), min(used[-1] + 2, len(counts) - (zoom > 0))
-            # Where values are spread over many bins, noise decides which of them seem to be used.
+            # Noise decides which bins seem to be used if the values are spread over many of them.
             close = 0 < last - first <= PARTS // 2 and counts[first:last].sum() > 0.95 * counts.sum()
             if not zoom or close:
                 ranges[name] = edges[name][[first, last]]
