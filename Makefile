@@ -97,8 +97,9 @@ faults: $(VENV)/.dev broker ## test faults of processes, the broker and the netw
 	ROLEML_FAULTS=.faults.jsonl $(BIN)/python -m pytest tests/faults $(ARGS)
 	$(BIN)/python tests/faults/table.py .faults.jsonl tests/faults/RESULTS.md
 
+# With a fixed threshold, glibc returns freed payloads to the system. So the soak measures the memory that is in use.
 soak: $(VENV)/.dev broker ## an hour of calls, events and restarts into tests/faults/RESULTS.md, or ARGS="--minutes 5"
-	@$(BIN)/python -m tests.faults.soak --page tests/faults/RESULTS.md $(ARGS)
+	@MALLOC_MMAP_THRESHOLD_=131072 $(BIN)/python -m tests.faults.soak --page tests/faults/RESULTS.md $(ARGS)
 
 fuzz: $(VENV)/.dev $(VENV)/.fuzz ## coverage-guided fuzzing of all decoders (three minutes, or ARGS="--seconds 60 header")
 	$(BIN)/python -m tests.fuzz.run $(ARGS)
