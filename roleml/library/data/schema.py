@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 
 from roleml.library.data.layout import in_natural_order
-from roleml.library.data.sources import Array, key_of, some
+from roleml.library.data.sources import Array, is_code, key_of, some
 
 __all__ = ["Input", "Schema", "moments"]
 
@@ -137,7 +137,7 @@ def _union(lists: Sequence[list[str]]) -> list[str]:
         return lists[0]
     known: dict[str, list[str]] = {}
     for names in lists:  # a name keeps the spelling of the first client that has it
-        for name in [name for name in names if len(name) < 3 or name.casefold() not in known]:
+        for name in [name for name in names if is_code(name) or name.casefold() not in known]:
             known.setdefault(name.casefold(), []).append(name)
     return in_natural_order({name for names in known.values() for name in names})
 

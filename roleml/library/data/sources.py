@@ -25,6 +25,7 @@ __all__ = [
     "as_typed",
     "blocks",
     "extra",
+    "is_code",
     "key_of",
     "name_of",
     "some",
@@ -139,6 +140,11 @@ def tidy(cell: str) -> str:
 def as_typed(text: str) -> str:
     """Return a text without the quotes, dashes and wide letters that programs put in for the typed ones."""
     return unicodedata.normalize("NFKC", text).translate(_TYPED)
+
+
+def is_code(word: str) -> bool:
+    """Tell whether a class or category is so short that its case has a meaning, as with `a` and `A`."""
+    return len(word) < 3 and word.lower() != "no"
 
 
 def key_of(name: object) -> str:

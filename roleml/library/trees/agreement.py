@@ -6,6 +6,7 @@ from functools import partial
 from itertools import combinations
 
 from roleml.core.logs import warn_once
+from roleml.library.data.sources import is_code
 from roleml.library.tables.search import find_categories
 from roleml.library.tables.server import TableServer
 from roleml.library.tables.table import by_name, common_kinds, lacking
@@ -42,7 +43,7 @@ def agree(server: TableServer, options: TreeOptions, *, directly: bool) -> Probl
     if all(each.removeprefix("-").isdecimal() for each in classes):
         classes.sort(key=int)
     for first, second in combinations(classes, 2):  # each device only joins the spellings in its own table
-        if first.lower() == second.lower() and (len(first) > 2 or first.lower() == "no"):
+        if first.lower() == second.lower() and not is_code(first):
             raise ValueError(
                 f"the column {target!r} has the classes {first!r} and {second!r}; use one spelling"
             )

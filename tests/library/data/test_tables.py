@@ -197,6 +197,13 @@ def test_inputs_are_scaled_by_the_training_rows_alone() -> None:
     assert ("note", "the model gets the labels 1, 2, 3 as 0 to 2") in data.describe()
 
 
+def test_clients_that_write_yes_and_no_differently_have_two_classes_and_keep_their_codes() -> None:
+    files = [save("grade,label\na,Yes\nb,No\n", "north.csv"), save("grade,label\nA,no\nb,yes\n", "south.csv")]
+    merged = Schema.merged(read(file, **WHOLE).schema.to_dict() for file in files)
+    assert (merged.classes, sorted(merged.inputs[0].categories)) == (["No", "Yes"], ["A", "a", "b"])
+    assert read(files[1], schema=merged.to_dict(), **WHOLE).arrays()[1].tolist() == [0, 1]
+
+
 def test_real_clients_get_the_numbers_of_the_simulation() -> None:
     files = [save("age,city,label\n20,Rome,ill\n40,Bonn,well\n", "s/north.csv")]
     files.append(save("Label;City;Age\nwell;Rome;30,5\nwell;Wien;70\n", "s/south.csv"))

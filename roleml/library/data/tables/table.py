@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 
 from roleml.library.data.options import ReadOptions
-from roleml.library.data.sources import Array, Store, as_typed, key_of, tidy
+from roleml.library.data.sources import Array, Store, as_typed, is_code, key_of, tidy
 from roleml.library.data.tables.formats import as_cell
 from roleml.library.data.tables.grid import Grid
 from roleml.library.data.tables.survey import Survey, kind_of
@@ -136,7 +136,7 @@ class Table:
         alike = defaultdict(list)
         for word in column.codes:
             usual = word in (word.lower(), word.upper(), word.title(), word.capitalize())
-            key = word.lower() if usual and (len(word) > 2 or word.lower() == "no") else word
+            key = word.lower() if usual and not is_code(word) else word
             alike[as_typed(key).removesuffix(".")].append(word)
         meant: dict[str, str] = {}
         for key, words in alike.items():
