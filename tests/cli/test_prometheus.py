@@ -7,6 +7,7 @@ import socket
 import urllib.request
 from pathlib import Path
 from typing import Any
+from unittest.mock import create_autospec
 
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
@@ -15,8 +16,9 @@ from prometheus_client.registry import Collector
 
 import roleml.essentials as rml
 from roleml.cli.main import main
-from roleml.cli.prometheus.collector import families
-from roleml.runs.survey import Backlog, Sight, Survey
+from roleml.cli.prometheus.collector import ApplicationCollector, families
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.runs.survey import Backlog, Sight, Survey, Surveyor
 from tests.actors import Actors, Probe
 from tests.programs import Program
 
@@ -128,6 +130,20 @@ def test_offline_actors_have_the_metrics_of_the_broker() -> None:
     assert value(found, "roleml_tasks_set_aside", actor="c1") == 4  # its earlier name
     without = exposed(Survey({"c1": gone}, "no plugin", 0.0))
     assert {name for name, _ in without} == {"roleml_actor_online"}
+
+
+def test_a_broker_that_does_not_answer_is_a_metric_and_is_logged_once(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    surveyor, refused = create_autospec(Surveyor, instance=True), MsgConnectionError("connection refused")
+    surveyor.look.side_effect = [refused, refused, Survey({"a": Sight("a", "offline")}, None, 0.0), refused]
+    registry = CollectorRegistry()
+    registry.register(ApplicationCollector(surveyor, 1.0))
+    scrapes = [samples(generate_latest(registry).decode()) for _ in range(4)]
+    assert [value(each, "roleml_survey_failed") for each in scrapes] == [1, 1, 0, 1]
+    assert {name for name, _ in scrapes[0]} == {"roleml_survey_failed", "roleml_survey_seconds"}
+    assert value(scrapes[2], "roleml_actor_online", actor="a") == 0
+    assert caplog.messages == ["no metrics of actors: connection refused"] * 2
 
 
 def test_it_serves_metrics_until_it_is_stopped(broker_url: str, tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 import time
 from collections.abc import Iterator, Mapping
@@ -17,10 +18,13 @@ from prometheus_client.registry import Collector
 
 from roleml.cli.observer import is_default_name
 from roleml.core.actor.handler_stats import BUCKETS_S
+from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.problems import certificates, running_handlers, tasks_without_role, version_of
 from roleml.runs.survey import Survey, Surveyor
 
 __all__ = ["ApplicationCollector", "families"]
+
+logger = logging.getLogger("roleml.cli")
 
 
 class ApplicationCollector(Collector):
@@ -29,6 +33,7 @@ class ApplicationCollector(Collector):
     def __init__(self, surveyor: Surveyor, timeout_s: float) -> None:
         self._surveyor = surveyor
         self._timeout_s = timeout_s
+        self._failure: str | None = None
         self._one_at_a_time = threading.Lock()
 
     def describe(self) -> Iterator[Metric]:
@@ -37,12 +42,30 @@ class ApplicationCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         began_s = time.monotonic()
-        with self._one_at_a_time:
-            survey = self._surveyor.look(self._timeout_s)
-        yield from families(survey)
+        survey = self._look()
+        if survey is not None:
+            yield from families(survey)
+        yield GaugeMetricFamily(
+            "roleml_survey_failed",
+            "1 if the actors are unknown, since the broker does not answer.",
+            survey is None,
+        )
         took = GaugeMetricFamily("roleml_survey_seconds", "Duration of the survey of all actors.")
         took.add_metric([], time.monotonic() - began_s)
         yield took
+
+    def _look(self) -> Survey | None:
+        """Return a survey, or None. A cause is logged once, not at each scrape."""
+        with self._one_at_a_time:
+            try:
+                survey = self._surveyor.look(self._timeout_s)
+            except MsgConnectionError as error:
+                if str(error) != self._failure:
+                    logger.warning("no metrics of actors: %s", error)
+                self._failure = str(error)
+                return None
+            self._failure = None
+            return survey
 
 
 def families(survey: Survey) -> Iterator[Metric]:
