@@ -40,7 +40,7 @@ _OWN_FILES = re.compile("(?<=[?&])(password_file|cafile|certfile|keyfile)=[^&]*&
 _PLACEHOLDER = re.compile("[{]([^{}]*)[}]")
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, repr=False)
 class BrokerURL:
     """``amqp[s]://user:password@host[:port][,host[:port]...]/vhost?option=value``.
 
@@ -68,7 +68,7 @@ class BrokerURL:
     hosts: tuple[tuple[str, int], ...]
     vhost: str
     user: str
-    given_password: str = field(repr=False)
+    given_password: str
     options: Mapping[str, str] = field(default_factory=dict)
     ambiguous: bool = False
     """True if the supposed host and vhost may be parts of the password, as in ``user:a@b/c@host``."""
@@ -165,6 +165,9 @@ class BrokerURL:
             return f"{self.scheme}://{self.user}@..."
         hosts = ",".join(f"{host}:{port}" for host, port in self.hosts)
         return f"{self.scheme}://{self.user}@{hosts}/{self.vhost.strip('/')}"
+
+    def __repr__(self) -> str:
+        return f"<BrokerURL {self}>"
 
     def identity_of(self, actor: str) -> str | None:
         """Return the application in which the broker verifies the sender of each message, or None.

@@ -69,4 +69,4 @@ def test_a_password_that_looks_like_a_host_and_a_vhost_is_not_shown(
     assert "'@' as %40" in text
     with pytest.raises(MsgConnectionError, match="cannot reach") as raised:
         ManagementAPI.beside(url).alarms()
-    assert not any(part in f"{text} {raised.value}".upper() for part in ("SEC", "RET"))
+    assert not any(part in f"{text} {raised.value} {url} {url!r}".upper() for part in ("SEC", "RET"))
