@@ -1,23 +1,20 @@
-"""The actors to run, as read from configuration files and changed by the command line."""
+"""The options that several commands have in common: brokers, checkpoints, and the actors to run."""
 
 from __future__ import annotations
 
 import argparse
-import logging
 import os
-from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from roleml.checks.launches import choose, read_launch, read_launches
 from roleml.cli.command import at_least, positive
 from roleml.hosting.launch import DEFAULT_ENTRIES, Launch, Profiling, broker_chosen, chosen_broker
-from roleml.shared.suggestions import did_you_mean
-from roleml.shared.usage import CommandError, reading
+from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
     from roleml.messaging.rabbitmq.url import BrokerURL
-    from roleml.shared.yaml_files import KeyPath, Marks
 
 __all__ = [
     "DEFAULT_ENTRIES",
@@ -39,8 +36,6 @@ __all__ = [
     "refuse_containers",
     "with_arguments",
 ]
-
-logger = logging.getLogger("roleml.cli")
 
 
 def add_expected(parser: argparse.ArgumentParser) -> None:
@@ -106,118 +101,6 @@ def rabbitmq_chosen(url: str | None, actor: str = "") -> BrokerURL:
         return BrokerURL.parse(chosen, actor)
     except ValueError as error:
         raise CommandError(str(error)) from error
-
-
-# files
-
-
-def read_launch(path: str | os.PathLike[str]) -> Launch:
-    """Return the actor that a file configures. Raises the same errors as `read_launches`."""
-    document, marks = _read(path)
-    _require_mapping(document, marks)
-    return Launch(document, marks)
-
-
-def read_launches(path: str | os.PathLike[str], common: str | os.PathLike[str] | None = None) -> list[Launch]:
-    """Return the actors of a file: a configuration of one actor, or a list of them under `profiles`.
-
-    The entries of the mapping in `common` replace those of each actor. In a list, each actor gets the seed
-    and the other keys of the section `experiment`, unless it has its own.
-
-    Raises:
-        CommandError: a file is missing or is not YAML, or its section `experiment` has errors.
-        TypeError: a value that must be a mapping or a list is not one.
-    """
-    from roleml.core.builders.errors import Problems, WrongTypeError
-
-    document, marks = _read(path)
-    _require_mapping(document, marks)
-    found: list[tuple[Mapping[str, Any], Marks]] = [(document, marks)]
-    if "profiles" in document:
-        profiles = document["profiles"]
-        if not isinstance(profiles, list) or not profiles:
-            problems = Problems(marks)
-            problems.add(("profiles",), "expected a list of actor configurations", WrongTypeError)
-            problems.raise_if_any()
-        _warn_of_run(document, marks)
-        shared = _of_all_actors(document, marks)
-        for index, profile in enumerate(profiles):
-            _require_mapping(profile, marks, ("profiles", index))
-        found = [
-            ({**shared, **profile}, marks.below(("profiles", index)))
-            for index, profile in enumerate(profiles)
-        ]  # fmt: skip
-    if common is not None:
-        shared, shared_marks = _read(common)
-        _require_mapping(shared, shared_marks)
-        found = [({**config, **shared}, marks.overlaid(shared_marks)) for config, marks in found]
-    return [Launch(config, marks) for config, marks in found]
-
-
-def _of_all_actors(document: Mapping[str, Any], marks: Marks) -> Mapping[str, Any]:
-    """Return the keys that the section `experiment` adds to every actor."""
-    section = document.get("experiment")
-    if section is None:
-        return {}
-    from roleml.core.builders.errors import ConfigError
-    from roleml.simulation.keys import check_section, shared_keys
-
-    try:
-        check_section(section, marks)
-    except ConfigError as error:
-        raise CommandError(str(error), of=error) from error
-    for key in section:
-        if key not in ("seed", "actor"):
-            place = marks.key(("experiment", key))
-            logger.warning("%s: %r has no effect here; only 'roleml simulate' uses it", place, key)
-    return shared_keys(section)
-
-
-def _warn_of_run(document: Mapping[str, Any], marks: Marks) -> None:
-    """Warn that the roles of a run configuration are not used for the actors that it lists."""
-    from roleml.library.conductor.types import RUN, TEMPLATE
-
-    unused = ({*RUN.fields, *TEMPLATE.fields} - {"profiles", "experiment", "fixed"}) & set(document)
-    if unused:
-        first = min(unused, key=list(document).index)
-        logger.warning(
-            "%s: %r has no effect here, as there is no Conductor: the actors start as configured "
-            "under 'profiles'; run the whole configuration with 'roleml simulate'",
-            marks.key((first,)),
-            first,
-        )
-
-
-def _read(path: str | os.PathLike[str]) -> tuple[Any, Marks]:
-    from roleml.shared.yaml_files import load_yaml_with_marks  # not needed by `roleml --help`
-
-    with reading(path):
-        return load_yaml_with_marks(path)
-
-
-def _require_mapping(value: Any, marks: Marks, path: KeyPath = ()) -> None:
-    from roleml.core.builders.errors import require_mapping
-
-    require_mapping(value, marks, path)
-
-
-def choose(launches: Sequence[Launch], name: str | None, path: object) -> Launch:
-    """Return the actor with this name, or the only one. Raises CommandError if there is none."""
-    names = [launch.name for launch in launches]
-    if name is not None:
-        for launch in launches:
-            if launch.name == name:
-                return launch
-        raise CommandError(f"{path} has no actor named {name!r}{did_you_mean(name, names)}")
-    if len(launches) > 1:
-        raise CommandError(
-            f"{path} has {len(launches)} actors ({', '.join(names)}): choose one with --actor NAME, or run "
-            "all of them with 'roleml batch'"
-        )
-    return launches[0]
-
-
-# arguments
 
 
 def add_arguments(parser: argparse.ArgumentParser, *, profiling_entries: int = DEFAULT_ENTRIES) -> None:

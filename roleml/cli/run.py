@@ -11,8 +11,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from roleml.checks.launches import choose, read_launches
 from roleml.cli.command import positive
-from roleml.cli.launch import Launch, add_arguments, choose, read_launches, refuse_containers, with_arguments
+from roleml.cli.launch import add_arguments, refuse_containers, with_arguments
 from roleml.core.executions import STOP_TIMEOUT_S
 from roleml.hosting.foreground import (
     prepare,
@@ -23,6 +24,7 @@ from roleml.hosting.foreground import (
     until_done,
     until_stopped,
 )
+from roleml.hosting.launch import Launch
 from roleml.hosting.processes import broker_of
 from roleml.hosting.ready_file import prepare_ready_file
 from roleml.runs.backlog import RunTasks

@@ -19,6 +19,7 @@ from roleml.core.logs import logged_warnings
 from roleml.core.role.types import ErrorHandlingStrategy
 from roleml.hosting.session import running_apart
 from roleml.library.recorder.progress import OnProgress
+from roleml.library.recorder.recording import recorded
 from roleml.messaging.observers import new_session
 from roleml.messaging.stats import Sent
 from roleml.runs.run import Run
@@ -27,7 +28,7 @@ from roleml.shared.usage import CommandError
 from roleml.simulation.experiment import CONDUCTOR, Experiment
 from roleml.simulation.host import total
 from roleml.simulation.recorded_runs import as_run
-from roleml.simulation.session import Outcome, conduct, conductor_of, recorded
+from roleml.simulation.session import Outcome, conduct, conductor_of
 
 __all__ = ["require_separable", "run_apart"]
 

@@ -8,8 +8,8 @@ import sys
 import threading
 import time
 import uuid
-from collections.abc import Callable, Collection, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -24,8 +24,7 @@ from roleml.core.logs import logged_warnings
 from roleml.library.conductor.base import Conductor
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.record import Record
-from roleml.library.recorder.recording import Recording
-from roleml.messaging.exceptions import MsgConnectionError
+from roleml.library.recorder.recording import Unrecorded, recorded
 from roleml.messaging.stats import Sent
 from roleml.runs.run import Run
 from roleml.shared.errors import RoleMLError
@@ -146,37 +145,6 @@ class _Restored(AbstractContextManager[None]):
             _Restored._runs -= 1
             if _Restored._runs == 0:
                 _Restored._before.close()
-
-
-class Unrecorded:
-    """A placeholder for a recording, which does nothing."""
-
-    def follow(self, actors: Collection[str]) -> None: ...
-
-    def finish(self) -> None: ...
-
-
-@contextmanager
-def recorded(
-    broker: str, folder: Path | None, on_progress: OnProgress | None = None, *, name: str | None = None
-) -> Iterator[Recording | Unrecorded]:
-    """Provide a recording if there is a folder or a display for it, or else a placeholder.
-
-    If the broker admits no other actor, since each has its own user, only the progress is missing.
-    A folder needs the recording: its errors are raised.
-    """
-    with ExitStack() as stack:
-        recording: Recording | Unrecorded = Unrecorded()
-        if folder is not None or on_progress is not None:
-            try:
-                recording = stack.enter_context(
-                    Recording(broker, folder, name=name, from_start=True, on_progress=on_progress)
-                )
-            except (MsgConnectionError, ValueError) as error:
-                if folder is not None:
-                    raise
-                logger.warning("no progress is shown: %s", error)
-        yield recording
 
 
 def conductor_of(actor: BaseActor) -> Conductor:

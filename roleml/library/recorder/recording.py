@@ -8,8 +8,8 @@ import os
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
@@ -25,9 +25,9 @@ from roleml.library.recorder.logs import LogRecorder
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.record import ACTORS, SURVEY_S, Record, reports_in
 from roleml.library.recorder.writers import DEFAULT_FORMATS
-from roleml.messaging.exceptions import MessagingError
+from roleml.messaging.exceptions import MessagingError, MsgConnectionError
 
-__all__ = ["ACTORS", "Recording"]
+__all__ = ["ACTORS", "Recording", "Unrecorded", "recorded"]
 
 logger = logging.getLogger("roleml.recorder")
 
@@ -243,3 +243,34 @@ def _wait_for_none(remaining: Callable[[], int], timeout_s: float) -> None:
 
 def _some(names: Collection[object]) -> str:
     return ", ".join(sorted(map(str, names))[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
+
+
+class Unrecorded:
+    """A placeholder for a recording, which does nothing."""
+
+    def follow(self, actors: Collection[str]) -> None: ...
+
+    def finish(self) -> None: ...
+
+
+@contextmanager
+def recorded(
+    broker: str, folder: Path | None, on_progress: OnProgress | None = None, *, name: str | None = None
+) -> Iterator[Recording | Unrecorded]:
+    """Provide a recording if there is a folder or a display for it, or else a placeholder.
+
+    If the broker admits no other actor, since each has its own user, only the progress is missing.
+    A folder needs the recording: its errors are raised.
+    """
+    with ExitStack() as stack:
+        recording: Recording | Unrecorded = Unrecorded()
+        if folder is not None or on_progress is not None:
+            try:
+                recording = stack.enter_context(
+                    Recording(broker, folder, name=name, from_start=True, on_progress=on_progress)
+                )
+            except (MsgConnectionError, ValueError) as error:
+                if folder is not None:
+                    raise
+                logger.warning("no progress is shown: %s", error)
+        yield recording

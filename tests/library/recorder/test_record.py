@@ -14,8 +14,7 @@ import roleml.essentials as rml
 from roleml.library.recorder import recording as module
 from roleml.library.recorder.entries import RECORD, Entry, RecordReader, read_record
 from roleml.library.recorder.record import Record, gaps_of
-from roleml.library.recorder.recording import Recording
-from roleml.simulation.session import recorded
+from roleml.library.recorder.recording import Recording, recorded
 from tests.actors import DEADLINE_S, Actors, at
 
 
