@@ -3,15 +3,17 @@
 The two take turns on the same broker, with the same processes. The report begins with ratios and their
 targets. The absolute figures depend on the machine and its load.
 
-    python benchmarks/broker.py [--broker URL] [--quick] [--only NAME] [--json FILE] [--gigabyte]
+    python benchmarks/broker.py [--broker URL] [--quick] [--targets | --only NAME] [--json FILE] [--gigabyte]
 
-Without a URL, it starts a broker like the tests.
+Without a URL, it starts a broker like the tests. `--targets` measures only the project's targets for speed.
+Tasks are compared with Celery, if that is installed: see `celery_peer.py`.
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
+import importlib.util
 import json
 import os
 import statistics
@@ -22,6 +24,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -110,10 +113,13 @@ def _at_most(
     return Row(name, ratio, text, holds, f"{ours * scale:,.1f} {unit}, raw {raw * scale:,.1f} {unit}")
 
 
-def _at_least(name: str, turns: Sequence[tuple[float, float]], target: float) -> Row:
+def _at_least(
+    name: str, turns: Sequence[tuple[float, float]], target: float | None, peer: str = "raw"
+) -> Row:
     ratio, (raw, ours) = _ratio(turns), _medians(turns)
-    absolute = f"{ours:,.0f} /s, raw {raw:,.0f} /s"
-    return Row(name, ratio, f"at least {target}", ratio >= target, absolute, more_is_better=True)
+    text = "" if target is None else f"at least {target}"
+    holds = None if target is None else ratio >= target
+    return Row(name, ratio, text, holds, f"{ours:,.0f} /s, {peer} {raw:,.0f} /s", more_is_better=True)
 
 
 # ---- the benchmarks
@@ -138,9 +144,9 @@ def service(bench: Bench) -> Iterator[Row]:
             ours,
             lambda: floor_s.append(statistics.median(floor.round_trip_s() for _ in range(calls))),
         )
-    for percent, target in ((50, 1.25), (99, None)):
+    for percent in (50, 99):
         part = [tuple(percentile(taken, percent) for taken in turn) for turn in turns]
-        yield _at_most(f"service call, p{percent}", part, target, 1e6, "us")
+        yield _at_most(f"service call, p{percent}", part, None, 1e6, "us")
         if percent == 50:
             yield _beside_floor("service call, p50 / TCP round trip", floor_s, part, "us")
 
@@ -157,7 +163,7 @@ def throughput(bench: Bench) -> Iterator[Row]:
 
     with bench.pair() as (raw, ours):
         turns = bench.turns(measure, raw, ours)
-    yield _at_least("calls/s, 16 callers", [(there[0], here[0]) for there, here in turns], 0.85)
+    yield _at_least("calls/s, 16 callers", [(there[0], here[0]) for there, here in turns], None)
     for number, who in enumerate(("caller", "callee", "broker")[: len(turns[0][0][1])]):
         # The kernel counts in steps of 10 ms, so all rounds are added up.
         part = [tuple(statistics.fmean(turn[side][1][number] for turn in turns) for side in (0, 1))]
@@ -171,29 +177,54 @@ def alike(bench: Bench) -> Iterator[Row]:
         rates = bench.turns(lambda it: calls_per_second(it, 16, 40 if bench.quick else 150), raw, ours)
     medians = [(statistics.median(there), statistics.median(here)) for there, here in latencies]
     yield _at_most("service call, p50; raw with the same headers", medians, 1.1, 1e6, "us")
-    yield _at_least("calls/s, 16 callers; raw with the same headers", rates, 0.7)
+    yield _at_least("calls/s, 16 callers; raw with the same headers", rates, 0.8)
 
 
 def task(bench: Bench) -> Iterator[Row]:
     with bench.pair() as (raw, ours):
         turns = bench.turns(lambda it: task_latencies_s(it, 60 if bench.quick else 200), raw, ours)
     part = [tuple(statistics.median(taken) for taken in turn) for turn in turns]
-    row = _at_most("task, call to result, p50", part, None, 1e6, "us")
-    yield Row(row.name, row.value, "0.5 x RoleML 0.3 [1.9-2.4 ms]", None, row.absolute)
+    yield _at_most("task, call to result, p50", part, None, 1e6, "us")
+
+
+def tasks(bench: Bench) -> Iterator[Row]:
+    """Compare tasks from one thread with Celery's. Only RoleML can wait until each one is stored."""
+    if importlib.util.find_spec("celery") is None:
+        print("Celery is not installed, so there is no comparison with it", file=sys.stderr)
+        return
+    from celery_peer import CeleryPeer
+
+    bodies = [f"{number:100}" for number in range(200 if bench.quick else 500)]
+
+    def per_second(it: Any, *, wait: bool) -> float:
+        start = time.perf_counter()
+        if it.run_tasks(bodies, wait=wait) != bodies:
+            raise RuntimeError("the results of the tasks are wrong")
+        return len(bodies) / (time.perf_counter() - start)
+
+    with CeleryPeer(bench.url) as celery, Runtime(bench.url) as ours:
+        for wait, how in ((False, "wait=False, like Celery"), (True, "each stored first")):
+            turns = bench.turns(partial(per_second, wait=wait), celery, ours)
+            yield _at_least(f"tasks/s, {how} / Celery", turns, 3, "Celery")
 
 
 def events(bench: Bench) -> Iterator[Row]:
+    yield _at_least("events/s to 8 subscribers in 8 actors", _event_turns(bench, together=False), 0.8)
+
+
+def events_to_roles(bench: Bench) -> Iterator[Row]:
+    yield _at_least("events/s to 8 subscribers in 2 actors", _event_turns(bench, together=True), None)
+
+
+def _event_turns(bench: Bench, *, together: bool) -> list[tuple[float, float]]:
     count = 800 if bench.quick else 3_000
-    for together in (False, True):
-        with bench.pair(2, 4, together=together) as (raw, ours):
-            turns = bench.turns(lambda it: event_deliveries_per_second(it, count), raw, ours)
-        layout = "2 actors, 4 roles each" if together else "8 actors"
-        yield _at_least(f"events/s to 8 subscribers in {layout}", turns, 0.5)
+    with bench.pair(2, 4, together=together) as (raw, ours):
+        return bench.turns(lambda it: event_deliveries_per_second(it, count), raw, ours)
 
 
 def payloads(bench: Bench) -> Iterator[Row]:
     with bench.pair() as (raw, ours), Loopback() as floor:
-        for megabytes, target in ((1, None), (25, None), (100, 1.15)):
+        for megabytes, target in ((1, None), (25, 0.95), (100, 1.05)):
             payload, copies_s = bytearray(b"\1") * (megabytes * MB), list[float]()
 
             def copy_twice(payload: bytearray = payload, copies_s: list[float] = copies_s) -> None:
@@ -206,16 +237,14 @@ def payloads(bench: Bench) -> Iterator[Row]:
 
 def group(bench: Bench) -> Iterator[Row]:
     payload = bytearray(b"\1") * (25 * MB)
-    for receivers in (8, 16):
+    for receivers, target in ((8, None), (16, 0.53)):
         with bench.pair(2, receivers // 2) as (raw, ours):
             results = bench.turns(lambda it: broadcast_s(it, payload, per_process=True), raw, ours)
         name = f"25 MB to {receivers} roles in 2 processes"
-        row = _at_most(name, [(a, b) for (a, _), (b, _) in results], None, 1e3, "ms")
-        yield Row(name, row.value, "0.15 x RoleML 0.3 [98 ms]", None, row.absolute)
-        sent = max(count for _, (_, count) in results) / len(payload)
-        yield Row(
-            "  bytes leaving the sender / payload", sent, "at most 1.02", sent <= 1.02, f"{sent * 25:.2f} MB"
-        )
+        yield _at_most(name, [(a, b) for (a, _), (b, _) in results], target, 1e3, "ms")
+    sent = max(count for _, (_, count) in results) / len(payload)
+    name = "group call: bytes leaving the sender / payload"
+    yield Row(name, sent, "at most 1.00", round(sent, 2) <= 1, f"{sent * 25:.2f} MB")
 
 
 def memory(bench: Bench) -> Iterator[Row]:
@@ -266,17 +295,15 @@ def idle(bench: Bench) -> Iterator[Row]:
     out = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
     figures: dict[str, float] = json.loads(out)
     name, start_s = f"{count} idle actors", figures["start_s"]
-    limit_s = 10 * count / 1000
+    limit_s = 5 * count / 1000
     yield Row(f"{name}: kB each", figures["kB_each"], "under 60", figures["kB_each"] < 60, "")
     threads = figures["threads_each"]
     yield Row(f"{name}: threads each", threads, "under 0.02", threads < 0.02, "")
     stopped = f"stopped in {figures['stop_s']:.2f} s"
     in_time = start_s < limit_s
     yield Row(f"{name}: seconds to start", start_s, f"under {limit_s:g}", in_time, stopped, comparable=False)
-    raw_s, together_s = figures["raw_s"], figures["together_s"]
-    yield Row("  the same / plain pika", start_s / raw_s, "", None, f"raw {raw_s:.2f} s")
-    text = f"from {STARTERS} threads"
-    yield Row(f"{name}: seconds to start {text}", together_s, "", None, "", comparable=False)
+    raw_s = figures["raw_s"]  # the target of 5 s is a third of it
+    yield _at_most(f"{name}: start / plain pika", [(raw_s, start_s)], 0.33, 1, "s")
 
 
 def measure_idle(url: str, number: str) -> None:
@@ -295,13 +322,19 @@ def measure_idle(url: str, number: str) -> None:
         each.stop()
     figures["stop_s"] = time.perf_counter() - start
     figures["raw_s"] = declare_s(url, [f"{prefix}-raw-{index}" for index in range(count)])
+    print(json.dumps(figures))
+
+
+def starters(bench: Bench) -> Iterator[Row]:
+    """Measure the start of idle actors from several threads."""
+    count, prefix = 100 if bench.quick else 1000, f"idle-{time.monotonic_ns():x}"
     start = time.perf_counter()
     with ThreadPoolExecutor(STARTERS) as threads:
-        actors = list(threads.map(lambda index: idle_actor(f"{prefix}-more-{index}", url), range(count)))
-    figures["together_s"] = time.perf_counter() - start
+        actors = list(threads.map(lambda index: idle_actor(f"{prefix}-{index}", bench.url), range(count)))
+    seconds = time.perf_counter() - start
     for each in actors:
         each.stop()
-    print(json.dumps(figures))
+    yield Row(f"{count} idle actors: seconds to start from {STARTERS} threads", seconds, comparable=False)
 
 
 def idle_actor(name: str, url: str) -> rml.Actor:
@@ -313,9 +346,11 @@ def idle_actor(name: str, url: str) -> rml.Actor:
 
 # ---- the report
 
+#: The measurements for the project's targets.
+TARGETS = (alike, events, tasks, payloads, group, idle)
 MEASURES: dict[str, Callable[[Bench], Iterator[Row]]] = {
     measure.__name__: measure
-    for measure in (memory, service, throughput, alike, task, events, payloads, group, idle)
+    for measure in (memory, service, throughput, task, events_to_roles, *TARGETS, starters)
 }
 
 
@@ -343,15 +378,19 @@ def main() -> None:
     parser.add_argument("--broker", help="amqp://user:password@host/vhost; a private node if not given")
     parser.add_argument("--quick", action="store_true", help="fewer and shorter rounds")
     parser.add_argument("--only", choices=MEASURES, action="append", metavar="NAME", help=", ".join(MEASURES))
+    parser.add_argument("--targets", action="store_true", help="only the rows with a target for speed")
     parser.add_argument("--gigabyte", action="store_true", help="only send 1 GiB, and report the memory")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the rows to this file")
     options = parser.parse_args()
-    measures = [gigabyte] if options.gigabyte else [MEASURES[name] for name in options.only or MEASURES]
+    names = options.only or ([measure.__name__ for measure in TARGETS] if options.targets else MEASURES)
+    measures = [gigabyte] if options.gigabyte else [MEASURES[name] for name in names]
     rows: list[Row] = []
     with open_url(options.broker) as (url, pid):
         for measure in measures:
             print(f"measuring {measure.__name__} ...", file=sys.stderr)
             rows += measure(Bench(url, options.quick, pid))
+    if options.targets:
+        rows = [row for row in rows if row.target]
     report(rows, "ours / raw pika, or as named")
     write(rows, options.json)
 

@@ -162,6 +162,12 @@ class Runtime:
         answer: bytes = self._driver.call_task(self.targets[number], "work", {"data": body}).result()
         return answer
 
+    def run_tasks(self, bodies: list[str], *, wait: bool) -> list[str]:
+        """Send all tasks, and then collect their results. With ``wait``, each is stored before the next."""
+        call, target = self._driver.call_task, self.targets[0]
+        invocations = [call(target, "work", {"data": body}, wait=wait) for body in bodies]
+        return [invocation.result(DEADLINE_S) for invocation in invocations]
+
     def emit(self, events: int, body: bytes) -> float:
         """Emit events. Return the seconds until each receiver has the last one."""
         if not self._subscribed:
