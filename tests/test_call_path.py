@@ -86,3 +86,17 @@ def test_the_page_follows_an_event() -> None:
     events, _ = traced("embedded://path", "event")
     assert page
     assert page in [[step for step in event if step in page] for event in events]
+
+
+FILES = """
+from steps import MESSAGES, Pair, Recorder, traces
+
+with Recorder() as recorder, Pair("embedded://files", recorder) as pair:
+    for message in MESSAGES:
+        print(min(len(trace.files) for trace in traces(recorder, pair, message, 3)))
+"""
+
+
+def test_a_call_a_task_and_an_event_pass_at_most_15_files() -> None:
+    output = subprocess.check_output([sys.executable, "-c", FILES], text=True, cwd=ROOT / "benchmarks")
+    assert [0 < int(files) <= 15 for files in output.split()] == [True] * 3, output

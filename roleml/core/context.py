@@ -11,8 +11,8 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from contextlib import AbstractContextManager
-from contextvars import ContextVar, Token
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any, Literal, NamedTuple, TypedDict
 
 from roleml.messaging.codec import register_named_tuple
@@ -369,7 +369,8 @@ def _as_instances(instances: Iterable[RoleInstanceIDTuple]) -> tuple[RoleInstanc
 
 # Outside of handlers, the active context in any thread is that of the actor constructed last.
 _latest: Context | None = None
-_ambient: ContextVar[Context | None] = ContextVar("roleml_context", default=None)
+#: The context that is active in a block of `Context.activate`, and in handlers.
+ambient_context: ContextVar[Context | None] = ContextVar("roleml_context", default=None)
 
 # Not the `random` module's generator: drawing from that would change the application's seeded sequence.
 _system_random = random.SystemRandom()
@@ -462,9 +463,14 @@ class Context(NamedTuple):
                 f"template {text!r}: {e}; write $name or ${{name}}, and $$ for a dollar sign"
             ) from None
 
-    def activate(self) -> AbstractContextManager[Context]:
+    @contextmanager
+    def activate(self) -> Iterator[Context]:
         """Make this the active context in a block, and in threads that copy its context variables."""
-        return _Activation(self)
+        token = ambient_context.set(self)
+        try:
+            yield self
+        finally:
+            ambient_context.reset(token)
 
     @staticmethod
     def active_context() -> Context:
@@ -473,7 +479,7 @@ class Context(NamedTuple):
         Raises:
             RuntimeError: there is no actor yet.
         """
-        context = _ambient.get() or _latest
+        context = ambient_context.get() or _latest
         if context is None:
             raise RuntimeError(
                 "no context is active: construct an actor first, or pass the context explicitly"
@@ -492,19 +498,4 @@ class Context(NamedTuple):
     @property
     def is_activated(self) -> bool:
         """True within a block of `activate`."""
-        return _ambient.get() is self
-
-
-class _Activation(AbstractContextManager[Context]):
-    # A class, because this surrounds every handler, and a generator would take three times as long.
-    __slots__ = ("_context", "_token")
-
-    def __init__(self, context: Context) -> None:
-        self._context = context
-
-    def __enter__(self) -> Context:
-        self._token: Token[Context | None] = _ambient.set(self._context)
-        return self._context
-
-    def __exit__(self, *_: object) -> None:
-        _ambient.reset(self._token)
+        return ambient_context.get() is self

@@ -2,21 +2,91 @@
 
 from __future__ import annotations
 
+import threading
+from abc import ABC, abstractmethod
 from contextvars import ContextVar, Token
-from typing import Protocol
 
-__all__ = ["STOP_TIMEOUT_S", "ExecutionTicket", "executions_here"]
+from roleml.shared.deadline import Deadline
+
+__all__ = ["STOP_TIMEOUT_S", "ExecutionTicket", "Executions", "executions_here"]
 
 #: Time for executions to finish when an actor stops. Docker kills a process that takes 10 s to end.
 STOP_TIMEOUT_S = 8.0
 
 
-class _Control(Protocol):
-    """The part of a status control that its tickets use."""
+class Executions(ABC):
+    """The running executions of one object. `StatusControl` adds the status, which decides who may begin."""
 
-    name: str
+    def __init__(self, name: str) -> None:
+        self.name = name
+        # Guards the three values below it. While it is held, do not run foreign code, log, or wait for
+        # another lock. (Code that does not wait uses the bare lock, which takes half the time.)
+        self._mutex = threading.Lock()
+        self._changed = threading.Condition(self._mutex)
+        self._is_open = False  # true while any execution may begin
+        self._tickets: set[ExecutionTicket] = set()
+        self._awaited = 0  # the number of threads to notify when any execution ends
 
-    def release_execution(self, ticket: ExecutionTicket) -> None: ...
+    @property
+    def executing(self) -> int:
+        """The number of running executions."""
+        with self._mutex:
+            return len(self._tickets)
+
+    def acquire_execution(self, worker_id: object = None, *, timeout: float | None = None) -> ExecutionTicket:
+        """Begin an execution, which is counted until its ticket is stopped.
+
+        While the object is pausing or paused, this waits up to `timeout` seconds for it to become ready
+        (None: without a limit). It does not wait if the caller belongs to a running execution of the object
+        (see `ExecutionTicket`). `worker_id` describes the execution in the log.
+
+        Raises:
+            StatusError: the status does not allow executions, or did not allow them in time.
+            RoleOffloadedError: the object has moved.
+        """
+        ticket = ExecutionTicket(self, worker_id)
+        with self._mutex:
+            if self._is_open:
+                self._tickets.add(ticket)
+                return ticket
+        self._await_admission(ticket, Deadline(timeout))
+        return ticket
+
+    @abstractmethod
+    def _await_admission(self, ticket: ExecutionTicket, deadline: Deadline) -> None:
+        """Count the ticket as soon as the object admits it, or raise the reason why it does not."""
+
+    def release_execution(self, ticket: ExecutionTicket) -> None:
+        """Stop the ticket, as `ticket.stop()` does."""
+        if ticket.control is not self:
+            raise ValueError(f"{ticket!r} is not an execution of {self.name}")
+        with self._mutex:
+            ticket.is_stopped = True
+            self._tickets.discard(ticket)
+            if self._awaited or (not self._tickets and not self._is_open):
+                self._changed.notify_all()
+
+    def await_executions(self, deadline: Deadline) -> bool:
+        """Ask the current executions to end early, and wait for them, but not for new ones.
+
+        Returns False if the deadline passed first.
+        """
+        with self._changed:
+            running = set(self._tickets)
+            for ticket in running:
+                ticket.ask_for_stopping()
+            self._awaited += 1
+            try:
+                while not running.isdisjoint(self._tickets):
+                    if deadline.exhausted:
+                        return False
+                    self._changed.wait(deadline.next_wait_s())
+            finally:
+                self._awaited -= 1
+        return True
+
+    def _executes_here(self) -> bool:
+        return any(ticket.control is self for ticket in executions_here())
 
 
 class ExecutionTicket:
@@ -29,7 +99,7 @@ class ExecutionTicket:
 
     __slots__ = ("_token", "control", "is_stopped", "should_stop", "worker_id")
 
-    def __init__(self, control: _Control, worker_id: object = None) -> None:
+    def __init__(self, control: Executions, worker_id: object = None) -> None:
         self.control = control
         #: Describes this execution in the log while something waits for it.
         self.worker_id = worker_id

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from enum import Enum, Flag
 from typing import TYPE_CHECKING, Any, Protocol
 
-from roleml.core.executions import ExecutionTicket, executions_here
+from roleml.core.executions import Executions, ExecutionTicket, executions_here
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import RoleMLError
 from roleml.shared.executors import waiting
@@ -191,7 +191,7 @@ StatusCallback = Callable[[Status], Any]
 StatusListener = Callable[[str, Status, Status], Any]
 
 
-class StatusControl:
+class StatusControl(Executions):
     """The status of one object. It admits executions if the status allows them.
 
     Operations (`declared`, `ready`, `pause`, `terminate`, ...) exclude each other for their whole duration,
@@ -207,16 +207,11 @@ class StatusControl:
     """
 
     def __init__(self, name: str = "object", *, status_transfer_lock: _Lock | None = None) -> None:
-        self.name = name
+        super().__init__(name)
         self._transfer_lock: _Lock = status_transfer_lock or threading.RLock()
         self._transferring_thread: int | None = None
-        # Guards the four values below it. While it is held, do not run foreign code, log, or wait for another
-        # lock. (Code that does not wait uses the bare lock, which takes half the time.)
-        self._mutex = threading.Lock()
-        self._changed = threading.Condition(self._mutex)
+        # The mutex of the executions also guards the next two values.
         self._status = Status.DECLARING
-        self._tickets: set[ExecutionTicket] = set()
-        self._awaited = 0  # the number of threads to notify when any execution ends
         self._offloaded_to: ActorProfile | None = None
         self._callbacks: list[tuple[Status, StatusCallback]] = []
         self._listeners: list[StatusListener] = []
@@ -243,12 +238,6 @@ class StatusControl:
             right = ", ".join(str(each.name) for each in operations)
             raise StatusError(f"{self.name} cannot be set to {status}; it can be set to {right}")
         operations[status]()
-
-    @property
-    def executing(self) -> int:
-        """The number of running executions."""
-        with self._mutex:
-            return len(self._tickets)
 
     @property
     def is_declared(self) -> bool:
@@ -476,7 +465,7 @@ class StatusControl:
     ) -> None:
         with self._changed:
             old, self._status = self._status, status
-            self._offloaded_to = offloaded_to
+            self._offloaded_to, self._is_open = offloaded_to, status is Status.READY
             self._changed.notify_all()
         if old is status and status not in ENTERED_AGAIN:
             return
@@ -501,58 +490,7 @@ class StatusControl:
         if refusal is not None:
             raise refusal
 
-    # --- executions ---
-
-    def await_executions(self, deadline: Deadline) -> bool:
-        """Ask the current executions to end early, and wait for them, but not for new ones.
-
-        Returns False if the deadline passed first.
-        """
-        with self._changed:
-            running = set(self._tickets)
-            for ticket in running:
-                ticket.ask_for_stopping()
-            self._awaited += 1
-            try:
-                while not running.isdisjoint(self._tickets):
-                    if deadline.exhausted:
-                        return False
-                    self._changed.wait(deadline.next_wait_s())
-            finally:
-                self._awaited -= 1
-        return True
-
-    def acquire_execution(self, worker_id: object = None, *, timeout: float | None = None) -> ExecutionTicket:
-        """Begin an execution, which is counted until its ticket is stopped.
-
-        While the object is pausing or paused, this waits up to `timeout` seconds for it to become ready
-        (None: without a limit). It does not wait if the caller belongs to a running execution of the object
-        (see `ExecutionTicket`). `worker_id` describes the execution in the log.
-
-        Raises:
-            StatusError: the status does not allow executions, or did not allow them in time.
-            RoleOffloadedError: the object has moved.
-        """
-        ticket = ExecutionTicket(self, worker_id)
-        with self._mutex:
-            if self._status is _READY:
-                self._tickets.add(ticket)
-                return ticket
-        self._await_admission(ticket, Deadline(timeout))
-        return ticket
-
-    def release_execution(self, ticket: ExecutionTicket) -> None:
-        """Stop the ticket, as `ticket.stop()` does."""
-        if ticket.control is not self:
-            raise ValueError(f"{ticket!r} is not an execution of {self.name}")
-        with self._mutex:
-            ticket.is_stopped = True
-            self._tickets.discard(ticket)
-            if self._awaited or (not self._tickets and self._status is not _READY):
-                self._changed.notify_all()
-
-    def _executes_here(self) -> bool:
-        return any(ticket.control is self for ticket in executions_here())
+    # --- executions that cannot begin at once ---
 
     def _await_admission(self, ticket: ExecutionTicket, deadline: Deadline) -> None:
         nested = self._executes_here()
@@ -590,7 +528,3 @@ def _attempt(func: Callable[..., Any], *args: Any) -> Exception | None:
     except Exception as e:  # noqa: BLE001  # the status determines who gets the error: see _enter
         return e
     return None
-
-
-# On Python 3.11, looking up an enum member takes longer than the rest of an admission.
-_READY = Status.READY

@@ -37,6 +37,8 @@ class EmbeddedBroker:
     def __init__(self, url: str) -> None:
         self.url = url
         self.dormant: Dormant | None = None
+        #: true from the first subscription with filters on
+        self.has_filters = False
         self._lock = threading.Lock()
         self._members: dict[str, EmbeddedTransport] = {}
         self._subscribers: dict[tuple[Address, str], dict[str, tuple[EmbeddedTransport, Filters]]] = {}
@@ -72,6 +74,7 @@ class EmbeddedBroker:
         with self._lock:
             self._subscribers.setdefault((source, channel), {})[member.name] = member, filters
             member.subscribed.add((source, channel))
+            self.has_filters |= filters is not None
 
     def unsubscribe(self, member: EmbeddedTransport, source: Address, channel: str) -> None:
         with self._lock:
@@ -134,6 +137,10 @@ class EmbeddedTransport(Transport):
         #: the keys of this member in the broker's tables, which the broker's lock protects
         self.subscribed: set[tuple[Address, str]] = set()
         self.watched: set[str] = set()
+
+    @property
+    def needs_stamps(self) -> bool:
+        return self._broker.has_filters
 
     @classmethod
     def check(cls, url: str, name: str) -> None:

@@ -32,6 +32,8 @@ class Kind(Enum):
     ACCEPTED = "accepted"
     RESULT = "result"
 
+    __hash__ = object.__hash__  # each message looks up its kind, and the hash of Enum is written in Python
+
 
 class Answer(Enum):
     """The content of a ``RESULT``, or the meaning of an ``ACCEPTED``."""

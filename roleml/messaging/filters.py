@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-__all__ = ["OPAQUE", "Filter", "Filters", "Stamps", "filter_of", "passes", "stamps_of"]
+__all__ = ["OPAQUE", "UNSTAMPED", "Filter", "Filters", "Stamps", "filter_of", "passes", "stamps_of"]
 
 Stamps = Mapping[str, str]
 #: names and stamps that an event must all have; every event passes the empty filter
@@ -20,6 +20,9 @@ Filters = frozenset[Filter] | None
 
 #: the name of the stamp for values without one; no argument can have this name
 OPAQUE = ""
+
+#: the stamps of an event that was not examined; it passes every filter
+UNSTAMPED: Stamps = {OPAQUE: "1"}
 
 MAX_STAMP_BYTES = 256
 MAX_NAME_BYTES = 100

@@ -31,6 +31,7 @@ from roleml.messaging.requests import Pending, Requests
 from roleml.messaging.server import Request, Server
 from roleml.messaging.signing import Seals, SigningCodec
 from roleml.messaging.stats import MessageStats
+from roleml.messaging.tracing import Tracing
 from roleml.messaging.transport import Absence, Presence, Transport
 from roleml.shared.clock import shared_clock
 from roleml.shared.executors import ElasticPool, Job, OrderedExecutor, Started
@@ -130,15 +131,23 @@ class Mailbox:
             MessagingError: a remote target refused, failed, or does not exist.
             Exception: the exception of a local target, as it is.
         """
-        with self._traced(kind, source, [target], channel) as trace:
-            if target[0] != self.name:
-                (pending,) = self._send_request(kind, source, [target], channel, content, trace)
-                pending.wait()
-                return pending.value()
-            if kind is not Kind.CONTROL:
-                self.stats.add_call(source, target, channel)
-            request = Request(kind, source, target, channel, content, trace)
-            return self.server.run(request, self.server.accept[kind](request), _nothing)
+        tracing = None if kind is Kind.CONTROL else self._before_call()
+        if tracing is None:
+            return self._call(kind, source, target, channel, content, "")
+        with tracing.asking(kind, source, [target], channel) as trace:
+            return self._call(kind, source, target, channel, content, trace)
+
+    def _call(
+        self, kind: Kind, source: Address, target: Address, channel: str, content: Any, trace: str
+    ) -> Any:
+        if target[0] != self.name:
+            (pending,) = self._send_request(kind, source, [target], channel, content, trace)
+            pending.wait()
+            return pending.value()
+        if kind is not Kind.CONTROL:
+            self.stats.add_call(source, target, channel)
+        request = Request(kind, source, target, channel, content, trace)
+        return self.server.run(request, self.server.accept[kind](request), _nothing)
 
     def submit(self, source: Address, target: Address, channel: str, content: Any, key: str = "") -> Pending:
         """Call one task. Returns as soon as the broker keeps it, or the target has taken it.
@@ -199,7 +208,8 @@ class Mailbox:
             self._codec.encode(content),
         )
         self.stats.add_message(envelopes, body.nbytes)
-        self.transport.publish(self._codec.sign(envelopes, body)[0], body, stamps)
+        (envelope,) = self._codec.sign(envelopes, body) if body.pickled else envelopes
+        self.transport.publish(envelope, body, stamps)
 
     def when_done(self, pending: Pending, callback: Callable[[], Any]) -> None:
         """Run ``callback`` in the pool once ``pending`` is done; in this thread if it already is."""
@@ -209,13 +219,15 @@ class Mailbox:
     def _traced(
         self, kind: Kind, source: Address, targets: Sequence[Address], channel: str
     ) -> contextlib.AbstractContextManager[str]:
-        tracing = self.server.tracing
-        if kind is Kind.CONTROL:
-            return _NO_TRACE
+        tracing = None if kind is Kind.CONTROL else self._before_call()
+        return _NO_TRACE if tracing is None else tracing.asking(kind, source, targets, channel)
+
+    def _before_call(self) -> Tracing | None:
+        """Check that the calling code may make calls, and return the tracing, if there is one."""
         caller = current_cancellation.get()
         if caller is not None and caller.cancelled:
             raise InvocationCancelledError(f"{caller}; a cancelled task cannot make calls")
-        return _NO_TRACE if tracing is None else tracing.asking(kind, source, targets, channel)
+        return self.server.tracing
 
     def _send_request(
         self,

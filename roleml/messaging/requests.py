@@ -22,6 +22,8 @@ logger = logging.getLogger("roleml.messaging")
 
 #: State of a request -> its description in the log.
 _PHASES = ("not answered yet", "stored by the broker until its actor takes it", "running", "done")
+#: Most answers arrive within this time. Only a longer wait needs a schedule of reports.
+BRIEF_S = 1.0
 
 
 class Pending:
@@ -64,7 +66,8 @@ class Pending:
         self._taken = False
         self._value: Callable[[], Any] | None = None
         self._error: BaseException | None = None
-        self._waiters: list[threading.Lock] = []
+        #: for each waiting thread: its lock, and the state that releases it
+        self._waiters: dict[threading.Lock, int] = {}
         self._callbacks: list[Callable[[], Any]] = []
         self._settled: list[Callable[[], Any]] = []
 
@@ -122,7 +125,11 @@ class Pending:
                 return []
             self._state, self._value, self._error = state, value, error
             self._taken |= by_target
-            waiters, self._waiters = self._waiters, []
+            waiters = []
+            for waiter, awaited in tuple(self._waiters.items()):
+                if awaited <= state:
+                    del self._waiters[waiter]
+                    waiters.append(waiter)
             callbacks: list[Callable[[], Any]] = []
             settled: list[Callable[[], Any]] = []
             if state == self.DONE or self.kind is Kind.TASK:
@@ -172,23 +179,22 @@ class Pending:
 
     def wait(self, timeout_s: float | None = None, state: int = DONE) -> bool:
         """Wait until this is done, or in the given state. Return false after ``timeout_s`` seconds."""
-        deadline = Deadline(timeout_s)
-        while True:
-            with self._lock:
-                if self._state >= state:
-                    return True
-                waiter = threading.Lock()
-                waiter.acquire()
-                self._waiters.append(waiter)
-            with waiting():
-                arrived = waiter.acquire(timeout=deadline.next_wait_s())
-            if arrived:
-                continue
-            with self._lock:
-                if waiter in self._waiters:
-                    self._waiters.remove(waiter)
-            if deadline.exhausted:
-                return self._state >= state
+        with self._lock:
+            if self._state >= state:
+                return True
+            waiter = threading.Lock()
+            waiter.acquire()
+            self._waiters[waiter] = state
+        brief_s = BRIEF_S if timeout_s is None else max(0.0, min(timeout_s, BRIEF_S))
+        with waiting():
+            if not waiter.acquire(timeout=brief_s):
+                self._wait_long(waiter, Deadline(timeout_s, waited_s=brief_s))
+        with self._lock:
+            self._waiters.pop(waiter, None)
+            return self._state >= state
+
+    def _wait_long(self, waiter: threading.Lock, deadline: Deadline) -> None:
+        while not waiter.acquire(timeout=deadline.next_wait_s()) and not deadline.exhausted:
             deadline.report(logger, "waiting for %s, %s", self, _PHASES[self._state])
 
 

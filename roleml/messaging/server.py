@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
-from contextlib import nullcontext
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -88,14 +87,11 @@ class Server:
         work = partial(job, started)
         if self.pace is not None:
             work = partial(self.pace, request, work)
-        cancellation, tracing = request.cancellation, self.tracing
-        if request.kind is Kind.CONTROL or (cancellation is None and tracing is None):
+        if self.tracing is not None and request.kind is not Kind.CONTROL:
+            work = partial(_traced, self.tracing, request, work)
+        if request.cancellation is None:
             return work()
-        kind, source, target, channel, _, trace, *_ = request
-        with (
-            nullcontext() if cancellation is None else cancellation.here(),
-            nullcontext() if tracing is None else tracing.serving(kind, source, target, channel, trace),
-        ):
+        with request.cancellation.here():
             return work()
 
     def deliver(self, envelope: Envelope, body: Body) -> None:
@@ -212,6 +208,11 @@ class Server:
         body = self._codec.encode(content)
         self._stats.add_message([] if to.kind is Kind.CONTROL else [envelope], body.nbytes)
         self._transport.send(self._codec.sign([envelope], body) if body.pickled else [envelope], body)
+
+
+def _traced(tracing: Tracing, request: Request, work: Callable[[], Any]) -> Any:
+    with tracing.serving(request.kind, request.source, request.target, request.channel, request.trace):
+        return work()
 
 
 def _cancellation(envelope: Envelope) -> Cancellation:

@@ -178,20 +178,17 @@ class SigningCodec:
     """
 
     def __init__(self, codec: Codec, seals: Seals | None) -> None:
-        self._codec = codec
         self._seals = seals
         #: see `Codec.encode`
         self.encode = codec.encode
+        #: Returns the function that decodes a body. Nothing may be decoded in any other way.
+        self.opener: Callable[[Envelope, Body], Callable[[], Any]] = (
+            codec.opener if seals is None else partial(seals.opener, codec)
+        )
 
     def sign(self, envelopes: list[Envelope], body: Body) -> list[Envelope]:
         """Return the envelopes to send with this body."""
         return self._seals.sealed(envelopes, body) if self._seals is not None and body.pickled else envelopes
-
-    def opener(self, envelope: Envelope, body: Body) -> Callable[[], Any]:
-        """Return the function that decodes the body. Nothing may be decoded in any other way."""
-        if self._seals is None:
-            return partial(self._codec.decode, body)
-        return self._seals.opener(self._codec, envelope, body)
 
 
 class _Opening:

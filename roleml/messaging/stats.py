@@ -45,7 +45,7 @@ class MessageStats:
         self._lock = threading.Lock()
         self._messages = 0
         self._nbytes = 0
-        self._calls: Counter[Called] = Counter()
+        self._calls: dict[tuple[str, Address, str], int] = {}
         self._links: Counter[str] = Counter()
 
     def add_message(self, envelopes: Sequence[Envelope], nbytes: int) -> None:
@@ -61,17 +61,17 @@ class MessageStats:
 
     def add_call(self, source: Address, target: Address, channel: str) -> None:
         """Count a call of a service or task, of this actor or another."""
-        called = Called(source[1], target, channel)
+        called = source[1], target, channel
         with self._lock:
             if called not in self._calls and len(self._calls) >= MOST_CALLS:
-                called = Called(source[1], ("", ""), "")
-            self._calls[called] += 1
+                called = source[1], ("", ""), ""
+            self._calls[called] = self._calls.get(called, 0) + 1
 
     @property
     def calls(self) -> Counter[Called]:
         """The number of times that each call was made."""
         with self._lock:
-            return self._calls.copy()
+            return Counter({Called(*called): count for called, count in self._calls.items()})
 
     @property
     def links(self) -> Counter[str]:

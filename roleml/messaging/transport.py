@@ -171,6 +171,11 @@ class Transport(ABC):
         """False while a started transport has lost its broker, or has not restored its queues yet."""
         return True
 
+    @property
+    def needs_stamps(self) -> bool:
+        """False while no subscriber has filters. Publishers may then send `UNSTAMPED`, which passes any."""
+        return True
+
     @classmethod  # noqa: B027  # optional
     def check(cls, url: str, name: str) -> None:
         """See :func:`check_url`."""

@@ -27,9 +27,12 @@ class Deadline:
 
     __slots__ = ("_deadline", "_next_report", "_report_after_s", "_start")
 
-    def __init__(self, timeout_s: float | None = None) -> None:
-        """Start the schedule. A `timeout_s` of None means no deadline; 0 or less means no waiting."""
-        self._start = time.monotonic()
+    def __init__(self, timeout_s: float | None = None, *, waited_s: float = 0.0) -> None:
+        """Start the schedule. A `timeout_s` of None means no deadline; 0 or less means no waiting.
+
+        `waited_s` is the time for which the wait has lasted already.
+        """
+        self._start = time.monotonic() - waited_s
         self._deadline = None if timeout_s is None else self._start + timeout_s
         self._report_after_s = FIRST_REPORT_AFTER_S
         self._next_report = self._start + FIRST_REPORT_AFTER_S

@@ -614,3 +614,25 @@ def test_the_codec_does_not_import_heavy_packages() -> None:
 def test_a_time_in_the_hour_that_occurs_twice_keeps_its_fold(fold: int) -> None:
     moment = dt.datetime(2026, 10, 25, 2, 30, tzinfo=dt.timezone.utc, fold=fold)
     assert (sent(moment).fold, sent(moment.time()).fold) == (fold, fold)
+
+
+@register_named_tuple
+class Usual(NamedTuple):
+    first: Any
+    second: Any
+
+
+@pytest.mark.parametrize(
+    "value", [Usual({"a": 1}, {}), Usual((1, 2), Usual(b"x" * 5000, None)), [Usual(1, 2), (1, 2), {3}]]
+)
+def test_the_usual_class_of_a_codec_has_the_same_bytes_as_without_it(value: Any) -> None:
+    quick, plain = Codec(usual=Usual), Codec()
+    assert quick.encode(value).to_frame() == plain.encode(value).to_frame()
+    assert repr(quick.decode(plain.encode(value))) == repr(value)
+
+
+@pytest.mark.parametrize("parts", [[1], [1, 2, 3]])
+def test_the_usual_class_with_a_wrong_number_of_fields_is_refused(parts: list[int]) -> None:
+    header = msgpack.packb([msgpack.ExtType(33, b""), f"{Usual.__module__}:Usual", *parts])
+    with pytest.raises(DecodeError, match="has the fields first, second"):
+        Codec(usual=Usual).decode(Body(header))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
 from roleml.core.actor.callers import Callers
@@ -28,7 +28,7 @@ from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Message, MessageHandler, TaskInvocation, as_message
 from roleml.core.status import ExecutionTicket, StatusControl, StatusError
 from roleml.messaging.cancellation import current_cancellation
-from roleml.messaging.envelope import Kind
+from roleml.messaging.envelope import Address, Kind
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.observers import owner_of
 from roleml.messaging.requests import Pending
@@ -112,6 +112,7 @@ def _log_failure(pending: Pending, ctx: Context) -> None:
 
 class _Served(NamedTuple):
     role: Role
+    address: RoleInstanceID
     control: StatusControl
     #: None if everybody may call it
     callers: Callers | None
@@ -135,6 +136,8 @@ class Calls:
         self._checkpoints = checkpoints
         self._keeps_checkpoints = checkpoints.enabled
         self._roles: dict[str, _Served] = {}
+        #: calling role and channel, as the role names them -> their standard forms
+        self._origins: dict[tuple[str, str], tuple[RoleInstanceID, str]] = {}
         self._starting = True
         self._leaving = False
         mailbox.server.accept[Kind.SERVICE] = self._accept
@@ -146,7 +149,7 @@ class Calls:
 
     def add_role(self, name: str, role: Role, callers: Callers | None = None) -> None:
         """Serve a role: for everybody, or only for ``callers``, this actor and its managers."""
-        self._roles[name] = _Served(role, self._statuses.ctrl(name), callers)
+        self._roles[name] = _Served(role, self.address(name), self._statuses.ctrl(name), callers)
         self._mailbox.transport.bind(name, type(role).services, type(role).tasks)
 
     def started(self) -> None:
@@ -164,6 +167,7 @@ class Calls:
     def remove_role(self, name: str, *, keep_tasks: bool) -> None:
         """Stop serving the role. With ``keep_tasks``, its tasks stay queued until the actor is back."""
         self._roles.pop(name, None)
+        self._origins.clear()
         self._mailbox.transport.unbind(name, keep_tasks=keep_tasks)
 
     # calling
@@ -196,23 +200,28 @@ class Calls:
         )
 
     def _prepare(
-        self, kind: str, target: str | RoleInstanceID, channel_name: str, message: Message
-    ) -> tuple[RoleInstanceID, str, Message]:
-        """Return the target, the channel and the message of a call in their standard forms."""
+        self, kind: str, name: str, target: str | RoleInstanceID, channel_name: str, message: Message
+    ) -> tuple[RoleInstanceID, RoleInstanceID, str, Message]:
+        """Return the source, the target, the channel and the message of a call in their standard forms."""
         instance = target if isinstance(target, RoleInstanceID) else self.resolve(target)
-        channel = to_standardized_name(channel_name)
+        origin = self._origins.get((name, channel_name)) if isinstance(channel_name, str) else None
+        if origin is None:
+            origin = self._origins[name, channel_name] = (
+                self.address(name),
+                to_standardized_name(channel_name),
+            )
+        source, channel = origin
         try:
             message = as_message(message)
         except TypeError as e:
             raise _not_a_message(e, instance, channel) from None
         if message_logger.isEnabledFor(logging.DEBUG):
             message_logger.debug("calling %s %s.%s with args %s", kind, instance, channel, message.args)
-        return instance, channel, message
+        return source, instance, channel, message
 
     def call(self, name: str, target: str | RoleInstanceID, channel_name: str, message: Message) -> Any:
         """See :meth:`roleml.core.role.base.Role.call`."""
-        instance, channel, message = self._prepare("service", target, channel_name, message)
-        source = RoleInstanceID(self._ctx.profile.name, name)
+        source, instance, channel, message = self._prepare("service", name, target, channel_name, message)
         try:
             return self._mailbox.call(Kind.SERVICE, source, instance, channel, message)
         except Exception as e:  # noqa: BLE001  # translated, whatever it is
@@ -229,8 +238,7 @@ class Calls:
         wait: bool = True,
     ) -> Invocation:
         """See :meth:`roleml.core.role.base.Role.call_task`."""
-        instance, channel, message = self._prepare("task", target, channel_name, message)
-        source = RoleInstanceID(self._ctx.profile.name, name)
+        source, instance, channel, message = self._prepare("task", name, target, channel_name, message)
         try:
             if wait:
                 pending = self._mailbox.submit(source, instance, channel, message, key)
@@ -309,8 +317,7 @@ class Calls:
         if self._leaving and request.source[0] != self._ctx.profile.name and not self._mailbox.unanswered:
             raise _not_now(f"{self.address(name)} is not open: {self._stopping}")
         served, handler = self._find(name, channel, kind)
-        source = RoleInstanceID(owner_of(request.source[0]), request.source[1])
-        target = RoleInstanceID(*request.target)
+        source, target = _as_caller(request.source), served.address
         if served.callers is not None:
             self._check_caller(served.callers, source, target, channel)
         try:
@@ -374,11 +381,11 @@ class Calls:
     ) -> Any:
         name, channel, key = request.target[1], request.channel, request.key
         save = self._keeps_checkpoints and getattr(handler, MARK).checkpoint
-        with ticket, self._ctx.activate(), self._stats.handling(name, channel) as began_s:
+        with ticket, self._stats.handling(name, channel) as began_s:
             cancellation = current_cancellation.get()
             try:
-                if cancellation is not None:
-                    check_cancelled()  # it may have been cancelled while it was queued
+                if cancellation is not None and cancellation.cancelled:  # while it was queued
+                    check_cancelled()
                 started()
                 if save or key:
                     is_task = request.kind is Kind.TASK
@@ -398,6 +405,12 @@ class Calls:
                     logger.debug("%s failed; the caller gets the error", where, exc_info=e)
                     log_failure(e, where)
                 raise of_handler(e, where) from e
+
+
+@lru_cache(4096)
+def _as_caller(source: Address) -> RoleInstanceID:
+    """Return the source of a request as handlers see it."""
+    return RoleInstanceID(owner_of(source[0]), source[1])
 
 
 def _unless_cancelled(handler: MessageHandler, source: RoleInstanceID, message: Message) -> Any:

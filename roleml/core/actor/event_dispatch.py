@@ -8,14 +8,14 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Hashable
+from functools import partial
 from typing import Any
 
 from roleml.core.actor.handler_stats import HandlerStats
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context, RoleInstanceID
-from roleml.core.role.exceptions import NoSuchRoleError
 from roleml.core.role.types import Message
-from roleml.core.status import StatusError
+from roleml.core.status import StatusControl, StatusError
 from roleml.messaging.envelope import Kind
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.server import Request
@@ -40,8 +40,10 @@ class EventDispatch:
         self.lock = threading.Lock()
         #: role that is not ready yet -> waiting events
         self._held: dict[str, list[tuple[Hashable, Job]]] = {}
+        self._controls: dict[str, StatusControl] = {}
 
     def add_role(self, name: str) -> None:
+        self._controls[name] = self._statuses.ctrl(name)
         self._held[name] = []
 
     def open(self, name: str) -> None:
@@ -52,6 +54,7 @@ class EventDispatch:
 
     def remove_role(self, name: str) -> None:
         self._held.pop(name, None)
+        self._controls.pop(name, None)
 
     def schedule(self, name: str, source: RoleInstanceID, job: Job) -> None:
         """Run a job for a role after earlier ones about the same source. It calls :meth:`run`."""
@@ -73,23 +76,30 @@ class EventDispatch:
         started: Started,
     ) -> None:
         """Run a handler of a role, unless the role is ending."""
-        try:
-            ticket = self._statuses.ctrl(name).acquire_execution()
-        except (StatusError, NoSuchRoleError):
+        control = self._controls.get(name)
+        if control is None:
             return
-        me = RoleInstanceID(self._ctx.profile.name, name)
-
-        def handle() -> None:
-            started()
-            work()
-
-        with ticket, self._ctx.activate(), self._stats.handling(name, channel) as began_s:
+        try:
+            ticket = control.acquire_execution()
+        except StatusError:
+            return
+        with ticket, self._stats.handling(name, channel) as began_s:
             try:
                 if (pace := self._mailbox.server.pace) is None:
-                    handle()
+                    _begin(work, started)
                 else:
-                    pace(Request(Kind.EVENT, source, me, channel, message), handle)
+                    request = Request(Kind.EVENT, source, self._address(name), channel, message)
+                    pace(request, partial(_begin, work, started))
                 self._stats.done(name, channel, began_s)
             except Exception as e:
+                me = self._address(name)
                 self._stats.failed(name, f"{me} on {source}.{channel}", e)
                 logger.exception("%s failed to handle %s.%s", me, source, channel)
+
+    def _address(self, name: str) -> RoleInstanceID:
+        return RoleInstanceID(self._ctx.profile.name, name)
+
+
+def _begin(work: Callable[[], Any], started: Started) -> None:
+    started()
+    work()

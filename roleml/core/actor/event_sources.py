@@ -17,9 +17,9 @@ from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.exceptions import ChannelNotFoundError, HandlerError, NoSuchEventError, NoSuchRoleError
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Message, as_message
-from roleml.core.status import StatusError
+from roleml.core.status import StatusControl, StatusError
 from roleml.messaging.exceptions import CodecError, MessagingError
-from roleml.messaging.filters import stamps_of
+from roleml.messaging.filters import UNSTAMPED, stamps_of
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.server import Request
 from roleml.shared.suggestions import did_you_mean
@@ -36,8 +36,10 @@ class Source:
     while messages are handed over, because their order is guaranteed.
     """
 
-    def __init__(self, origin: ChannelID) -> None:
+    def __init__(self, origin: ChannelID, control: StatusControl) -> None:
         self.origin = origin
+        #: the status of its role
+        self.control = control
         self.order = threading.RLock()
         self.sequence = 0
         #: the actors that have subscribed, with the highest number that each has given: requests of several
@@ -58,8 +60,8 @@ class EventSources:
         mailbox.watched_while(lambda actor: any(actor in source.remote for source in self._all()))
 
     def add_role(self, name: str, channels: Collection[str]) -> None:
-        me = RoleInstanceID(self._ctx.profile.name, name)
-        self._sources[name] = {channel: Source(ChannelID(me, channel)) for channel in channels}
+        me, control = RoleInstanceID(self._ctx.profile.name, name), self._statuses.ctrl(name)
+        self._sources[name] = {channel: Source(ChannelID(me, channel), control) for channel in channels}
 
     def remove_role(self, name: str) -> None:
         """Remove the channels of a role, and tell the actors that have subscribed to them."""
@@ -84,20 +86,19 @@ class EventSources:
 
     def emit(self, name: str, channel_name: str, message: Message) -> None:
         """See :meth:`roleml.core.role.channels.Event.emit`."""
-        me, channel = RoleInstanceID(self._ctx.profile.name, name), to_standardized_name(channel_name)
+        source = self._sources.get(name, {}).get(channel_name) if isinstance(channel_name, str) else None
+        if source is None:
+            source = self._find(name, to_standardized_name(channel_name))
+        me, channel = source.origin
         try:
             message = as_message(message)
         except TypeError as e:
             raise TypeError(f"{me} cannot emit {channel!r}: {e}") from None
         try:
-            ticket = self._statuses.ctrl(name).acquire_execution()
-        except (StatusError, NoSuchRoleError) as e:
+            ticket = source.control.acquire_execution()
+        except StatusError as e:
             raise HandlerError(f"{me} cannot emit {channel!r}: {e}") from e
         with ticket:
-            sources = self._sources.get(name, {})
-            source = sources.get(channel)
-            if source is None:
-                raise NoSuchEventError(f"{me} has no event named {channel!r}{did_you_mean(channel, sources)}")
             if logger.isEnabledFor(logging.DEBUG):
                 logger.debug("emitting %s with args %s", source.origin, dict(message.args))
             with source.order:
@@ -106,10 +107,22 @@ class EventSources:
                 if source.remote:
                     self._publish(source, message)
 
+    def _find(self, name: str, channel: str) -> Source:
+        """Return a channel for emitting. If it is missing, a role that is not open is the better reason."""
+        me, sources = RoleInstanceID(self._ctx.profile.name, name), self._sources.get(name, {})
+        if channel in sources:
+            return sources[channel]
+        try:
+            self._statuses.ctrl(name).acquire_execution().stop()
+        except (StatusError, NoSuchRoleError) as e:
+            raise HandlerError(f"{me} cannot emit {channel!r}: {e}") from e
+        raise NoSuchEventError(f"{me} has no event named {channel!r}{did_you_mean(channel, sources)}")
+
     def _publish(self, source: Source, message: Message) -> None:
         me, channel = source.origin
+        stamps = stamps_of(message.args) if self._mailbox.transport.needs_stamps else UNSTAMPED
         try:
-            self._mailbox.publish(me, channel, source.sequence, message, stamps_of(message.args))
+            self._mailbox.publish(me, channel, source.sequence, message, stamps)
         except CodecError as e:
             # The emitter should know of an undeliverable event, but need not handle it: log it as an error.
             logger.error("%s was not sent to other actors: %s", source.origin, e)

@@ -1,4 +1,4 @@
-"""Statistics of the handlers of an actor's roles: counts, durations and failures."""
+"""The running handlers of an actor's roles, and their statistics: counts, durations and failures."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from bisect import bisect_left
 from collections import Counter
 from contextlib import AbstractContextManager
 from typing import Any, NamedTuple
+
+from roleml.core.context import Context, ambient_context
 
 __all__ = ["BUCKETS_S", "Durations", "Failed", "HandlerStats"]
 
@@ -44,28 +46,32 @@ class Durations:
 
 
 class _Handling:
-    """One run of a handler. As a context manager, it is a member of the set ``running``."""
+    """One run of a handler, as a context manager. It is a member of ``running``, and ``ctx`` is active."""
 
-    __slots__ = ("_running", "began_s", "channel", "role")
+    __slots__ = ("_ctx", "_running", "_token", "began_s", "channel", "role")
 
-    def __init__(self, running: set[_Handling], role: str, channel: str) -> None:
+    def __init__(self, ctx: Context, running: set[_Handling], role: str, channel: str) -> None:
+        self._ctx = ctx
         self._running = running
         self.role = role
         self.channel = channel
         self.began_s = time.perf_counter()
 
     def __enter__(self) -> float:
+        self._token = ambient_context.set(self._ctx)
         self._running.add(self)
         return self.began_s
 
     def __exit__(self, *_: object) -> None:
         self._running.discard(self)
+        ambient_context.reset(self._token)
 
 
 class HandlerStats:
     """Counters of handled requests and failures of an actor's roles, with the last failure. Thread-safe."""
 
-    def __init__(self) -> None:
+    def __init__(self, ctx: Context) -> None:
+        self._ctx = ctx
         self._lock = threading.Lock()
         self._durations: dict[tuple[str, str], Durations] = {}
         self._failures: Counter[str] = Counter()
@@ -73,8 +79,8 @@ class HandlerStats:
         self._running: set[_Handling] = set()  # without the lock: each use is a single operation
 
     def handling(self, role: str, channel: str) -> AbstractContextManager[float]:
-        """Count a handler as running within this context. Yields its start time, for `done`."""
-        return _Handling(self._running, role, channel)
+        """Count a handler as running, in the actor's context. Yields its start time, for `done`."""
+        return _Handling(self._ctx, self._running, role, channel)
 
     def running(self, role: str) -> dict[str, float]:
         """Return the seconds since the oldest running handler began, by channel of a role."""

@@ -26,6 +26,7 @@ from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import ChannelNotFoundError
+from roleml.core.role.types import Message
 from roleml.messaging.codec import Codec
 from roleml.messaging.envelope import Kind
 from roleml.messaging.mailbox import EXPLAIN, Mailbox
@@ -73,7 +74,8 @@ def make_mailbox(
     if allow_pickle is None:
         allow_pickle = broker.startswith("embedded:")
     seals = Seals.of_file(pickle_key_file) if allow_pickle and not in_process else None
-    mailbox = Mailbox(open_transport(broker, name), Codec(allow_pickle=allow_pickle), shared_pool(), seals)
+    codec = Codec(allow_pickle=allow_pickle, usual=Message)
+    mailbox = Mailbox(open_transport(broker, name), codec, shared_pool(), seals)
     mailbox.server.describe = describe
     if tracing:
         from roleml.core.actor.tracing import OpenTelemetryTracing
@@ -103,7 +105,7 @@ def wire(
         mailbox,
         roles,
         statuses := RoleStatusManager(f"actor {name}"),
-        stats := HandlerStats(),
+        stats := HandlerStats(ctx),
         elements := Elements(ctx.workdir, f"{ctx.seed}/{ctx.profile.name}" if ctx.seeded else None),
         checkpoints := Checkpoints(folder, name, roles, elements, resume=resume),
         calls := Calls(ctx, mailbox, statuses, stats, checkpoints),

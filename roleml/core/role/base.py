@@ -245,7 +245,7 @@ class Role:
             ValueError: ``key`` is longer than 200 bytes.
             TypeError: see :meth:`call`.
         """
-        return self.base.call_task(
+        return (self._base or self.base).call_task(
             self._name,
             target,
             channel_name,

@@ -401,4 +401,5 @@ class Event:
             )
         if message is None:
             message = Message(args or {}, payloads or {})
-        self._role.base.emit(self._role.name, self.channel_name, message)
+        role = self._role
+        (role._base or role.base).emit(role._name, self.channel_name, message)

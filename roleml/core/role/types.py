@@ -55,6 +55,8 @@ class Message(NamedTuple):
 
 def as_message(content: object) -> Message:
     """Convert the content of a call or event to a message. Raises ``TypeError`` if that is impossible."""
+    if type(content) is Message and type(content[0]) is dict and type(content[1]) is dict:
+        return content  # nearly always
     if not isinstance(content, tuple) or len(content) != 2:
         raise TypeError(f"a message consists of args and payloads; it cannot be a {type(content).__name__}")
     for name, part in zip(Message._fields, content, strict=True):

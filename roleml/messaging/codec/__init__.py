@@ -21,15 +21,16 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Mapping
-from typing import Any
+from functools import partial
+from typing import Any, NamedTuple
 
 import msgpack
 
-from roleml.messaging.codec.classes import register_dataclass, register_named_tuple
+from roleml.messaging.codec.classes import NAMED_TUPLE, register_dataclass, register_named_tuple
 from roleml.messaging.codec.errors import Refused
 from roleml.messaging.codec.frame import Body
 from roleml.messaging.codec.registry import Row, Unsupported, shown
-from roleml.messaging.codec.types import PLAIN, find_row, load_row, pickle_row, row_of
+from roleml.messaging.codec.types import PLAIN, ROW_OF_TAG, find_row, load_row, pickle_row, row_of
 from roleml.messaging.exceptions import DecodeError, EncodeError
 
 __all__ = ["Body", "Codec", "register_dataclass", "register_named_tuple"]
@@ -43,22 +44,38 @@ NO_PICKLE = (
 CHECKED_BYTES = 4096  # a header up to this size cannot announce enough to hurt
 
 
+class _Usual(NamedTuple):
+    """A named tuple class, with its name on the wire and its number of fields."""
+
+    kind: Any
+    name: str
+    fields: int
+
+    @staticmethod
+    def of(kind: Any) -> _Usual:
+        return _Usual(kind, f"{kind.__module__}:{kind.__qualname__}", len(kind._fields))
+
+
 class Codec:
     """Encodes values as bodies, and decodes them. It has no state, so any number of threads may share it.
 
     With `allow_pickle`, types without a row are sent by pickle (cloudpickle, if installed). This lets every
     peer run code in this process, so set it only if all of them are trusted.
+
+    `usual` is a registered named tuple that most bodies contain. The codec looks up its name once, and not
+    for each body. This does not change the bytes.
     """
 
-    def __init__(self, *, allow_pickle: bool = False) -> None:
+    def __init__(self, *, allow_pickle: bool = False, usual: type[tuple[Any, ...]] | None = None) -> None:
         self.allow_pickle = allow_pickle
+        self._usual = None if usual is None else _Usual.of(usual)
 
     def encode(self, value: Any) -> Body:
         """Encode a value. Arrays are not copied; see `Body.snapshot`.
 
         Raises EncodeError if a part cannot be sent. It names the path and type of that part, and ways out.
         """
-        out = _Outgoing(self.allow_pickle)
+        out = _Outgoing(self.allow_pickle, self._usual)
         try:
             form = out.write(value)
             try:
@@ -81,7 +98,7 @@ class Codec:
         body, imports no module that it names, and allocates memory only in proportion to its size.
         `refuse_pickle` is the reason if this body must not contain a pickle, although others may.
         """
-        source = _Incoming(refuse_pickle if self.allow_pickle else NO_PICKLE, body.buffers)
+        source = _Incoming(refuse_pickle if self.allow_pickle else NO_PICKLE, body.buffers, self._usual)
         try:
             if len(body.header) > CHECKED_BYTES:
                 _check_complete(body.header)
@@ -102,6 +119,10 @@ class Codec:
             ) from error
         return value
 
+    def opener(self, _envelope: object, body: Body) -> Callable[[], Any]:
+        """Return a function that decodes the body. Only a signature would depend on the envelope."""
+        return partial(self.decode, body)
+
 
 def _check_complete(header: bytes) -> None:
     """Raise an error if the header announces more than it contains.
@@ -120,9 +141,10 @@ def _check_complete(header: bytes) -> None:
 class _Outgoing:
     """The encoding of one value; see `registry.Encoding`."""
 
-    __slots__ = ("_allow_pickle", "_depth", "buffers", "pickled")
+    __slots__ = ("_allow_pickle", "_depth", "_usual", "buffers", "pickled")
 
-    def __init__(self, allow_pickle: bool) -> None:
+    def __init__(self, allow_pickle: bool, usual: _Usual | None) -> None:
+        self._usual = usual
         self.buffers: list[memoryview] = []
         self.pickled = False
         self._allow_pickle = allow_pickle
@@ -135,8 +157,12 @@ class _Outgoing:
         if self._depth == MAX_DEPTH:
             raise Refused(value, f"is nested deeper than {MAX_DEPTH} levels, or contains itself")
         self._depth += 1
-        native = _NATIVE.get(kind)
-        form = native(self, value) if native else self.row(find_row(kind), value)
+        if native := _NATIVE.get(kind):
+            form = native(self, value)
+        elif (usual := self._usual) and kind is usual.kind:
+            form = [NAMED_TUPLE.marker, usual.name, *map(self.write, value)]
+        else:
+            form = self.row(find_row(kind), value)
         self._depth -= 1
         return form
 
@@ -208,9 +234,10 @@ _NATIVE: dict[type[Any], Callable[[_Outgoing, Any], Any]] = {
 class _Incoming:
     """The decoding of one body; see `registry.Decoding`."""
 
-    __slots__ = ("_buffers", "_open_tags", "refuse_pickle")
+    __slots__ = ("_buffers", "_open_tags", "_usual", "refuse_pickle")
 
-    def __init__(self, refuse_pickle: str, buffers: tuple[memoryview, ...]) -> None:
+    def __init__(self, refuse_pickle: str, buffers: tuple[memoryview, ...], usual: _Usual | None) -> None:
+        self._usual = usual
         self.refuse_pickle = refuse_pickle
         self._buffers: list[memoryview | None] = list(buffers)
         self._open_tags = 0
@@ -219,11 +246,15 @@ class _Incoming:
         if data:
             raise DecodeError(f"type tag {code} has data of its own")
         self._open_tags += 1
-        return load_row(code)
+        return ROW_OF_TAG.get(code) or load_row(code)
 
     def array(self, parts: list[Any]) -> Any:
         if parts and type(parts[0]) is Row:
             self._open_tags -= 1
+            if parts[0] is NAMED_TUPLE and (usual := self._usual) and len(parts) == usual.fields + 2:
+                name = parts[1]
+                if type(name) is str and name == usual.name:
+                    return usual.kind._make(parts[2:])
             return parts[0].value(parts[1:], self)
         return parts
 

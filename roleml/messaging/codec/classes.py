@@ -20,7 +20,14 @@ from typing import Any, TypeVar, cast
 from roleml.messaging.codec.registry import Decoding, Encoding, Row, Unsupported, paired, shown
 from roleml.messaging.exceptions import DecodeError
 
-__all__ = ["CLASS_ROWS", "keep_wire_name", "register_dataclass", "register_named_tuple", "row_of_class"]
+__all__ = [
+    "CLASS_ROWS",
+    "NAMED_TUPLE",
+    "keep_wire_name",
+    "register_dataclass",
+    "register_named_tuple",
+    "row_of_class",
+]
 
 C = TypeVar("C", bound=type[Any])
 

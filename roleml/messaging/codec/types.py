@@ -15,7 +15,7 @@ from roleml.messaging.codec.registry import Decoding, Encoding, Row, Unsupported
 from roleml.messaging.exceptions import DecodeError
 from roleml.shared.collections.frozen import OrderedFrozenSet
 
-__all__ = ["PLAIN", "find_row", "load_row", "pickle_row", "row_of"]
+__all__ = ["PLAIN", "ROW_OF_TAG", "find_row", "load_row", "pickle_row", "row_of"]
 
 
 def _state_dict_parts(value: OrderedDict[Any, Any], out: Encoding) -> Iterable[Any]:
@@ -118,7 +118,8 @@ _TORCH = _Package("torch", range(80, 96), "roleml.messaging.codec.torch")
 _PICKLE = _Package("pickle", range(127, 128), "roleml.messaging.codec.pickle")
 
 _row_of_type: dict[type[Any], Row] = {row.type: row for row in ROWS if row not in CLASS_ROWS}
-_row_of_tag: dict[int, Row] = {row.tag: row for row in ROWS}
+#: The rows that are loaded. `load_row` adds others.
+ROW_OF_TAG: dict[int, Row] = {row.tag: row for row in ROWS}
 
 
 def row_of(kind: type[Any]) -> Row:
@@ -141,7 +142,7 @@ def find_row(kind: type[Any]) -> Row | None:
 
 def load_row(tag: int) -> Row:
     """Return the row with this tag. Raises DecodeError if it is unknown, or its package is not installed."""
-    if row := _row_of_tag.get(tag):
+    if row := ROW_OF_TAG.get(tag):
         return row
     for package in (_NUMPY, _TORCH, _PICKLE):
         if tag in package.tags:
@@ -151,9 +152,9 @@ def load_row(tag: int) -> Row:
                 raise DecodeError(
                     f"a {package.name} value was received, but {error}: pip install 'roleml[{package.name}]'"
                 ) from error
-            _row_of_tag.update({row.tag: row for row in rows})
+            ROW_OF_TAG.update({row.tag: row for row in rows})
     try:
-        return _row_of_tag[tag]
+        return ROW_OF_TAG[tag]
     except KeyError:
         raise DecodeError(f"type tag {tag} is unknown: sent by a newer RoleML, or damaged") from None
 
