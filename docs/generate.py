@@ -114,7 +114,11 @@ PAGES: dict[str, tuple[str, str, dict[str, str]]] = {
     "federated": (
         "Training in one call",
         "The names in `from roleml import federated`.",
-        {"roleml.federated": "training", "roleml.library.scripts": "loop"},
+        {
+            "roleml.federated": "training loading",
+            "roleml.library.short_form": "predictor",
+            "roleml.library.scripts": "loop",
+        },
     ),
     "roles": (
         "Writing roles",

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Sequence
 
 import roleml
-from roleml.cli import batch, completion, data, run, runs, show, simulate, stats, train, worker
+from roleml.cli import batch, completion, data, predict, run, runs, show, simulate, stats, train, worker
 from roleml.cli.broker import command as broker
 from roleml.cli.check import command as check
 from roleml.cli.command import INTERRUPTED, notes
@@ -35,6 +35,7 @@ COMMANDS = [
     demo,
     data,
     train,
+    predict,
     stats,
     new,
     run,

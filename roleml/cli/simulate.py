@@ -149,6 +149,7 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
             folder = None if own is None else announce(own)
             with (
                 own or nullcontext(),
+                nullcontext() if overview is None or arguments.quiet else overview.told(),
                 watching(arguments, None if own is None else own.folder) as on_progress,
             ):
                 outcome = launch(

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -13,6 +15,7 @@ from typing import Any
 
 from roleml.checks.files import check_config
 from roleml.core.builders.errors import ConfigError
+from roleml.federated.loading import description_in
 from roleml.library.federated.algorithm import make_algorithm
 from roleml.library.federated.evaluation import CLIENTS, plain_name
 from roleml.library.federated.scores import SCORES
@@ -24,8 +27,9 @@ from roleml.library.short_form.expansion import planning
 from roleml.library.short_form.methods import takes_optimizer
 from roleml.library.short_form.models import made
 from roleml.library.short_form.options import form_of
+from roleml.library.short_form.saved import needs_model
 from roleml.library.updates.pipeline import read_steps
-from roleml.runs.folder import PAGE, RUNS
+from roleml.runs.folder import PAGE, PREDICTOR, RUNS
 from roleml.shared.named import UNSAVED, Named
 from roleml.shared.printable import printable
 from roleml.shared.suggestions import did_you_mean
@@ -61,8 +65,27 @@ class Overview:
         section = {**experiment.short[name], "seed": experiment.seed}
         with planning({name: section}, folder, marks) as self.plan:
             self._make_model()
-            self.understood = as_table(self._understood())
-            """The data, the clients, the model and the rounds, as a text."""
+            self._lines = list(self._understood())
+        self.understood = as_table(self._lines)
+        """The data, the clients, the model and the rounds, as a text."""
+        self._told: list[str] = []
+
+    @contextmanager
+    def told(self) -> Iterator[None]:
+        """Do not repeat the warnings in `understood`, which was printed. The log has them as information."""
+        self._told = [text for label, text in self._lines if label == "warning"]
+
+        def lowered(record: logging.LogRecord) -> bool:
+            if record.getMessage() in self._told:
+                record.levelno, record.levelname = logging.INFO, "INFO"
+            return True
+
+        logger = logging.getLogger("roleml.data")
+        logger.addFilter(lowered)
+        try:
+            yield
+        finally:
+            logger.removeFilter(lowered)
 
     def trained(self, folder: Path) -> Any:
         """Return the model that a run has saved in its folder."""
@@ -94,6 +117,8 @@ class Overview:
             known = [*self.model.test(list(islice(data.batches("validation"), 1))), *SCORES]
             if (name := plain_name(metric).partition(".")[0]) in known:
                 return
+            if self.plan.options.metric is None and self.plan.options.evaluate:
+                raise ValueError(f"'evaluate' returns no {name}; name one of its results as 'metric'")
             if self.plan.options.metric is None:
                 raise ValueError(f"the model's outputs give no {name} with this loss; add 'metric: loss'")
             raise ValueError(f"'metric' is {metric}, which is not measured{did_you_mean(name, known)}")
@@ -155,6 +180,8 @@ class Overview:
             return
         if options.fit:
             yield f"trained by {_name(options.fit)}"
+        if options.evaluate:
+            yield f"tested by {_name(options.evaluate)}"
         optimizer: Any = getattr(self.model, "optimizer", None)
         if hasattr(optimizer, "defaults") and (not options.fit or takes_optimizer(self.plan)):
             yield f"{type(optimizer).__name__} with lr {optimizer.defaults.get('lr')}"
@@ -199,7 +226,8 @@ class Overview:
 
     def _cost(self, outcome: Outcome) -> Iterator[Line]:
         yield "cost", f"{size(outcome.bytes_sent)} sent, {outcome.seconds:.1f} s"
-        yield from (("warning", text) for text in outcome.warnings[:5])
+        new = [text for text in outcome.warnings if text not in self._told]
+        yield from (("warning", text) for text in new[:5])
 
     def _next_steps(self, outcome: Outcome, command: str | None) -> Iterator[Line]:
         assert outcome.run is not None
@@ -208,6 +236,8 @@ class Overview:
         yield "report", os.path.join(folder, PAGE)
         saved = str(self._coordinator["impl"]["model"].get("serializer_destination"))
         yield "model", (saved := saved.replace("$run", folder))
+        if (line := self._prediction(outcome.run.folder, folder, command is None)) is not None:
+            yield "predict", line
         more: dict[str, Any] = {"resume": True, "rounds": 2 * self._options["rounds"]}
         if not self._resumable:
             more = {"start_from": saved, **({"output": f"{folder}-more"} if self._output else {})}
@@ -215,6 +245,18 @@ class Overview:
             yield "continue", _with_options(command, more)
         others = RUNS if Path(folder).parent == RUNS else f"{shlex.quote(folder)} OTHER_RUN"
         yield "compare", f"roleml compare {others}"
+
+    def _prediction(self, folder: Path, shown: str, in_python: bool) -> str | None:
+        """Return the call or the command with which the saved model predicts."""
+        if not (folder / PREDICTOR).exists():
+            return None
+        description = description_in(folder)
+        if description.get("schema", {}).get("task") == "text":
+            return None
+        model = needs_model(description)
+        if in_python:
+            return f"later, federated.load({shown!r}{', model' if model else ''}).predict(samples)"
+        return shlex.join(["roleml", "predict", shown, "NEW_DATA", *(["--model", model] if model else [])])
 
 
 def rounds_of(outcome: Outcome) -> list[dict[str, Any]]:

@@ -9,8 +9,7 @@ from typing import Any
 
 from roleml.federated.overview import Line, Overview, as_table
 from roleml.library.short_form.options import STUDY, form_of
-from roleml.library.short_form.tables import MODEL_FILE, uses_columns
-from roleml.library.trees.forest import Forest
+from roleml.library.short_form.tables import MODEL_FILE, forest_in, uses_columns
 from roleml.library.trees.options import TreeOptions
 from roleml.runs.statistics.result import Statistics
 from roleml.simulation import Experiment, Outcome
@@ -70,10 +69,7 @@ class _OfTrees(_OfTables):
             yield "updates", "secure-sum"
 
     def trained(self, folder: Path) -> Any:
-        forest, given = Forest.load(folder / MODEL_FILE), self.plan.given
-        keys = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet", "rename")
-        forest.reading = {key: given[key] for key in keys if key in given}
-        return forest
+        return forest_in(folder / MODEL_FILE, self.plan.given)
 
     def _next_steps(self, outcome: Outcome, command: str | None) -> Iterator[Line]:
         assert outcome.run is not None

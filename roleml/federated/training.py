@@ -6,17 +6,16 @@ import inspect
 import os
 import sys
 from collections.abc import Callable
-from functools import cached_property
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
 from roleml.core.builders.value_types import Record
 from roleml.federated.overview import Overview, rounds_of
 from roleml.federated.tables import overview_of
-from roleml.library.models.arrays import as_array, as_labels
 from roleml.library.recorder.progress import PlainDisplay
 from roleml.library.short_form.options import STUDY, TRAINING
-from roleml.library.trees.forest import Forest
+from roleml.library.short_form.predictor import Predictor
 from roleml.runs.report.page import write
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.named import as_named, as_plain
@@ -30,7 +29,7 @@ __all__ = ["Trained", "experiment_of", "statistics", "train"]
 _SOURCES = ("data", "test", "validation")
 
 
-class Trained:
+class Trained(Predictor):
     """A complete training. `runs.compare` and `start_from` accept it like the path of its folder."""
 
     def __init__(self, overview: Overview, outcome: Outcome) -> None:
@@ -45,32 +44,8 @@ class Trained:
         """The metrics of a language model on the test part, before the training."""
         self.data = overview.plan.data
         """The data, with their `schema`. `data.encode` converts new samples for the model."""
-        self._summary, self._model = overview.summary(outcome), overview.trained(self.folder)
-
-    @cached_property
-    def model(self) -> Any:
-        """The best model, of the kind that was given. Of scripts, it is a dict of arrays.
-
-        A torch module that has learnt standardised numbers is the `module` of one that predicts real ones.
-        """
-        return self._model.unwrapped() if hasattr(self._model, "unwrapped") else self._model
-
-    def predict(self, samples: Any) -> list[Any]:
-        """Return the classes, or the numbers, for new rows, image files, arrays or texts."""
-        if isinstance(self._model, Forest):
-            return list(self._model.predict(samples).tolist())
-        if self.data is None or self.data.schema.task == "text" or not hasattr(self._model, "scores"):
-            raise TypeError("this run predicts neither classes nor numbers; use its 'model'")
-        schema, step = self.data.schema, self.data.options.batch_size
-        x = samples if isinstance(samples, list) and not schema.shape else self.data.encode(samples)
-        batches = (as_array(self._model.scores(x[start : start + step])) for start in range(0, len(x), step))
-        rows, labels = [row for batch in batches for row in batch], as_labels(schema.classes)
-        if schema.task == "regression":
-            return [(row.item() if row.size == 1 else row.tolist()) for row in rows]
-        if schema.task == "multilabel":
-            return [labels[row.reshape(-1) > 0.5].tolist() for row in rows]
-        # a single output is the probability of the second class
-        return [labels[int(row.item() > 0.5) if row.size == 1 else row.argmax(0)].tolist() for row in rows]
+        self._summary, model = overview.summary(outcome), overview.trained(self.folder)
+        super().__init__(model, None if self.data is None else self.data.preparation)
 
     def __fspath__(self) -> str:
         return str(self.folder)
@@ -136,7 +111,8 @@ def _carry_out(
     if record.earlier is not None:
         say(f"the earlier run in {output} has moved to {record.earlier}")
     try:
-        outcome = run(experiment.quieter() if display else experiment, record=record, on_progress=display)
+        with nullcontext() if quiet else overview.told():
+            outcome = run(experiment.quieter() if display else experiment, record=record, on_progress=display)
     finally:
         write(record.folder)
     say(overview.summary(outcome))

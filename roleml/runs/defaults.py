@@ -23,9 +23,15 @@ def with_defaults(config: Any) -> Any:
     """Return a configuration in which each role, element and other object has all of its arguments.
 
     Configurations that say the same in other words become equal. Call this where the application's modules
-    can be imported. Objects that cannot be imported stay as they are.
+    can be imported. Objects that cannot be imported stay as they are. If a default depends on other
+    arguments, a class returns it from its static method `implied_arguments`.
     """
-    return _Walk(lambda target, given, _: {**_defaults(target), **given}, rename=True).over(config)
+
+    def complete(target: Any, given: Mapping[str, Any], _: Any) -> Mapping[str, Any]:
+        arguments = {**_defaults(target), **given}
+        return arguments | getattr(target, "implied_arguments", lambda _: {})(arguments)
+
+    return _Walk(complete, rename=True).over(config)
 
 
 def with_run_seed(config: Any, seed: int) -> Any:

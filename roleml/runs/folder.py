@@ -15,6 +15,7 @@ __all__ = [
     "LOG",
     "OUTCOME",
     "PAGE",
+    "PREDICTOR",
     "RUN",
     "RUNS",
     "TRACKERS",
@@ -35,6 +36,8 @@ RUN = "run.json"
 CODE = "code.zip"
 #: the configuration, with which the run can be repeated
 CONFIG = "config.yaml"
+#: the model's arguments and the preparation of the data, with which a complete run predicts
+PREDICTOR = "predictor.json"
 #: the result of a simulation; only a complete run has it
 OUTCOME = "outcome.json"
 #: the report
@@ -46,7 +49,7 @@ TRACKERS = ("mlflow", "tensorboard", "wandb")
 
 #: A folder with one of these files has a run, perhaps of an earlier version.
 _SIGNS = (RUN, "record.jsonl", "actors.json", OUTCOME)
-_OWN = (*_SIGNS, CODE, CONFIG, PAGE, LOG, "record.csv", "logs.jsonl", "gaps.txt", "tensorboard")
+_OWN = (*_SIGNS, CODE, CONFIG, PREDICTOR, PAGE, LOG, "record.csv", "logs.jsonl", "gaps.txt", "tensorboard")
 _LONGEST_NAME_BYTES = 120
 
 

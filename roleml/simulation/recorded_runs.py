@@ -31,6 +31,7 @@ from roleml.shared.yaml_files import YAMLError, load_yaml, save_yaml
 from roleml.simulation.experiment import Experiment
 from roleml.simulation.keys import ExperimentOptions
 from roleml.simulation.outcome import Outcome
+from roleml.simulation.predictors import save_predictor
 
 __all__ = ["as_run", "begin_run"]
 
@@ -108,6 +109,7 @@ def as_run(experiment: Experiment, record: Path | Run | None, execute: Execute) 
             stack.enter_context(tracked(run, experiment.track, shared, models))
         outcome = replace(execute(experiment, run.folder), run=run)
         run.result = outcome.result
+        save_predictor(experiment, run.folder)
         replace_text(run.folder / OUTCOME, outcome.to_json() + "\n")
         return outcome
 

@@ -195,7 +195,7 @@ def test_an_application_of_roleml_new_runs_with_a_user_for_each_actor(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    assert main(["new", "fl", "digits"]) == 0
+    assert main(["new", "roles", "digits"]) == 0
     monkeypatch.chdir(tmp_path / "digits")
     capsys.readouterr()
     apply = ["--apply", f"http://guest:guest@127.0.0.1:{node.management_port}", "--format", "env"]

@@ -16,7 +16,12 @@ from roleml.cli.new.project import KINDS
 from tests.programs import ROOT, run_program
 
 #: The PyTorch template is missing, since it takes longer. Its own test runs it.
-LAST_LINES = {"fl": r"rounds 10, accuracy 0\.9", "gossip": r"rounds 6, accuracy 0\.[89]", "blank": "2 actors"}
+LAST_LINES = {
+    "fl": r"result +accuracy 0\.9",
+    "roles": r"rounds 10, accuracy 0\.9",
+    "gossip": r"rounds 6, accuracy 0\.[89]",
+    "blank": "2 actors",
+}
 
 
 @pytest.mark.parametrize("kind", sorted(KINDS))

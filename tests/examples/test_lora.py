@@ -110,3 +110,42 @@ def test_clients_share_the_frozen_weights_and_an_idle_one_leaves_them() -> None:
 def test_an_encoder_is_refused_as_a_language_model() -> None:
     with pytest.raises(ConfigError, match="encoder cannot continue texts"):
         federated.train("encoder", TEXTS * 10, clients=2)
+
+
+def test_a_saved_classifier_of_texts_predicts_from_a_table(capsys: Any) -> None:
+    names = ["files", "internet", "debugging"]
+    rows = [f"{text},{name}\n" for text, name in zip(TEXTS, names, strict=True)]
+    Path("t.csv").write_text("message,topic\n" + "".join(rows * 30))
+    run = federated.train("encoder", "t.csv", text="message", target="topic", clients=2, rounds=1, lr=0.05)
+    assert federated.load(run).predict_proba(TEXTS) == pytest.approx(run.predict_proba(TEXTS))
+    assert run.predict_proba([{"message": TEXTS[0]}]) == pytest.approx(run.predict_proba(TEXTS[:1]))
+    capsys.readouterr()
+    assert main(["predict", "last", "t.csv"]) == 0
+    assert capsys.readouterr().out.splitlines()[1] == f"t.csv,1,{run.predict(TEXTS)[0]}"
+
+
+@pytest.mark.parametrize("kind", ["ViT", "ResNet"])
+def test_a_model_for_images_gets_them_as_from_its_own_processor(kind: str) -> None:
+    import transformers
+    from PIL import Image
+
+    from tests.manual import write_photos
+
+    sizes = {"hidden_size": 8, "intermediate_size": 8, "num_hidden_layers": 1, "num_attention_heads": 2}
+    configs = {
+        "ViT": transformers.ViTConfig(image_size=16, patch_size=8, num_labels=5, **sizes),
+        "ResNet": transformers.ResNetConfig(embedding_size=4, hidden_sizes=[8], depths=[1], num_labels=5),
+    }
+    with torch.random.fork_rng():
+        torch.manual_seed(0)
+        transformers.AutoModelForImageClassification.from_config(configs[kind]).save_pretrained("vision")
+    scales = {"image_mean": [0.2, 0.5, 0.7], "image_std": [0.3, 0.2, 0.1]}
+    processor = transformers.ViTImageProcessor(size={"height": 16, "width": 16}, **scales)
+    processor.save_pretrained("vision")
+    write_photos(Path("photos"))
+    run = federated.train("vision", "photos", clients=2, rounds=3, lr=0.02, batch_size=8)
+    assert (run.data.schema.shape, run.result["test_accuracy"]) == ((3, 224, 224), 1)
+    assert any("lora_" in name for name in load_file(run.folder / "model.safetensors"))
+    image = Image.new("RGB", (50, 50), (120, 100, 140))
+    expected = run.model(**processor(image, return_tensors="pt")).logits.softmax(1).detach().numpy()
+    assert federated.load(run).predict_proba(image) == pytest.approx(expected, abs=1e-4)

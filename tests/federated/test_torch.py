@@ -271,3 +271,26 @@ def test_a_function_with_further_parameters_is_refused_with_advice() -> None:
         train(data=lambda number, total: loaders(number % total))
     with pytest.raises(ConfigError, match=r"federated\.test: .*must return samples"):
         train(test=one_epoch)
+
+
+def test_the_test_function_of_a_flower_app_gives_the_usual_results() -> None:
+    def evaluate(net: nn.Module, loader: Any) -> tuple[Any, Any]:
+        loss = sum(nn.functional.cross_entropy(net(x), y, reduction="sum") for x, y in loader)
+        correct = sum((net(x).argmax(1) == y).sum().item() for x, y in loader)
+        return 2 * loss / len(loader.dataset), correct / len(loader.dataset)
+
+    model, options = nn.Linear(64, 10), {"clients": 2, "rounds": 1}
+    own = federated.train(model, "digits", evaluate=evaluate, **options).result
+    usual = federated.train(model, "digits", **options).result
+    for name in ("test_", "clients.test_"):
+        assert own[f"{name}accuracy"] == pytest.approx(usual[f"{name}accuracy"])
+        assert own[f"{name}loss"] == pytest.approx(2 * usual[f"{name}loss"])
+
+
+def test_a_comparison_shows_default_learning_rates(capsys: Any) -> None:
+    for options in ({}, {"lr": 0.3}, {"optimizer": "adam"}):
+        federated.train(nn.LazyLinear(10), "digits", clients=2, rounds=1, quiet=True, **options)
+    assert main(["compare", "runs"]) == 0
+    words = capsys.readouterr().out.split()
+    assert {"0.05", "0.3", "0.001"} <= set(words)
+    assert "none" not in words

@@ -13,10 +13,13 @@ from typing import Any
 
 import numpy as np
 import pytest
+from sklearn.decomposition import PCA
 from sklearn.ensemble import RandomForestClassifier
+from sklearn.kernel_approximation import RBFSampler
 from sklearn.linear_model import LogisticRegression, SGDClassifier, SGDRegressor
 from sklearn.neural_network import MLPClassifier, MLPRegressor
 from sklearn.pipeline import make_pipeline
+from sklearn.preprocessing import MinMaxScaler, OneHotEncoder, PolynomialFeatures, StandardScaler
 from sklearn.svm import SVC
 
 from roleml import federated, runs
@@ -186,7 +189,17 @@ def test_data_that_were_changed_in_place_are_read_again() -> None:
         ({"model": "train.py"}, "pass it as 'script'"),
         ({"model": SVC}, "cannot go on training"),
         ({"model": RandomForestClassifier(2)}, "cannot go on training"),
-        ({"model": make_pipeline(SGDClassifier())}, "pass its last step"),
+        ({"model": make_pipeline(PCA(2), SGDClassifier())}, "PCA may learn something else from the rows"),
+        (
+            {"model": make_pipeline(MinMaxScaler(), SGDClassifier())},
+            "needs the extremes .* use StandardScaler",
+        ),
+        ({"model": make_pipeline(OneHotEncoder(), SGDClassifier())}, "RoleML encodes the columns"),
+        ({"model": make_pipeline(RBFSampler(gamma="scale"), SGDClassifier())}, "RBFSampler may learn"),
+        ({"model": make_pipeline(StandardScaler(), SVC())}, "SVC cannot go on training"),
+        ({"model": SGDClassifier, "evaluate": lambda *_: 0.5}, "return numbers by name"),
+        ({"model": SGDClassifier, "evaluate": lambda *_: {"f2": 0.5}}, "'evaluate' returns no accuracy"),
+        ({"evaluate": len}, "'evaluate' has no effect"),
         ({"model": SGDRegressor}, "not for the task classification"),
         ({"model": SGDClassifier, "lr": 0.1}, "'lr' has no effect"),
         ({"algorithm": "scafold"}, "did you mean 'scaffold'"),
@@ -259,3 +272,82 @@ def test_a_model_without_its_package_names_the_extra(monkeypatch: pytest.MonkeyP
     Path("needs_torch.py").write_text("import torch\n")
     with pytest.raises(ConfigError, match=r"torch is not installed: pip install 'roleml\[torch\]'"):
         federated.train("needs_torch.CNN", [(X, X[:, 0] > 0)] * 2)
+
+
+def test_the_scalers_of_a_pipeline_are_those_of_all_training_rows() -> None:
+    x = X * [1, 10, 100, 0] + 50
+    steps = StandardScaler(), PolynomialFeatures(2), StandardScaler()
+    given = make_pipeline(*steps, LogisticRegression())
+    trained = train(given, (x, Y), alpha=1)
+    assert not hasattr(given[0], "mean_")
+    central = given[:-1].fit(trained.data.arrays("train")[0].astype(float))
+    np.testing.assert_allclose(trained.model[:-1].transform(x), central.transform(x), atol=1e-6)
+    assert trained.model.score(*trained.data.arrays("test")) == trained.result["test_accuracy"] > 0.8
+
+
+def test_a_pipeline_gets_the_numbers_of_a_table_as_they_are() -> None:
+    x = X * 10 + 50
+    rows = [{**dict(zip("abcd", row.tolist(), strict=True)), "label": y} for row, y in zip(x, Y, strict=True)]
+    trained = train(make_pipeline(StandardScaler(), LogisticRegression()), rows)
+    assert trained.model[0].mean_ == pytest.approx([50] * 4, abs=2)
+    assert trained.model.predict(x).tolist() == trained.predict(rows)
+    with pytest.raises(ConfigError, match="add 'normalize: false'"):
+        train(lambda: make_pipeline(StandardScaler(), LogisticRegression()), rows)
+
+
+def test_random_features_are_the_same_at_all_clients_and_in_the_result() -> None:
+    trained = train(make_pipeline(RBFSampler(gamma=0.1), LogisticRegression(C=100)), seed=3)
+    assert trained.model.score(*trained.data.arrays("test")) == trained.result["test_accuracy"] > 0.8
+
+
+def test_the_steps_of_a_fitted_pipeline_stay_as_they_are() -> None:
+    given = make_pipeline(PCA(3), LogisticRegression()).fit(X[:30], Y[:30])
+    trained = train(given)
+    assert (trained.model[0].components_ == given[0].components_).all()
+    assert (trained.model[1].coef_ != given[1].coef_).all()
+
+
+def test_a_function_of_ones_own_tests_an_estimator() -> None:
+    def evaluate(model: Any, batches: Any) -> dict[str, float]:
+        return {"error": np.concatenate([model.predict(x) != y for x, y in batches]).mean()}
+
+    data = X, np.array(["c", "a", "b"])[Y]
+    own, usual = (
+        train(LogisticRegression, data, evaluate=evaluate, metric="error"),
+        train(LogisticRegression, data),
+    )
+    assert own.result["test_error"] == pytest.approx(1 - usual.result["test_accuracy"])
+
+
+@pytest.mark.parametrize(
+    ("files", "names"),
+    [
+        (["south.csv", "north.csv"], ["south", "north"]),
+        (["b/rows.csv", "a/rows.csv"], ["b", "a"]),
+        (["a/x.csv", "a/y.csv", "b/x.csv"], ["a/x", "a/y", "b/x"]),
+        (["a.csv", "a.csv"], ["0", "1"]),
+    ],
+)
+def test_files_name_their_clients_in_the_order_of_the_list(files: list[str], names: list[str]) -> None:
+    for file in map(Path, files):
+        file.parent.mkdir(exist_ok=True)
+        file.write_text("x,label\n" + f"{files.index(str(file))},a\n1.5,b\n" * 10)
+    data = read(files, test=0, validation=0)
+    assert data.clients == names
+    assert data.columns("train", 0)["x"].min() == 0
+
+
+def test_a_warning_about_the_data_is_printed_once(capsys: Any) -> None:
+    Path("t.csv").write_text("x,who,label\n" + "1,p,a\n2,p,b\n1,q,a\n2,q,b\n" * 10 + "1,,a\n")
+    assert main(["train", "t.csv", "--by", "who", "--model", "mlp", "--rounds", "1", "-o", "run"]) == 0
+    assert "".join(capsys.readouterr()).count("left out") == 1
+    assert "left out" in Path("run/outcome.json").read_text()
+
+
+def test_an_error_of_all_clients_is_not_printed_for_each(capsys: Any) -> None:
+    Path("mine.py").write_text("def fit(model, batches):\n    raise RuntimeError('no' + ' luck')\n")
+    line = "train digits --model sklearn.linear_model.SGDClassifier --fit mine.fit --clients 6"
+    assert main(line.split()) == 1
+    log, error = capsys.readouterr()
+    assert (log.count("no luck"), log.count("continues without")) == (1, 2)
+    assert "6 of 6 clients failed" in error

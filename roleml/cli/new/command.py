@@ -12,7 +12,7 @@ from roleml.cli.new.project import KINDS, create
 __all__ = ["register", "run"]
 
 DESCRIPTION = """\
-Create a small application in a new folder: roles, a configuration, a test and a README. It runs as it is, and
+Create a small application in a new folder: code, a configuration, a test and a README. It runs as it is, and
 nothing is downloaded."""
 
 EXIT_CODES = "exit codes: 0 success; 2 the folder exists already, or the name is not valid"

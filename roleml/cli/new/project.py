@@ -15,8 +15,9 @@ __all__ = ["KINDS", "create", "module_name"]
 
 #: the templates, with their descriptions
 KINDS = {
-    "fl": "federated averaging with roles of your own: a server and five clients",
+    "fl": "a model of scikit-learn, trained by five clients and a server",
     "torch": "a network in PyTorch, trained on images by ten clients and a server",
+    "roles": "federated averaging with roles of your own: a server and five clients",
     "gossip": "gossip learning: six peers without a server",
     "blank": "two actors; one calls the other",
 }

@@ -5,7 +5,6 @@ from __future__ import annotations
 import copy
 import logging
 import os
-from collections.abc import Callable, Iterator
 from dataclasses import fields, replace
 from pathlib import Path
 from typing import Any
@@ -19,10 +18,10 @@ from roleml.library.data.loading import Batches, Finish, Share
 from roleml.library.data.opening import open_source
 from roleml.library.data.options import BatchOptions, DataOptions, ReadOptions
 from roleml.library.data.parts import Parts
+from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Schema, moments
 from roleml.library.data.sources import LEFT_OUT, Array, Source, blocks, some
-from roleml.library.data.tables.formats import FORMATS, as_rows
-from roleml.library.data.tables.inputs import Encoder, inputs_of
+from roleml.library.data.tables.inputs import inputs_of
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
 from roleml.shared.named import Named, with_objects
@@ -44,11 +43,13 @@ class Data:
         self.warnings = [*source.warnings, *targets.warnings]
         given = np.where(targets.usable, source.parts, LEFT_OUT)
         classes = targets.task == "classification"
-        self.parts = Parts(targets.strata, options, classes=classes, given=given, owners=source.owners)
+        self.parts = Parts(
+            targets.strata, options, classes=classes, given=given, owners=source.owners, order=source.clients
+        )
         #: the names of the clients; empty if the samples are not divided
         self.clients = self.parts.clients
         self.schema = Schema.of(options.schema) if options.schema else self._measure()
-        self._take = self._encoder(source)
+        self._take = self.preparation.encoder(source)
         self.warnings += getattr(self._take, "warnings", [])
         shape = Finish(self.schema, "test", options)(self._take(self.indices("all")[:1])).shape[1:]
         if self.schema.shape not in ((), shape):
@@ -107,30 +108,14 @@ class Data:
         indices = self.indices(part, client)
         return {name: self._rows().table.values(name, indices) for name in self.kinds}
 
+    @property
+    def preparation(self) -> Preparation:
+        """The way from new samples to the model's inputs."""
+        return Preparation(self.schema, self.options, bool(self.source.files))
+
     def encode(self, samples: Any) -> Array:
         """Return new rows, images or arrays as the model gets them. They need no labels."""
-        schema = self.schema.to_dict()
-        options = replace(
-            self.options, schema=schema, target=False, by=None, test=0, validation=0, types=None
-        )
-        finish = Finish(self.schema, "test", options)
-        samples = list(samples) if isinstance(samples, Iterator) else samples
-        if self.source.files:
-            from roleml.library.data.pixels import new_images  # needs Pillow
-
-            if (pixels := new_images(samples, options, (*FORMATS, ".gz", ".npz"))) is not None:
-                return finish(pixels)
-        source = open_source(as_rows(samples) if self.source.noun == "rows" else samples, options)
-        take = self._encoder(source)
-        for warning in getattr(take, "warnings", []):
-            warn_once(logger, warning)
-        x = take(np.arange(len(source.parts)))
-        if self.source.files and (x.ndim != 4 or x.shape[1] != (1 if options.grey else 3)):
-            raise ValueError(
-                f"the array has the shape {x.shape}, which is not (images, channels, height, width); pass "
-                "files or images of Pillow, which are scaled as in training"
-            )
-        return finish(x)
+        return self.preparation.encode(samples)
 
     def describe(self) -> list[tuple[str, str]]:
         """Return labelled lines that say what was understood, guessed and left out."""
@@ -167,11 +152,6 @@ class Data:
             _, mean, std = moments(np.moveaxis(x, 1, -1).reshape(-1, x.shape[1]) for x in samples)
             schema = replace(schema, mean=mean, std=std)
         return schema
-
-    def _encoder(self, source: Source) -> Callable[[Array], Array]:
-        if isinstance(source, TableSource) and source.noun == "rows":
-            return Encoder(source.table, self.schema.inputs, normalize=self.options.normalize is not False)
-        return source.take
 
     def _why_unfit(self) -> str | None:
         """Return why a model cannot get the rows of a table, although its columns can be read."""

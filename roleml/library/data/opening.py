@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -53,6 +53,8 @@ def open_source(source: Any, options: DataOptions) -> Source:
         readers["image folders"] = read_folders
     found = readers[kinds.pop()](pieces, options)
     found.warnings += [each for each in warnings if each != _UNUSED_IMAGES or not found.files]
+    if isinstance(source, list | tuple) and not options.by:
+        found.clients = list(dict.fromkeys(each.client for each in pieces if each.client))
     return found
 
 
@@ -94,12 +96,26 @@ def _pieces(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
     elif client is not None and part is None and _are_parts(content):
         inner = [Piece(each, client, own) for own, each in zip(_IN_TUPLE[len(content)], content, strict=True)]
     elif isinstance(content, list | tuple) and content and _is_source(content[0], among_clients=True):
-        inner = [Piece(each, client or str(number), part) for number, each in enumerate(content)]
+        inner = [
+            Piece(each, client or name, part) for name, each in zip(_names(content), content, strict=True)
+        ]
     else:
         yield Piece(list(content), client, part) if isinstance(content, tuple) else piece
         return
     for each in inner:
         yield from _pieces(each, options, warnings)
+
+
+def _names(sources: Sequence[Any]) -> list[str]:
+    """Return the names of clients: those of their files, or of the folders above them, or else numbers."""
+    if all(isinstance(each, str | os.PathLike) and os.path.exists(each) for each in sources):
+        paths = [Path(os.path.abspath(each)) for each in sources]
+        stems = [each.name if each.is_dir() else Path(each.name.removesuffix(".gz")).stem for each in paths]
+        folders = [each.parent.name for each in paths]
+        for names in (stems, folders, list(map("/".join, zip(folders, stems, strict=True)))):
+            if len(set(names)) == len(names) and all(names):
+                return list(map(name_of, names))
+    return list(map(str, range(len(sources))))
 
 
 def _check_function(function: Any, part: str | None) -> None:

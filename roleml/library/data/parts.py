@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sized
+from collections.abc import Sequence, Sized
 
 import numpy as np
 
@@ -37,6 +37,7 @@ class Parts:
         classes: bool,
         given: Array | None = None,
         owners: Array | None = None,
+        order: Sequence[str] = (),
     ) -> None:
         """
         Args:
@@ -44,6 +45,7 @@ class Parts:
             classes: True if these are classes, which then have the same proportions in all parts.
             given: the parts that the data define, as in `Source.parts`.
             owners: the name of each sample's client, or None.
+            order: the names of the first clients. The others are sorted.
         """
         self._strata, self._options, self._classes = strata, options, classes
         parts = np.zeros(len(strata), np.int8) if given is None else given.copy()
@@ -54,6 +56,8 @@ class Parts:
             else in_natural_order(set(owners[parts >= 0]) - {None})
         )
         #: True if the data say whose each sample is
+        places = {name: at for at, name in enumerate(order)}
+        names.sort(key=lambda name: places.get(name, len(places)))
         self.natural = bool(names) and options.ways in ([], ["by"])
         if options.ways and not self.natural and not count:
             raise ValueError(f"{options.ways[0]!r} divides the samples among clients; add 'clients'")

@@ -72,6 +72,8 @@ class Source:
     files: list[Path] = field(default_factory=list)
     #: the size of the batches, if the samples for training came in a loader
     batch_size: int | None = field(default=None, init=False)
+    #: the names of the clients, if a list defines their order
+    clients: list[str] = field(default_factory=list, init=False)
     #: guesses that a user should check
     notes: list[str] = field(default_factory=list)
     #: samples that are left out, and other things that a user must know

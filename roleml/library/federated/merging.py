@@ -9,7 +9,7 @@ from typing import Any
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
-from roleml.core.role.exceptions import RoleInteractionError
+from roleml.core.role.exceptions import HandlerError, RoleInteractionError
 from roleml.library.federated.algorithm import Algorithm
 from roleml.library.federated.answers import Answer
 from roleml.library.federated.evaluation import as_number, failed_loss, sample_count
@@ -105,8 +105,17 @@ class Merging:
         return True
 
     def _fail(self, client: RoleInstanceID, reason: str | Exception, this: Round) -> None:
-        this.failed[client] = str(reason)  # the log gets an error itself, and adds its frames
-        self._role.logger.warning("round %d continues without %s: %s", this.number, client, reason)
+        """Log a failure. Of the clients that raise the same error in a round, two get a warning."""
+        log, cause = self._role.logger, str(reason).replace(str(client), "")
+        before = this.causes[cause] if isinstance(reason, HandlerError) else 0
+        this.failed[client], this.causes[cause] = str(reason), before + 1
+        if before == 1:
+            text = "round %d continues without %s, and without any other client that has the same error"
+            log.warning(text, this.number, client)
+        # the log gets an error itself, and adds its frames
+        (log.info if before else log.warning)(
+            "round %d continues without %s: %s", this.number, client, reason
+        )
 
     def _is_own(self, answer: Mapping[str, Any]) -> bool:
         """Tell whether an answer is not a model, but something that a merger of one's own understands."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -77,6 +78,8 @@ class Round:
     forms: dict[str, Any] | None = None
     #: clients whose training failed or whose answer cannot be merged, with the reason
     failed: dict[RoleInstanceID, str] = field(default_factory=dict)
+    #: the number of these clients for each reason, without their names
+    causes: Counter[str] = field(default_factory=Counter)
     #: the first of these errors, with the client's traceback
     first_error: Exception | None = None
 

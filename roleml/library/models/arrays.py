@@ -8,7 +8,17 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-__all__ = ["as_array", "as_labels", "as_like", "is_float", "is_numeric", "is_tensor", "leaves", "named"]
+__all__ = [
+    "as_array",
+    "as_labels",
+    "as_like",
+    "as_metrics",
+    "is_float",
+    "is_numeric",
+    "is_tensor",
+    "leaves",
+    "named",
+]
 
 
 def named(params: Any) -> Mapping[str, Any]:
@@ -69,3 +79,19 @@ def as_labels(classes: Sequence[str]) -> Any:
         return np.array(classes) == "true"
     whole = all(each.removeprefix("-").isdecimal() and str(int(each)) == each for each in classes)
     return np.array([int(each) for each in classes] if whole else classes)
+
+
+def as_metrics(result: Any, task: str) -> dict[str, float]:
+    """Return the metrics of a user's test function, which returns them by name, or `(loss, accuracy)`.
+
+    Raises:
+        TypeError: the meaning of the result is not evident.
+    """
+    if isinstance(result, tuple) and len(result) == 2:
+        if isinstance(result[1], Mapping):
+            result = {"loss": result[0], **result[1]}
+        elif task != "regression":
+            result = {"loss": result[0], "accuracy": result[1]}
+    if not isinstance(result, Mapping) or not all(is_numeric(each) for each in result.values()):
+        raise TypeError(f"'evaluate' returns {result!r:.80}; return numbers by name, as in {{'loss': 0.3}}")
+    return {name: float(as_array(value).item()) for name, value in result.items()}

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import numpy as np
 from sklearn.base import BaseEstimator, clone, is_classifier
+from sklearn.pipeline import Pipeline
 from sklearn.utils.class_weight import compute_sample_weight
 
 from roleml.core.role.helpers import check_cancelled
-from roleml.library.models.arrays import as_labels
+from roleml.library.models.arrays import as_labels, as_metrics
+from roleml.library.models.pipelines import Steps
 from roleml.shared.importing import as_definition
+from roleml.shared.named import with_objects
 
 __all__ = ["EstimatorModel", "load_weights", "weights_of"]
 
@@ -61,6 +64,8 @@ class EstimatorModel:
         fit: Any = None,
         seed: int = 0,
         classes: Sequence[str] | None = None,
+        evaluate: Any = None,
+        standard: Sequence[Sequence[Sequence[float]]] = (),
     ) -> None:
         """
         Args:
@@ -72,13 +77,21 @@ class EstimatorModel:
             fit: a function that gets the estimator and the batches, and trains for one epoch.
             seed: the estimator's `random_state`, unless it has one.
             classes: the names of the classes, which the estimator gets instead of their numbers.
+            evaluate: a function that gets the estimator and the batches, and tests; see `as_metrics`.
+            standard: the means and deviations for each step of a pipeline that needs them; see `Steps`.
 
         Raises:
             TypeError: the estimator cannot go on training, or is for another task.
         """
         given = as_definition(estimator)
-        given = given if isinstance(given, BaseEstimator) else given(**(arguments or {}))
+        given = given if isinstance(given, BaseEstimator) else given(**with_objects(dict(arguments or {})))
+        self._steps: Steps | None = None
+        if isinstance(given, Pipeline):
+            scales = iter(standard)
+            self._steps = Steps(given, features, seed, lambda _: _next_scale(scales))
+            given, features = self._steps.last, self._steps.features
         self._task, self._outputs, self._fit = task, outputs, as_definition(fit)
+        self._evaluate = as_definition(evaluate)
         self._labels = np.arange(outputs) if classes is None else as_labels(classes)
         self._blank = self._fitted(clone(given), features, seed)
         standardises = hasattr(self._blank, "coefs_") and getattr(given, "loss", "") != "poisson"
@@ -91,8 +104,6 @@ class EstimatorModel:
     def _fitted(self, estimator: Any, features: int, seed: int) -> Any:
         """Fit an estimator to zeros, since scikit-learn makes the weights with the first data."""
         options, name = estimator.get_params(), type(estimator).__name__
-        if "steps" in options:
-            raise TypeError(f"{name} cannot be averaged; pass its last step, with 'normalize: true'")
         if "warm_start" not in options:
             raise TypeError(f"{name} cannot go on training from a mean of weights; {_SUITABLE}")
         if is_classifier(estimator) == (self._task == "regression"):
@@ -134,10 +145,10 @@ class EstimatorModel:
         if self._task == "classification":
             data = ((x, self._labels[y]) for x, y in data)
         if self._fit is not None:
-            result = self._fit(self.estimator, [(_flat(x), y) for x, y in data])
+            result = self._fit(self.estimator, [(self._inputs(x), y) for x, y in data])
             return dict(result) if isinstance(result, Mapping) else {}
         scaled = self._task == "regression"
-        batches = ((_flat(x), (y - self._mean) / self._deviation if scaled else y) for x, y in data)
+        batches = ((self._inputs(x), (y - self._mean) / self._deviation if scaled else y) for x, y in data)
         if hasattr(self.estimator, "partial_fit"):
             for x, y in batches:
                 check_cancelled()
@@ -157,6 +168,10 @@ class EstimatorModel:
 
     def test(self, data: Iterable[tuple[Any, Any]]) -> dict[str, float]:
         """Return the `accuracy` of classes, and the `loss`: the cross entropy, or the mean squared error."""
+        if self._evaluate is not None:
+            named = self._task == "classification"
+            batches = [(_flat(x), self._labels[y] if named else y) for x, y in data]
+            return as_metrics(self._evaluate(self.unwrapped(), batches), self._task) if batches else {}
         found = [(self.scores(x), y) for x, y in data]
         if not found:
             return {}
@@ -172,21 +187,30 @@ class EstimatorModel:
     def scores(self, x: Any) -> Any:
         """Return the predicted numbers, or the probabilities. Without these, return a softmax of margins."""
         if self._task == "regression":
-            return self.estimator.predict(_flat(x)) * self._deviation + self._mean
+            return self.estimator.predict(self._inputs(x)) * self._deviation + self._mean
         order = np.argsort(np.argsort(self._labels))  # scikit-learn sorts the classes
         if hasattr(self.estimator, "predict_proba"):
-            return self.estimator.predict_proba(_flat(x))[:, order]
-        margins = self.estimator.decision_function(_flat(x))
+            return self.estimator.predict_proba(self._inputs(x))[:, order]
+        margins = self.estimator.decision_function(self._inputs(x))
         margins = np.column_stack([np.zeros(len(margins)), margins]) if margins.ndim == 1 else margins
         return np.exp(margins - np.logaddexp.reduce(margins, axis=1, keepdims=True))[:, order]
 
     def unwrapped(self) -> Any:
-        """Return a copy of the estimator that predicts in the real unit."""
+        """Return a copy of the estimator, or of its pipeline, that predicts in the real unit."""
         estimator = copy.deepcopy(self.estimator)
         if hasattr(estimator, "coefs_"):
             estimator.coefs_[-1] *= self._deviation
             estimator.intercepts_[-1] = estimator.intercepts_[-1] * self._deviation + self._mean
-        return estimator
+        return estimator if self._steps is None else self._steps.around(estimator)
+
+    def _inputs(self, x: Any) -> Any:
+        return _flat(x) if self._steps is None else self._steps(x)
+
+
+def _next_scale(scales: Iterator[Any]) -> Any:
+    for scale in scales:
+        return scale
+    raise ValueError("the pipeline has more scalers and imputers than there are scales in 'standard'")
 
 
 def _flat(x: Any) -> Any:

@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.models.arrays import as_array, as_like, named
+from roleml.library.models.arrays import as_array, as_like, is_numeric, named
 from roleml.shared.importing import as_definition
 
 __all__ = ["load_params", "model_file", "restoring"]
@@ -23,8 +23,12 @@ def model_file(place: str | os.PathLike[str]) -> Path:
     raise FileNotFoundError(f"there is no saved model in {place}; name the folder of a run")
 
 
-def load_params(model: Any, file: str | os.PathLike[str]) -> None:
-    """Load saved parameters into a model. Raises ValueError if they belong to another model."""
+def load_params(model: Any, file: str | os.PathLike[str], *, complete: bool = False) -> None:
+    """Load saved parameters into a model. With `complete`, the file must have all of its numbers.
+
+    Raises:
+        ValueError: the parameters belong to another model.
+    """
     if Path(file).suffix == ".npz":
         with np.load(file) as arrays:
             saved = dict(arrays)
@@ -34,6 +38,8 @@ def load_params(model: Any, file: str | os.PathLike[str]) -> None:
         saved = load_file(file)
     params = model.get_params()
     own = named(params) if isinstance(params, Mapping | list | tuple) else {"params": params}
+    if complete and (lacking := [name for name in own if name not in saved and is_numeric(own[name])]):
+        raise ValueError(f"{file} is of another model: it has no {lacking[0]!r}")
     for name, value in saved.items() if own else ():
         if name not in own or np.shape(own[name]) != np.shape(value):
             raise ValueError(

@@ -7,7 +7,7 @@ from typing import Any
 
 from roleml.library.conductor.helpers import match_actors, one_by_one
 
-__all__ = ["changed"]
+__all__ = ["CLIENTS", "changed", "value_at"]
 
 CLIENTS = "client.*"
 #: the keys of an element that say how its object is made
@@ -26,12 +26,14 @@ def changed(template: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str
         rest["profiles"] = [*template["profiles"], *rest["profiles"]]
     if not isinstance(roles, Mapping):  # the check of the template reports other values
         return dict(_merged(template, {key: value for key, value in rest.items() if value is not None}))
-    if _is_new(_at(roles, CLIENTS, "trainer", "impl", "dataset")):
+    if _is_new(value_at(roles, CLIENTS, "trainer", "impl", "dataset")):
         server = {"coordinator": {"impl": {"dataset": None, "dataset_validation": None}}}
         clients = {"trainer": {"impl": {"dataset_test": None, "dataset_validation": None}}}
         template = _merged(template, {"roles": {"server": server, CLIENTS: clients}})
     names = [each["name"] for each in one_by_one(template["profiles"][:1])]
-    some = {key: each for key, each in roles.items() if key != CLIENTS and _at(each, "trainer") is not None}
+    some = {
+        key: each for key, each in roles.items() if key != CLIENTS and value_at(each, "trainer") is not None
+    }
     some = {key: each for key, each in some.items() if match_actors(names, key)}
     rest["roles"] = {key: each for key, each in roles.items() if key not in some}
     result = dict(_merged(template, rest))
@@ -74,7 +76,8 @@ def _is_new(element: Any) -> bool:
     return isinstance(element, str) or (isinstance(element, Mapping) and not _MAKERS.isdisjoint(element))
 
 
-def _at(value: Any, *keys: str) -> Any:
+def value_at(value: Any, *keys: str) -> Any:
+    """Return the value in nested mappings, or None if a key is missing."""
     for key in keys:
         value = value.get(key) if isinstance(value, Mapping) else None
     return value

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import inspect
 import math
-import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
+import numpy as np
+
 from roleml.core.actor import rng_state
+from roleml.library.data.data import Data
+from roleml.library.data.schema import moments
+from roleml.library.data.sources import blocks
 from roleml.library.models.bases import TrainableModel
 from roleml.library.short_form.plan import Plan
 from roleml.names import SHORT_NAMES
 from roleml.shared.importing import as_definition
-from roleml.shared.named import Named
+from roleml.shared.named import Named, with_objects
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["made", "model_of"]
@@ -22,7 +26,7 @@ __all__ = ["made", "model_of"]
 Config = dict[str, Any]
 
 #: options that are passed to a torch model under their own names
-_OF_TORCH = ("loss", "optimizer", "lr", "fit", "device")
+_OF_TORCH = ("loss", "optimizer", "lr", "fit", "evaluate", "device")
 #: losses of differences, which work on standardised numbers too
 _OF_DIFFERENCES = (None, "mse", "mae", "huber")
 #: the usual names of parameters that get the sizes of the data
@@ -41,7 +45,7 @@ def model_of(plan: Plan) -> Config:
         if name.endswith(".py"):
             raise ValueError(f"'model' is the file {name}; name a class in it, or pass it as 'script'")
         # older names at Hugging Face, such as gpt2, have no owner
-        if "/" in name or os.path.isdir(plan.located(name)) or (_has_texts(plan) and "." not in name):
+        if plan.names_pretrained or (_has_texts(plan) and "." not in name):
             return _pretrained(plan, name=plan.located(name))
         if "." not in name:
             raise ValueError(
@@ -58,7 +62,7 @@ def model_of(plan: Plan) -> Config:
     arguments: Config = {}
     if callable(given) and not _is(given, "torch.nn", "Module"):
         arguments = _arguments(plan, given)
-        example = made({"class": given, "constructor_args": arguments})
+        example = made({"class": given, "constructor_args": with_objects(arguments)})
     else:
         plan.refuse({"model_args"}, "on a model that is already made")
         example = given
@@ -66,7 +70,7 @@ def model_of(plan: Plan) -> Config:
     if _is(example, "torch.nn", "Module"):
         return _module(plan, example, more)
     if _is(example, "sklearn.base", "BaseEstimator"):
-        return _estimator(plan, more)
+        return _estimator(plan, example, more)
     raise TypeError(
         f"'model' is a {type(example).__qualname__}; use a torch module, an estimator, or a class "
         "with train, test, get_params and set_params"
@@ -89,22 +93,56 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
     return {"class": "torch-module", "constructor_args": arguments | _scale(plan) | _passed(plan)}
 
 
-def _estimator(plan: Plan, more: Config) -> Config:
-    plan.refuse(set(_OF_TORCH) - {"fit"}, "on an estimator, which has its own arguments")
+def _estimator(plan: Plan, example: Any, more: Config) -> Config:
+    plan.refuse(set(_OF_TORCH) - {"fit", "evaluate"}, "on an estimator, which has its own arguments")
     _refuse_texts(plan)
     arguments = {"estimator": plan.options.model, **more, "features": math.prod(plan.schema.shape)}
     if plan.schema.task == "classification":
         arguments["classes"] = list(plan.schema.classes)
+    if _is(example, "sklearn.pipeline", "Pipeline"):
+        arguments |= _of_pipeline(plan, example)
     return {"class": "estimator", "constructor_args": arguments | _task(plan) | _scale(plan) | _passed(plan)}
 
 
-def _pretrained(plan: Plan, **source: Any) -> Config:
-    if not _has_texts(plan):
+def _of_pipeline(plan: Plan, pipeline: Any) -> Config:
+    """Measure the scales of a pipeline's steps, as those of a table are: on the training part of all."""
+    from roleml.library.models.pipelines import Steps  # needs scikit-learn
+
+    scales, data = [], plan.data
+
+    def measure(before: Callable[[Any], Any]) -> Any:
+        if data is None:
+            raise ValueError(
+                "'model' has a step that needs the means of all devices; remove it, and add 'normalize: true'"
+            )
+        share = data.share("train")
+        inputs = (share.finish(share.read(each)[0]) for each in blocks(np.arange(len(share))))
+        scales.append(list(moments(map(before, inputs))[1:]))
+        return scales[-1]
+
+    if (
+        plan.schema.inputs
+        and "normalize" not in plan.reading
+        and not isinstance(with_objects(plan.options.data), Data)
+    ):
         raise ValueError(
-            f"'model' is {plan.options.model}, and a pretrained model by name needs texts; name their column "
-            "as 'text'. For images, load the model yourself, and pass the object"
+            "'model' makes a pipeline; add 'normalize: false', so that its steps get the numbers of the table"
         )
-    plan.refuse({"loss", "fit"}, "on a pretrained model for texts")
+    seed = max(plan.options.seed, 0)
+    Steps(pipeline, math.prod(plan.schema.shape), seed, measure)
+    return {"standard": scales, "seed": seed}
+
+
+def _pretrained(plan: Plan, **source: Any) -> Config:
+    if len(plan.schema.shape) == 3:
+        plan.refuse({"normalize"}, "on a pretrained model, which scales images as in its own training")
+        source["images"] = True
+    elif not _has_texts(plan):
+        raise ValueError(
+            f"'model' is {plan.options.model}, and a pretrained model needs images or texts; name their "
+            "column as 'files' or 'text'"
+        )
+    plan.refuse({"loss", "fit", "evaluate"}, "on a pretrained model with adapters")
     arguments = {**source, **_task(plan), **_passed(plan), **(plan.options.model_args or {})}
     return {"class": "pretrained", "constructor_args": arguments}
 

@@ -56,6 +56,9 @@ class Training(DataOptions):
     fit: Annotated[Any, "your function for one epoch: fit(model, batches), or with a third 'optimizer'"] = (
         None
     )
+    evaluate: Annotated[
+        Any, "your function for a test: evaluate(model, batches) returns metrics by name, or (loss, accuracy)"
+    ] = None
     script: Annotated[str | None, "a Python file with a loop over federated.rounds; each client runs it"] = (
         None
     )

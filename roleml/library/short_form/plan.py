@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Mapping
 from functools import cached_property
 from pathlib import Path
@@ -13,12 +14,15 @@ from roleml.library.data.data import Data, read
 from roleml.library.data.options import DIVISION
 from roleml.library.data.schema import Schema
 from roleml.library.short_form.options import DATA_KEYS, TRAINING, Training
+from roleml.names import SHORT_NAMES
 from roleml.shared.named import with_objects
 
 __all__ = ["Plan"]
 
 #: the number of clients if neither the options nor the data say it
 CLIENTS = 10
+#: the size of the images that most pretrained models have seen, in pixels
+PRETRAINED_SIZE = 224
 
 
 class Plan:
@@ -75,6 +79,8 @@ class Plan:
         }
         if self.is_study and not isinstance(with_objects(self.options.data), Data):
             found = {**found, "target": found.get("target", False), "test": 0, "validation": 0}
+        if not isinstance(with_objects(self.options.data), Data):
+            found = self._for_model() | found
         if self._schema is not None:
             return {
                 **{key: each for key, each in found.items() if key not in DIVISION},
@@ -90,7 +96,25 @@ class Plan:
         undivided = {key: each for key, each in found.items() if key not in DIVISION[1:]}
         if "clients" not in found and not self._read(undivided).clients:
             found["clients"] = CLIENTS
+        if "size" in found.keys() - self.given.keys() and self._read(found).source.noun != "images":
+            del found["size"]
         return found
+
+    def _for_model(self) -> dict[str, Any]:
+        """Return the defaults for the data that depend on the model."""
+        if self.names_pretrained and (self._schema is None or len(self.schema.shape) == 3):
+            return {"size": PRETRAINED_SIZE}
+        pipelines = sys.modules.get("sklearn.pipeline")
+        is_pipeline = pipelines and isinstance(with_objects(self.options.model), pipelines.Pipeline)
+        return {"normalize": False} if is_pipeline else {}  # its own steps scale the numbers
+
+    @property
+    def names_pretrained(self) -> bool:
+        """True if the model is `owner/name` of Hugging Face, or a folder."""
+        name = self.options.model
+        if type(name) is not str or name in (*SHORT_NAMES, "trees") or name.endswith(".py"):
+            return False
+        return "/" in name or os.path.isdir(self.located(name))
 
     @cached_property
     def data(self) -> Data | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping
 from dataclasses import fields
+from pathlib import Path
 from typing import Any
 
 from roleml.core.builders.errors import Problems
@@ -15,12 +16,13 @@ from roleml.library.short_form.plan import Plan
 from roleml.library.statistics.options import StatisticsOptions
 from roleml.library.statistics.roles import StatisticsServer
 from roleml.library.tables.table import Table
+from roleml.library.trees.forest import Forest
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.server import TreeServer
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
-__all__ = ["MODEL_FILE", "TREES", "table_roles", "uses_columns"]
+__all__ = ["MODEL_FILE", "TREES", "forest_in", "table_roles", "uses_columns"]
 
 Config = dict[str, Any]
 
@@ -28,9 +30,10 @@ MODEL_FILE = "model.json"
 TREES = Record.of(TreeOptions, "trees", "boosted trees")
 
 _OF_NETWORKS = {
-    *"epochs loss optimizer fit script script_args per_round start_from device normalize".split(),
+    *"epochs loss optimizer fit evaluate script script_args per_round start_from device normalize".split(),
     *(each.name for each in fields(BatchOptions)),
 }
+_OF_FILES = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet", "rename")
 #: parameters of XGBoost's estimators that are options of the server
 _RENAMED = {"n_estimators": "rounds", "early_stopping_rounds": "patience", "random_state": "seed"}
 #: parameters that do not change the trees; and values of others that these trees always have
@@ -47,6 +50,13 @@ def uses_columns(config: Mapping[str, Any]) -> bool:
         return model == "trees" or model.startswith("xgboost.")
     cls = model if isinstance(model, type) else type(model)
     return "xgboost" in sys.modules and issubclass(cls, sys.modules["xgboost"].XGBModel)
+
+
+def forest_in(file: Path, options: Mapping[str, Any]) -> Forest:
+    """Return saved trees, which read new rows with these options of data."""
+    forest = Forest.load(file)
+    forest.reading = {key: options[key] for key in _OF_FILES if key in options}
+    return forest
 
 
 def table_roles(plan: Plan) -> Config:

@@ -1,4 +1,4 @@
-"""A pretrained model of Hugging Face for texts, of which only adapters are trained and sent.
+"""A pretrained model of Hugging Face for texts or images, of which only adapters are trained and sent.
 
 Hu et al., "LoRA: Low-Rank Adaptation of Large Language Models", ICLR 2022 (arXiv:2106.09685).
 """
@@ -22,7 +22,7 @@ from torch.optim import Optimizer
 
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.torch.base import SimpleTorchModel
-from roleml.library.models.torch.wrapped import make_optimizer
+from roleml.library.models.torch.wrapped import implied_lr, make_optimizer
 from roleml.shared.importing import as_definition
 from roleml.shared.named import Named
 
@@ -36,6 +36,7 @@ class _Base:
     """A pretrained model, whose frozen weights all models of a process share."""
 
     module: Any
+    #: for images, their processor
     tokenizer: Any
     #: the layers that the files lack, such as a last one for new classes
     new: Sequence[str] = ()
@@ -48,7 +49,7 @@ _loading = threading.Lock()
 
 
 class PretrainedModel(SimpleTorchModel):
-    """A model that classifies or continues texts. Batches are `(texts, labels)`."""
+    """A model that classifies or continues texts, or classifies images. Batches are `(samples, labels)`."""
 
     def build_model(  # type: ignore[override]  # the options of this model
         self,
@@ -63,6 +64,7 @@ class PretrainedModel(SimpleTorchModel):
         optimizer: Any = "adamw",
         optimizer_args: Mapping[str, Any] | None = None,
         lr: float | None = None,
+        images: bool = False,
     ) -> tuple[nn.Module, Optimizer, nn.Module]:
         """
         Args:
@@ -75,18 +77,21 @@ class PretrainedModel(SimpleTorchModel):
             max_tokens: longer texts are cut off.
             dtype: the type of the frozen weights, such as `bfloat16`.
             optimizer: see `make_optimizer`.
+            images: the samples are images `(channels, height, width)` from 0 to 1.
         """
-        self.skip_frozen, self._task = True, task
+        self.skip_frozen, self._task, self._images = True, task, images
         key = (name, module.token if isinstance(module, Named) else module, task, outputs, dtype, self.device)
+        load = _load_for_images if images else _load
         with _loading, torch.random.fork_rng(devices=[]), _quiet():
             torch.default_generator.manual_seed(0)  # the same for the first model as for later ones
-            self._base = _bases[key] = _bases.get(key) or _load(name, module, task, outputs, dtype)
-        self._max_tokens = min(max_tokens, self._base.tokenizer.model_max_length)
+            self._base = _bases[key] = _bases.get(key) or load(name, module, task, outputs, dtype)
+        self._max_tokens = 0 if images else min(max_tokens, self._base.tokenizer.model_max_length)
         frozen = {id(each): each for each in self._base.module.parameters() if not each.requires_grad}
         made = copy.deepcopy(self._base.module, frozen)
         if not hasattr(made, "peft_config"):
+            layers = layers or (_layers_for_images(made) if images else None)
             adapters = peft.LoraConfig(
-                task_type="CAUSAL_LM" if task == "text" else "SEQ_CLS",
+                task_type=None if images else "CAUSAL_LM" if task == "text" else "SEQ_CLS",
                 r=rank,
                 lora_alpha=2 * rank,
                 target_modules=layers if isinstance(layers, str | None) else list(layers),
@@ -104,6 +109,11 @@ class PretrainedModel(SimpleTorchModel):
             make_optimizer(made, optimizer, optimizer_args, lr),
             LOSSES.get(task, nn.CrossEntropyLoss)(),
         )
+
+    @staticmethod
+    def implied_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the learning rate that these arguments stand for: see `roleml.runs.defaults`."""
+        return implied_lr(arguments)
 
     def train(self, data: Iterable[Any], **options: Any) -> dict[str, float]:
         """Make one step for each batch. Return the mean `loss` of all labels, or of all tokens."""
@@ -137,10 +147,10 @@ class PretrainedModel(SimpleTorchModel):
             return {"loss": loss, "perplexity": math.inf if loss > 700 else math.exp(loss)}
         return {**({"accuracy": correct / count} if self._task == "classification" else {}), "loss": loss}
 
-    def scores(self, texts: Iterable[str]) -> Any:
+    def scores(self, samples: Any) -> Any:
         """Return the probabilities of the classes, or the predicted numbers."""
         with torch.no_grad():
-            outputs = self.module.eval()(**self._tokens(texts)).logits.float().cpu()
+            outputs = self.module.eval()(**self._inputs(samples)).logits.float().cpu()
         if self._task == "regression":
             return outputs.numpy()
         return (outputs.sigmoid() if self._task == "multilabel" else outputs.softmax(dim=1)).numpy()
@@ -156,6 +166,31 @@ class PretrainedModel(SimpleTorchModel):
         # an idle model must not free the shared weights
         return self._params_of(self._module, keep_vars=True)
 
+    def _inputs(self, samples: Any) -> Any:
+        return {"pixel_values": self._pixels(samples)} if self._images else self._tokens(samples)
+
+    def _pixels(self, images: Any) -> torch.Tensor:
+        """Return images with the size, channels and scale that the model has learnt from."""
+        processor, model = self._base.tokenizer, self._base.module
+        pixels = torch.as_tensor(images, device=self.device).float()
+        if pixels.shape[1] not in (1, channels := getattr(model.config, "num_channels", 3)):
+            raise ValueError(
+                f"the images have the shape {tuple(pixels.shape[1:])}, and the model needs "
+                f"({channels}, height, width)"
+            )
+        if pixels.max() > 2 or pixels.min() < -0.5:
+            raise ValueError("a pretrained model needs images from 0 to 1, and scales them itself")
+        sizes = dict(getattr(processor, "crop_size", None) or processor.size)
+        side = sizes.get("height") or sizes.get("shortest_edge")
+        if side and pixels.shape[2:] != (size := (side, sizes.get("width") or side)):
+            pixels = nn.functional.interpolate(pixels, size, mode="bilinear", antialias=True)
+        pixels = pixels.expand(-1, channels, -1, -1)
+        if getattr(processor, "do_normalize", False):
+            scales = (processor.image_mean, processor.image_std)
+            mean, deviation = (pixels.new_tensor(each).reshape(-1, 1, 1) for each in scales)
+            pixels = (pixels - mean) / deviation
+        return pixels.to(model.dtype)
+
     def _tokens(self, texts: Iterable[str]) -> Any:
         tokenizer = self._base.tokenizer
         end = (tokenizer.eos_token or "") if self._task == "text" else ""  # teaches the model to stop
@@ -170,9 +205,9 @@ class PretrainedModel(SimpleTorchModel):
 
     def _outputs(self, data: Iterable[Any]) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         """Yield the outputs and labels of each batch. The labels of a language model are the next tokens."""
-        for texts, y in data:
+        for samples, y in data:
             check_cancelled()
-            tokens = self._tokens(texts)
+            tokens = self._inputs(samples)
             outputs, labels = self.module(**tokens).logits.float(), torch.as_tensor(y, device=self.device)
             if self._task == "text":
                 real = tokens["attention_mask"][:, 1:].bool()
@@ -215,6 +250,34 @@ def _load(name: str | None, given: Any, task: str, outputs: int, dtype: str) -> 
         module.requires_grad_(False)
     # peft trains the whole `classifier` anyway
     return _Base(module, tokenizer, [layer for layer in new if not layer.startswith("classifier.")])
+
+
+def _load_for_images(name: str | None, _: Any, task: str, outputs: int, dtype: str) -> _Base:
+    cls: Any = transformers.AutoModelForImageClassification
+    processors: Any = transformers.AutoImageProcessor
+    try:
+        module, found = cls.from_pretrained(
+            name, dtype=dtype, output_loading_info=True, num_labels=outputs, ignore_mismatched_sizes=True
+        )
+        processor = processors.from_pretrained(name)
+    except OSError as error:
+        raise ValueError(f"cannot load {name!r} from a folder or from Hugging Face: {error}") from error
+    except ValueError as error:
+        raise ValueError(f"{name} cannot classify images: {str(error).splitlines()[0]}") from error
+    module.requires_grad_(False)
+    new = {key.rpartition(".")[0] for key in found["missing_keys"]}
+    new |= {key[0].rpartition(".")[0] for key in found["mismatched_keys"]}
+    linear = [layer for layer, each in module.named_modules() if isinstance(each, nn.Linear)]
+    return _Base(module, processor, sorted(new | set(linear[-1:])))  # the last layer is always trained
+
+
+def _layers_for_images(module: nn.Module) -> list[str]:
+    """Return the linear layers but the last one, or the convolutions of a network without them."""
+    layers = dict(module.named_modules())
+    linear = [name for name, each in layers.items() if isinstance(each, nn.Linear)][:-1]
+    return linear or [
+        name for name, each in layers.items() if isinstance(each, nn.Conv2d) and each.groups == 1
+    ]
 
 
 @contextmanager

@@ -14,12 +14,21 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.role.helpers import check_cancelled
+from roleml.library.models.arrays import as_metrics
 from roleml.library.models.torch.batches import as_batch
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.shared.importing import as_definition
+from roleml.shared.named import with_objects
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["CrossEntropyOfProbabilities", "ModuleModel", "Rescaled", "TensorBatches", "make_optimizer"]
+__all__ = [
+    "CrossEntropyOfProbabilities",
+    "ModuleModel",
+    "Rescaled",
+    "TensorBatches",
+    "implied_lr",
+    "make_optimizer",
+]
 
 LOSSES: dict[str, type[nn.Module]] = {
     "cross-entropy": nn.CrossEntropyLoss,
@@ -65,6 +74,7 @@ class ModuleModel(SimpleTorchXYModel):
         optimizer_args: Mapping[str, Any] | None = None,
         lr: float | None = None,
         fit: Any = None,
+        evaluate: Any = None,
     ) -> tuple[nn.Module, Optimizer, nn.Module]:
         """
         Args:
@@ -79,12 +89,17 @@ class ModuleModel(SimpleTorchXYModel):
             optimizer: see `make_optimizer`.
             fit: a function that trains for one epoch. It gets the module and the batches, and `optimizer`
                 if it has this parameter. It may return the loss, or metrics by name.
+            evaluate: a function that tests. It gets the module and the batches; see `as_metrics`.
 
         Raises:
             TypeError, ValueError: the module does not fit the data.
         """
         given = as_definition(module)
-        made = copy.deepcopy(given) if isinstance(given, nn.Module) else given(**(arguments or {}))
+        made = (
+            copy.deepcopy(given)
+            if isinstance(given, nn.Module)
+            else given(**with_objects(dict(arguments or {})))
+        )
         if not isinstance(made, nn.Module):
             raise TypeError(f"{module} makes a {type(made).__qualname__}; a torch module is needed")
         result = _tried(made.cpu(), shape, getattr(torch, dtype))
@@ -96,6 +111,7 @@ class ModuleModel(SimpleTorchXYModel):
             made = made if isinstance(made, Rescaled) else Rescaled(made, *scale)  # an earlier result has one
             criterion = _StandardisedLoss(criterion, scale[1])
         self._fit: Callable[..., Any] | None = as_definition(fit)
+        self._evaluate: Callable[..., Any] | None = as_definition(evaluate)
         return made, make_optimizer(made, optimizer, optimizer_args, lr), criterion
 
     def train(self, data: Iterable[Any], **options: Any) -> dict[str, float]:
@@ -111,6 +127,18 @@ class ModuleModel(SimpleTorchXYModel):
             for name, value in metrics.items()
             if hasattr(value, "__float__")
         }
+
+    def test(self, data: Iterable[Any]) -> dict[str, float]:
+        if self._evaluate is None:
+            return super().test(data)
+        with torch.no_grad():
+            result = self._evaluate(self.module.eval(), TensorBatches(data, self.device))
+        return as_metrics(result, self._task)
+
+    @staticmethod
+    def implied_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the learning rate that these arguments stand for: see `roleml.runs.defaults`."""
+        return {} if arguments.get("fit") else implied_lr(arguments)
 
     def scores(self, x: Any) -> torch.Tensor:
         """Return the probabilities of the classes, or the predicted numbers, as the task needs."""
@@ -218,6 +246,18 @@ def make_optimizer(
         raise ValueError("the model has no parameters to train; unfreeze some, or add adapters")
     made: Optimizer = make(trained, **(options if lr is None else {**options, "lr": lr}))
     return made
+
+
+def implied_lr(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the `lr` that `make_optimizer` uses, if a model's arguments have none."""
+    if arguments.get("lr") is not None:
+        return {}
+    name = arguments.get("optimizer")
+    make = OPTIMIZERS.get(name.lower(), getattr(name, "value", None)) if isinstance(name, str) else name
+    lr = (arguments.get("optimizer_args") or {}).get("lr", SGD_LR if make is torch.optim.SGD else None)
+    if lr is None and callable(make):
+        lr = getattr(inspect.signature(make).parameters.get("lr"), "default", None)
+    return {"lr": lr} if isinstance(lr, int | float) else {}
 
 
 def _named(value: Any, known: Mapping[str, Any], option: str) -> Any:

@@ -1,0 +1,110 @@
+"""`roleml predict`: applies the model of a finished run to new samples."""
+
+from __future__ import annotations
+
+import argparse
+import csv
+import shlex
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from roleml.cli.flags import add_flags, given_flags
+from roleml.shared.printable import printable
+from roleml.shared.usage import CommandError
+
+if TYPE_CHECKING:
+    from roleml.library.short_form.predictor import Predictor
+
+__all__ = ["register", "run"]
+
+DESCRIPTION = """\
+Predict with the model of a finished training, as in 'roleml predict last new.csv'. New samples are prepared
+as in the training, and need no labels. The output is CSV, with a line for each row or image. No code runs
+that only the run's folder names, so a model of your own needs --model again."""
+
+EXIT_CODES = "exit codes: 0 success; 2 usage error, or the run or the samples cannot be read"
+
+#: the number of images that are in memory at once
+_IMAGES = 256
+
+
+def register(commands: Any) -> None:
+    """Add `predict` to the command line."""
+    parser = commands.add_parser(
+        "predict",
+        help="apply the model of a run to new samples",
+        usage="%(prog)s RUN DATA [options]",
+        description=DESCRIPTION,
+        epilog=EXIT_CODES,
+    )
+    add = parser.add_argument
+    add("folder", metavar="RUN", help="folder or id of a run, or 'last'")
+    add("sources", metavar="DATA", nargs="+", help="tables, image files, or folders of images")
+    add("--model", help="your own model, as in the training, such as my_app.CNN")
+    add("--proba", action="store_true", help="add a column with the probability of each class")
+    parser.set_defaults(run=run)
+    parser.later = lambda own: add_flags(
+        own.add_argument_group("options that replace those of the run"), _options()
+    )
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Print the predictions, and return the exit code."""
+    from roleml.federated.loading import load
+    from roleml.library.short_form.saved import MissingCodeError
+    from roleml.shared.named import UNSAVED
+
+    try:
+        predictor = load(arguments.folder, arguments.model, **given_flags(arguments, _options()))
+        if arguments.proba and not predictor.classes:
+            raise CommandError("--proba needs a run with classes")
+        lines = list(_lines(predictor, arguments.sources, arguments.proba))
+    except MissingCodeError as error:
+        if UNSAVED in error.name:
+            raise CommandError(f"{printable(str(error))}, to federated.load in Python") from error
+        raise CommandError(
+            f"the run needs the code {printable(error.name)}, which RoleML does not run unasked; if you "
+            f"trust it, add --{error.option.replace('_', '-')} {printable(shlex.quote(error.name))}"
+        ) from error
+    except (OSError, ValueError, TypeError, ImportError, AttributeError, RuntimeError) as error:
+        raise CommandError(str(error), of=error) from error
+    writer = csv.writer(sys.stdout, lineterminator="\n")
+    writer.writerow(["file", "row", "prediction", *(predictor.classes if arguments.proba else ())])
+    writer.writerows(lines)
+    return 0
+
+
+def _options() -> Any:
+    from roleml.library.short_form.options import TRAINING
+    from roleml.library.short_form.saved import NEW_DATA
+
+    return {name: TRAINING.fields[name] for name in (*NEW_DATA, "model_args")}
+
+
+def _lines(predictor: Predictor, sources: list[str], proba: bool) -> Iterator[list[Any]]:
+    for source in sources:
+        images = _images(Path(source)) if predictor.preparation and predictor.preparation.of_files else []
+        for samples in [images[at : at + _IMAGES] for at in range(0, len(images), _IMAGES)] or [source]:
+            scores = predictor.scores(samples)
+            for at, (found, row) in enumerate(zip(predictor.decide(scores), scores, strict=True)):
+                place = [samples[at], 1] if images else [source, at + 1]
+                shares = [f"{each:.6g}" for each in row.ravel()] if proba else []
+                yield [*place, "|".join(map(str, found)) if isinstance(found, list) else found, *shares]
+
+
+def _images(path: Path) -> list[Path]:
+    """Return the image files that a path stands for, and warn of the other files in a folder."""
+    from roleml.library.data.layout import files_in
+    from roleml.library.data.pixels import is_image  # needs Pillow
+    from roleml.library.data.sources import some
+
+    if not path.is_dir():
+        return [path] if is_image(path) else []
+    files = files_in(path)
+    if not (images := list(filter(is_image, files))):
+        raise CommandError(f"there are no images in {path}")
+    if others := [file for file in files if not is_image(file)]:
+        print(printable(f"left out, as Pillow cannot read them: {some(others, 3)}"), file=sys.stderr)
+    return images

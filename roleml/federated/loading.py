@@ -1,0 +1,73 @@
+"""`federated.load`: the model of a finished run, ready for new samples."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from roleml.library.short_form.predictor import Predictor
+from roleml.library.short_form.saved import described, predictor_of
+from roleml.runs.finding import find_folder
+from roleml.runs.folder import CONFIG, PREDICTOR
+from roleml.runs.run import Run
+from roleml.shared.importing import importing_from
+from roleml.shared.usage import CommandError, reading
+from roleml.shared.yaml_files import load_yaml
+
+__all__ = ["description_in", "load"]
+
+
+def load(
+    run: str | os.PathLike[str],
+    model: Any = None,
+    *,
+    model_args: Mapping[str, Any] | None = None,
+    **options: Any,
+) -> Predictor:
+    """Return the model of a finished run, which prepares new samples as the training did.
+
+    The training data are not needed. Nothing is unpickled, and no code runs that only the folder names.
+
+    Args:
+        run: the folder of the run, its id, or `last`.
+        model: your own model, as you passed it to `train`. It is not needed for `mlp`, trees, a single
+            estimator of scikit-learn, or a pretrained model by name.
+        model_args: those arguments of the model that are Python objects. The others are saved.
+        options: `transforms` of your own; and `delimiter`, `sheet` and the like, if new tables differ.
+
+    Raises:
+        CommandError: there is no such run, or it has no model that predicts.
+        ValueError: the run needs `model` or other code, or the model is not that of the run.
+    """
+    folder = find_folder(run)
+    if folder.is_file():  # the model
+        folder = folder.parent
+    description = description_in(folder)
+    with importing_from([Path.cwd()] if isinstance(model, str) or "transforms" in options else []):
+        return predictor_of(folder, description, model, model_args, **options)
+
+
+def description_in(folder: Path) -> dict[str, Any]:
+    """Return the description of a run's model and data. Raises CommandError if there is none."""
+    if (file := folder / PREDICTOR).exists():
+        try:
+            description = dict(json.loads(file.read_bytes()))
+        except (TypeError, ValueError) as error:
+            raise CommandError(f"{file} cannot be read: {error}") from error
+        if not description.keys() >= {"model", "options"}:
+            raise CommandError(f"{file} cannot be read: it does not describe a model")
+        return description
+    if (state := Run.read(folder).state) != "complete":
+        raise CommandError(f"the run in {folder} is not complete, but {state}")
+    found = None
+    if (folder / CONFIG).exists():  # a run of standing devices has its schema there
+        with reading(folder / CONFIG):
+            found = described(load_yaml(folder / CONFIG), read=False)
+    if found is None:
+        raise CommandError(
+            f"the run in {folder} has no {PREDICTOR}; only a training with 'model' and 'data' can predict"
+        )
+    return found

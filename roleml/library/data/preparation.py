@@ -1,0 +1,93 @@
+"""The way from new samples to the inputs of a model, which needs none of the training data."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from typing import Any
+
+import numpy as np
+
+from roleml.core.logs import warn_once
+from roleml.library.data.loading import Finish
+from roleml.library.data.opening import open_source
+from roleml.library.data.options import DataOptions
+from roleml.library.data.schema import Schema
+from roleml.library.data.sources import Array, Source, some
+from roleml.library.data.tables.formats import FORMATS, as_rows
+from roleml.library.data.tables.inputs import Encoder
+from roleml.library.data.tables.source import TableSource
+
+__all__ = ["Preparation"]
+
+logger = logging.getLogger("roleml.data")
+
+
+@dataclass(frozen=True)
+class Preparation:
+    """The columns, scales and transforms of a training. `of_files` is true if it has read image files."""
+
+    schema: Schema
+    options: DataOptions
+    of_files: bool = False
+
+    def encoder(self, source: Source) -> Callable[[Array], Array]:
+        """Return a function from indices to the samples of a source, as they are before `Finish`."""
+        if isinstance(source, TableSource) and source.noun == "rows":
+            return Encoder(source.table, self.schema.inputs, normalize=self.options.normalize is not False)
+        return source.take
+
+    def encode(self, samples: Any) -> Array:
+        """Return new rows, images, texts or arrays as the model gets them. They need no labels.
+
+        Raises:
+            ValueError: the samples are of another kind than those of the training, or lack a column.
+        """
+        schema = self.schema.to_dict()
+        options = replace(
+            self.options, schema=schema, target=False, by=None, test=0, validation=0, types=None
+        )
+        finish = Finish(self.schema, "test", options)
+        samples = list(samples) if isinstance(samples, Iterator) else samples
+        if self.of_files:
+            from roleml.library.data.pixels import new_images  # needs Pillow
+
+            if (pixels := new_images(samples, options, (*FORMATS, ".gz", ".npz"))) is not None:
+                return finish(pixels)
+        if not self.schema.shape and isinstance(samples, list) and all(type(each) is str for each in samples):
+            return np.array(samples, object)
+        source = open_source(self._as_rows(samples) if self.schema.inputs else samples, options)
+        if source.noun == "rows" and not self.schema.inputs:
+            raise ValueError(f"the model was not trained on a table; pass samples of the shape {self._shape}")
+        if source.noun != "rows" and self.schema.inputs and self.schema.shape:
+            raise ValueError(f"the model was trained on a table; pass rows with {self._columns}")
+        take = self.encoder(source)
+        for warning in getattr(take, "warnings", []):
+            warn_once(logger, warning)
+        x = take(np.arange(len(source.parts)))
+        if self.of_files and (x.ndim != 4 or x.shape[1] != (1 if options.grey else 3)):
+            raise ValueError(
+                f"the array has the shape {x.shape}, which is not (images, channels, height, width); pass "
+                "files or images of Pillow, which are scaled as in training"
+            )
+        return finish(x)
+
+    def _as_rows(self, samples: Any) -> Any:
+        """Give an array the names of the columns, so that its numbers are scaled too."""
+        inputs = self.schema.inputs
+        is_list = isinstance(samples, list) and samples and isinstance(samples[0], list)
+        if not (is_list or isinstance(samples, np.ndarray)) or not self.schema.shape:
+            return as_rows(samples)
+        rows = np.array(samples, object)
+        if rows.shape[1:] != (len(inputs),):
+            raise ValueError(f"the rows have the shape {rows.shape}, and the model needs {self._columns}")
+        return {each.name: column.tolist() for each, column in zip(inputs, rows.T, strict=True)}
+
+    @property
+    def _columns(self) -> str:
+        return f"the columns {some(each.name for each in self.schema.inputs)}"
+
+    @property
+    def _shape(self) -> str:
+        return f"({', '.join(['samples', *map(str, self.schema.shape)])})"

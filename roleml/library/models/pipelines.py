@@ -1,0 +1,95 @@
+"""The steps of a scikit-learn pipeline before its estimator. They must be the same at all clients."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import numpy as np
+from sklearn.base import clone
+from sklearn.impute import SimpleImputer
+from sklearn.kernel_approximation import AdditiveChi2Sampler, RBFSampler, SkewedChi2Sampler
+from sklearn.pipeline import Pipeline
+from sklearn.preprocessing import (
+    Binarizer,
+    FunctionTransformer,
+    Normalizer,
+    PolynomialFeatures,
+    StandardScaler,
+)
+
+__all__ = ["Steps"]
+
+#: the mean and the deviation of each input of a step
+Scale = Sequence[Sequence[float]]
+
+#: steps that learn only the number of their inputs, or draw random numbers from a seed
+_FIXED = (
+    *(AdditiveChi2Sampler, Binarizer, FunctionTransformer, Normalizer),
+    *(PolynomialFeatures, RBFSampler, SkewedChi2Sampler),
+)
+_EXTREMES = "needs the extremes or quantiles of all rows, which sums do not give; use StandardScaler"
+_ENCODED = "RoleML encodes the columns and fills in missing values itself, alike for all clients; remove it"
+_REASONS = {
+    **dict.fromkeys(("MinMaxScaler", "MaxAbsScaler", "RobustScaler", "QuantileTransformer"), _EXTREMES),
+    **dict.fromkeys(
+        ("ColumnTransformer", "OneHotEncoder", "OrdinalEncoder", "SimpleImputer"),
+        f"would differ between the clients. {_ENCODED}",
+    ),
+}
+_LEARNS = (
+    "may learn something else from the rows of each client, so that their weights cannot be averaged; "
+    "remove it, or fit the whole pipeline on public data first"
+)
+
+
+class Steps:
+    """The fitted steps before the last one. Those of a fitted pipeline stay as they are.
+
+    Args:
+        measure: returns the scale of the training inputs of all clients, after the function that it gets.
+
+    Raises:
+        TypeError: a step would differ between the clients.
+    """
+
+    def __init__(
+        self, pipeline: Pipeline, features: int, seed: int, measure: Callable[[Callable[[Any], Any]], Scale]
+    ) -> None:
+        *given, (self._name, self.last) = pipeline.steps
+        self._steps: list[tuple[str, Any]] = []
+        self.features = features
+        """The number of the last step's inputs."""
+        is_fitted = hasattr(self.last, "n_features_in_")
+        if is_fitted and hasattr(pipeline, "feature_names_in_"):
+            raise TypeError("the pipeline was fitted on named columns, and gets arrays; fit it on an array")
+        for name, step in given:
+            if step not in (None, "passthrough"):
+                self._steps.append(
+                    (name, copy.deepcopy(step) if is_fitted else self._fit(step, seed, measure))
+                )
+                self.features = self(np.ones((1, features))).shape[1]
+
+    def _fit(self, given: Any, seed: int, measure: Callable[[Callable[[Any], Any]], Scale]) -> Any:
+        name, options = type(given).__name__, given.get_params()
+        fills_mean = type(given) is SimpleImputer and options["strategy"] == "mean"
+        if type(given) is StandardScaler or (fills_mean and not options["add_indicator"]):
+            mean, deviation = np.array(measure(self))
+            return clone(given).fit([mean - deviation, mean + deviation])  # two rows that have this scale
+        if type(given) not in _FIXED or options.get("gamma") == "scale":
+            raise TypeError(f"the pipeline's {name} {_REASONS.get(name, _LEARNS)}")
+        step = clone(given)
+        if options.get("random_state", 0) is None:
+            step.set_params(random_state=seed % 2**32)
+        return step.fit(np.ones((2, self.features)))
+
+    def __call__(self, x: Any) -> Any:
+        x = np.array(x, dtype=np.float64).reshape(len(x), -1)  # a copy, since a step may change it
+        for _, step in self._steps:
+            x = step.transform(x)
+        return np.asarray(x.toarray() if hasattr(x, "toarray") else x)
+
+    def around(self, estimator: Any) -> Pipeline:
+        """Return a pipeline of these steps and a trained estimator."""
+        return Pipeline([*copy.deepcopy(self._steps), (self._name, estimator)])

@@ -1,0 +1,77 @@
+"""A trained model that takes raw samples, and answers with the names of classes."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+
+from roleml.library.data.preparation import Preparation
+from roleml.library.data.sources import Array
+from roleml.library.models.arrays import as_array, as_labels
+from roleml.library.trees.forest import Forest
+
+__all__ = ["Predictor"]
+
+
+class Predictor:
+    """The model of a run, with the preparation of its data. Trees prepare their rows themselves."""
+
+    def __init__(self, model: Any, preparation: Preparation | None) -> None:
+        self._model, self.preparation = model, preparation
+
+    @cached_property
+    def model(self) -> Any:
+        """The best model, of the kind that was given. Of scripts, it is a dict of arrays.
+
+        A torch module that has learnt standardised numbers is the `module` of one that predicts real ones.
+        """
+        return self._model.unwrapped() if hasattr(self._model, "unwrapped") else self._model
+
+    @property
+    def classes(self) -> list[Any]:
+        """The classes, in the order of `predict_proba`. A regression has none."""
+        if isinstance(self._model, Forest):
+            return list(as_labels(self._model.classes).tolist())
+        return list(as_labels(self.preparation.schema.classes).tolist()) if self.preparation else []
+
+    def predict(self, samples: Any) -> list[Any]:
+        """Return the classes, or the numbers, for new rows, image files, arrays or texts."""
+        return self.decide(self.scores(samples))
+
+    def predict_proba(self, samples: Any) -> Array:
+        """Return an array with a row for each sample, and the probability of each of the `classes`.
+
+        Raises:
+            TypeError: the model predicts numbers or texts.
+        """
+        if not self.classes:
+            raise TypeError("this run has no classes; use 'predict'")
+        return self.scores(samples)
+
+    def scores(self, samples: Any) -> Array:
+        """Return the probabilities of the classes, or the predicted numbers."""
+        if isinstance(self._model, Forest):
+            return (self._model.predict_proba if self.classes else self._model.predict)(samples)
+        preparation = self.preparation
+        if preparation is None or preparation.schema.task == "text" or not hasattr(self._model, "scores"):
+            raise TypeError("this run predicts neither classes nor numbers; use its 'model'")
+        x, step, schema = preparation.encode(samples), preparation.options.batch_size, preparation.schema
+        if not len(x):
+            return np.empty((0, schema.outputs))
+        scores = np.concatenate(
+            [as_array(self._model.scores(x[start : start + step])) for start in range(0, len(x), step)]
+        )
+        if schema.task == "classification" and scores.size == len(x) and len(schema.classes) == 2:
+            return np.column_stack([1 - scores.ravel(), scores.ravel()])  # one output, for the second class
+        return scores.reshape(len(x), -1) if schema.task == "multilabel" else scores
+
+    def decide(self, scores: Array) -> list[Any]:
+        """Return the predictions for the result of `scores`."""
+        labels = np.array(self.classes)
+        if not len(labels):
+            return [(row.item() if row.size == 1 else row.tolist()) for row in scores]
+        if self.preparation is not None and self.preparation.schema.task == "multilabel":
+            return [labels[row > 0.5].tolist() for row in scores]
+        return list(labels[scores.argmax(axis=1)].tolist())

@@ -1,0 +1,242 @@
+"""The description of a model and its data in the folder of a run, and the `Predictor` that is made from it.
+
+The folder may come from a stranger. So a name in it is never imported, except for those of RoleML's models
+and of scikit-learn's linear models and perceptrons. The caller has to pass all other code.
+"""
+
+from __future__ import annotations
+
+import importlib
+import json
+import os
+import re
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from roleml.library.data.data import Data, shared
+from roleml.library.data.options import DataOptions
+from roleml.library.data.preparation import Preparation
+from roleml.library.data.schema import Schema
+from roleml.library.models.files import load_params, model_file
+from roleml.library.short_form.changes import CLIENTS, value_at
+from roleml.library.short_form.models import made
+from roleml.library.short_form.predictor import Predictor
+from roleml.library.short_form.tables import MODEL_FILE, forest_in
+from roleml.shared.importing import as_definition
+from roleml.shared.named import UNSAVED, Named, as_named, as_plain, with_objects
+from roleml.shared.suggestions import did_you_mean
+
+__all__ = ["NEW_DATA", "MissingCodeError", "described", "needs_model", "predictor_of"]
+
+Config = dict[str, Any]
+
+FORMAT = 1
+NEW_DATA = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet", "rename", "transforms")
+"""The options of data that may be different for new samples."""
+_OF_DATA = (*NEW_DATA, *"columns text files size grey pixel_range normalize batch_size".split())
+#: RoleML's classes around a user's model: the argument with that model, and the others that predictions need
+_WRAPPERS = {
+    "torch-module": ("module", "arguments shape dtype task outputs scale loss skip_frozen seed"),
+    "estimator": ("estimator", "arguments features task outputs scale classes standard seed"),
+    "pretrained": ("module", "name task outputs rank layers max_tokens dtype images"),
+}
+#: models that import nothing by name
+_READY = ("mlp", "lenet5", "trees")
+_OF_TRAINING = ("fit", "evaluate", "device", "num_threads")
+_ESTIMATOR = re.compile(r"(sklearn\.(?:linear_model|neural_network))\.(?:\w+\.)?([A-Z]\w+)")
+#: the losses that change the meaning of a module's outputs, by the names that a run may have for them
+_LOSSES = {
+    "BCELoss": "torch.nn.BCELoss",
+    "binary_cross_entropy": "torch.nn.BCELoss",
+    "PoissonNLLLoss": "torch.nn.PoissonNLLLoss",
+}
+
+
+class MissingCodeError(ValueError):
+    """A run needs code that the caller has not passed as `option`. The run calls this code `name`."""
+
+    def __init__(self, option: str, name: str) -> None:
+        self.option, self.name = option, name
+        was = f"a Python object, {name.removeprefix(UNSAVED).partition('#')[0]}" if UNSAVED in name else name
+        super().__init__(
+            f"the run's {option!r} is {was}, and RoleML runs no code that only a folder names; "
+            f"pass it again as {option}=..."
+        )
+
+
+def described(config: Any, *, read: bool = True) -> Config | None:
+    """Describe the server's model and the data of a complete configuration, in the types of JSON.
+
+    Return None unless the configuration has the roles of the short form. Without `read`, it also needs the
+    option `schema`, as on standing devices.
+    """
+    server = value_at(config, "roles", "server", "coordinator", "impl")
+    element = value_at(server, "model")
+    places = (value_at(config, "roles", CLIENTS, "trainer", "impl"), server)
+    datasets = (value_at(place, "dataset") for place in places)
+    dataset = next((each for each in datasets if value_at(each, "constructor") in ("data", "columns")), None)
+    if dataset is None or not value_at(element, "class") or not value_at(element, "serializer_destination"):
+        return None
+    given = {key: each for key, each in dataset["constructor_args"].items() if key not in ("part", "client")}
+    found = {"format": FORMAT, "model": _described_model(element)}
+    if element["class"] == "trees":
+        return {**found, "options": _data_options(given)}
+    if given.get("schema"):
+        schema, side = Schema.of(given["schema"]), given.get("size", DataOptions.size)
+        of_files = len(schema.shape) == 3 and (bool(given.get("transforms")) or schema.shape[1] == side)
+    elif read and not re.search(r"\$[a-z]+[\[(]", str(given)):  # else each client has other data
+        source = given.pop("source")
+        if isinstance(with_objects(source), Data):
+            given.pop("seed", None)
+        preparation = shared(source, **given).preparation
+        given, schema, of_files = vars(preparation.options), preparation.schema, preparation.of_files
+    else:
+        return None
+    return {**found, "options": _data_options(given), "schema": schema.to_dict(), "of_files": of_files}
+
+
+def _data_options(given: Mapping[str, Any]) -> Config:
+    options = {key: given[key] for key in _OF_DATA if given.get(key) is not None}
+    if isinstance(options.get("transforms"), Mapping):
+        options["transforms"] = options["transforms"].get("test")
+    return dict(as_plain(options))
+
+
+def _described_model(element: Mapping[str, Any]) -> Config:
+    arguments = dict(as_plain(dict(element.get("constructor_args") or {})))
+    found = {"class": as_plain(element["class"]), "arguments": arguments}
+    if found["class"] not in _WRAPPERS:
+        return {**found, "arguments": _without_objects(arguments)}
+    if "arguments" in arguments:
+        arguments["arguments"] = _without_objects(arguments["arguments"])
+    key = _WRAPPERS[found["class"]][0]
+    given = with_objects(arguments.get(key))
+    if getattr(with_objects(arguments.get("loss")), "log_input", True) is False:
+        arguments["loss"] = "mse"  # the outputs are the numbers themselves
+    if _is_module(given):
+        found["frozen"] = _frozen(given)
+    elif key == "estimator" and not isinstance(given, type) and hasattr(given, "get_params"):
+        found["unfitted"] = not hasattr(given[-1] if hasattr(given, "steps") else given, "n_features_in_")
+        if not found["unfitted"]:  # it has learnt the real numbers
+            arguments.pop("scale", None)
+        if _ESTIMATOR.fullmatch(name := as_named(type(given))):
+            options = as_plain(given.get_params() | {"class_weight": None, "random_state": None})
+            arguments[key] = name
+            arguments["arguments"] = {name: each for name, each in options.items() if each is not None}
+    return found
+
+
+def _without_objects(value: Any) -> Any:
+    """Mark the classes and functions among arguments, so that a model does not get their names instead."""
+    if isinstance(value, dict):
+        return {key: _without_objects(each) for key, each in value.items()}
+    if isinstance(value, list):
+        return list(map(_without_objects, value))
+    return UNSAVED + value.removeprefix(UNSAVED) if isinstance(value, Named) else value
+
+
+def needs_model(description: Mapping[str, Any]) -> str | None:
+    """Return the name of the model, if it is code that the caller has to pass."""
+    cls, arguments = description["model"]["class"], description["model"]["arguments"]
+    if cls not in _WRAPPERS:
+        return None if cls in _READY else str(cls)
+    name = arguments.get(_WRAPPERS[cls][0])
+    return None if name is None or (cls == "estimator" and _ESTIMATOR.fullmatch(name)) else str(name)
+
+
+def predictor_of(
+    folder: Path,
+    description: Mapping[str, Any],
+    model: Any = None,
+    model_args: Mapping[str, Any] | None = None,
+    **options: Any,
+) -> Predictor:
+    """Make the model that `described` has described, with the weights in a folder.
+
+    Raises:
+        MissingCodeError: `model`, `model_args` or `transforms` have to be passed.
+        TypeError, ValueError: an option is unknown, or the model is not that of the run.
+    """
+    if description.get("format") != FORMAT:
+        raise ValueError(f"the run in {folder} is of another version of RoleML")
+    for name in options.keys() - set(NEW_DATA):
+        raise TypeError(f"new samples have no option {name!r}{did_you_mean(name, NEW_DATA)}")
+    if model is None and (needed := needs_model(description)):
+        raise MissingCodeError("model", needed)
+    saved = {key: each for key, each in description["options"].items() if key in _OF_DATA}
+    if description["model"]["class"] == "trees":
+        return Predictor(forest_in(folder / MODEL_FILE, saved | options), None)
+    if "transforms" not in options:
+        _refuse_transforms(saved.get("transforms"))
+    schema, reading = Schema.of(description["schema"]), DataOptions(**(saved | options))
+    found = made(_element(description["model"], model, model_args or {}))
+    load_params(found, model_file(folder), complete=True)
+    frozen = description["model"].get("frozen")
+    if frozen is not None and frozen != _frozen(model if _is_module(model) else found.module):
+        raise ValueError("the model's frozen weights, which a run does not save, are not those of the run")
+    return Predictor(found, Preparation(schema, reading, description["of_files"]))
+
+
+def _element(saved: Mapping[str, Any], model: Any, model_args: Mapping[str, Any]) -> Config:
+    """Return the configuration of a model, in which only the caller's values name code."""
+    cls, arguments = saved["class"], saved["arguments"]
+    if cls not in _WRAPPERS:
+        own = {key: each for key, each in arguments.items() if key not in _OF_TRAINING}
+        for name in own.keys() - model_args.keys():  # the class might import it
+            if found := re.search(r'"([A-Za-z_]\w*(\.[A-Za-z_]\w*)+)"', json.dumps(own[name])):
+                raise MissingCodeError("model_args", f"{{{name}: {found[1]}}}")
+        return {"class": cls if model is None else model, "constructor_args": _completed(own, model_args)}
+    key, needed = _WRAPPERS[cls]
+    arguments = {name: each for name, each in arguments.items() if name in needed.split()}
+    if cls == "pretrained":
+        if "name" in arguments and isinstance(model, str | os.PathLike):
+            arguments["name"] = os.fspath(model)
+        elif model is not None:
+            arguments[key] = model
+        return {"class": cls, "constructor_args": arguments | dict(model_args)}
+    if model is None:
+        model = _estimator_class(saved["arguments"][key])
+    elif saved.get("unfitted"):
+        arguments.pop("arguments", None)
+        if not callable(given := as_definition(model)) and hasattr(
+            given, "get_params"
+        ):  # it may be fitted by now
+            model = sys.modules["sklearn.base"].clone(given)
+    if "loss" in arguments:
+        arguments["loss"] = _LOSSES.get(str(arguments["loss"]).partition("#")[0].rpartition(".")[2], "mse")
+    arguments["arguments"] = _completed(arguments.get("arguments") or {}, model_args)
+    return {"class": cls, "constructor_args": {**arguments, key: model}}
+
+
+def _completed(saved: Mapping[str, Any], given: Mapping[str, Any]) -> Config:
+    for name, value in saved.items():
+        if name not in given and UNSAVED in json.dumps(value):
+            raise MissingCodeError("model_args", UNSAVED + name)
+    return {**saved, **given}
+
+
+def _estimator_class(name: str) -> Any:
+    parts = _ESTIMATOR.fullmatch(name)
+    found = parts and getattr(importlib.import_module(parts[1]), parts[2], None)
+    if not hasattr(found, "get_params"):
+        raise MissingCodeError("model", name)
+    return found
+
+
+def _refuse_transforms(saved: Any) -> None:
+    """Raise MissingCodeError unless all transforms are those of torchvision, with plain arguments."""
+    for each in saved if isinstance(saved, list) else [saved] if saved else []:
+        names = list(each) if isinstance(each, Mapping) else [each]
+        if UNSAVED in json.dumps(each) or not all(re.fullmatch(r"[A-Z]\w+", str(name)) for name in names):
+            raise MissingCodeError("transforms", str(names[0]))
+
+
+def _is_module(value: Any) -> bool:
+    return "torch.nn" in sys.modules and isinstance(value, sys.modules["torch.nn"].Module)
+
+
+def _frozen(module: Any) -> str:
+    """Return a checksum of the parameters of a torch module that are not trained."""
+    return str(as_named([each for each in module.parameters() if not each.requires_grad]))

@@ -1,0 +1,36 @@
+"""The file with which the model of a finished run predicts."""
+
+from __future__ import annotations
+
+import json
+import logging
+from pathlib import Path
+
+from roleml.runs.folder import PREDICTOR, replace_text
+from roleml.runs.settings import settings
+from roleml.runs.values import plain
+from roleml.shared.importing import importing_from
+from roleml.simulation.experiment import Experiment
+
+__all__ = ["save_predictor"]
+
+logger = logging.getLogger("roleml.simulation")
+
+_MODEL = ("roles", "server", "coordinator", "impl", "model", "serializer_destination")
+
+
+def save_predictor(experiment: Experiment, folder: Path) -> None:
+    """Describe the model and the data of a run that has the roles of the short form, and the form itself."""
+    if not any(each.path == _MODEL for each in settings(experiment.config)):
+        return
+    from roleml.library.short_form.saved import described  # needs NumPy
+
+    try:
+        with importing_from(experiment.sources):
+            description = described(experiment.config)
+    except (OSError, ValueError, TypeError, ImportError) as error:  # the run itself is complete
+        logger.warning("'roleml predict' cannot use this run, as its data cannot be read here: %s", error)
+        return
+    if description is not None:
+        content = {**description, "short_form": plain(experiment.short)}
+        replace_text(folder / PREDICTOR, json.dumps(content, indent=1, default=plain) + "\n")
