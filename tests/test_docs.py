@@ -312,6 +312,12 @@ def is_there(dotted: str) -> bool:
     return path.is_dir() or path.with_suffix(".py").exists() or f" {path.name}" in text
 
 
+OF_SCIKIT_LEARN = {
+    *"Binarizer FunctionTransformer MinMaxScaler Normalizer PCA PolynomialFeatures RBFSampler".split(),
+    *("SimpleImputer", "StandardScaler"),
+}
+
+
 def test_the_classes_and_functions_that_the_manual_names_exist() -> None:
     defined, seen = defined_names(), 0
     for page in [*PAGES, ROOT / "CONTRIBUTING.md"]:
@@ -320,7 +326,7 @@ def test_the_classes_and_functions_that_the_manual_names_exist() -> None:
         for name, called in re.findall(r"`([\w.]+)(\([^`\n]*\))?`", prose):
             last = name.rpartition(".")[2]
             if called or re.fullmatch(r"([A-Z]+[a-z0-9]+){2,}", last):
-                assert last in defined | shown | OF_OTHERS, f"{page.name} names {name}"
+                assert last in defined | shown | OF_OTHERS | OF_SCIKIT_LEARN, f"{page.name} names {name}"
                 seen += 1
             if name.startswith("roleml."):
                 assert is_there(name), f"{page.name} names {name}"
