@@ -1,12 +1,18 @@
-"""Signatures of submissions (Ed25519). The files of keys are those of `roleml.library.secure.identity`."""
+"""Signatures of submissions (Ed25519). A user's key is a file `NAME.key`, with hexadecimal digits."""
 
 from __future__ import annotations
 
+import os
 from importlib.util import find_spec
 from pathlib import Path
+from typing import TYPE_CHECKING
 
+from roleml.core.context import check_name
 from roleml.shared.text_files import read_text
 from roleml.shared.usage import CommandError
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 __all__ = ["is_signed_by", "public_key", "require_cryptography", "sign"]
 
@@ -20,25 +26,44 @@ def require_cryptography() -> None:
 
 
 def public_key(folder: Path, user: str) -> str:
-    """Return the line with the public key of a user, after making the keys if there are none."""
-    require_cryptography()
-    from roleml.library.secure.identity import PUBLIC, write_keys
+    """Return the public key of a user, after making the private one if there is none.
 
-    write_keys(folder, [user])
-    keys = dict(line.split(":") for line in read_text(folder / PUBLIC).split())
-    return keys[user]
+    Raises:
+        CommandError: the name or the file is wrong, or the key is that of a client of secure sums.
+    """
+    require_cryptography()
+    from roleml.library.secure.identity import PUBLIC
+
+    try:
+        file = folder / f"{check_name('actor', user)}.key"
+    except ValueError as error:
+        raise CommandError(str(error)) from error
+    clients = read_text(folder / PUBLIC).split() if (folder / PUBLIC).exists() else []
+    if any(line.startswith(f"{user}:") for line in clients):
+        raise CommandError(
+            f"{user} is in {folder / PUBLIC}, and so counts as a client of secure sums. For a user, delete "
+            "that line in all copies of the file, or choose another name"
+        )
+    if not file.exists():
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
+            stream.write(f"{os.urandom(32).hex()}\n".encode())  # RFC 8032, 5.1.5
+    return _private_key(file).public_key().public_bytes_raw().hex()
 
 
 def sign(content: bytes, key_file: Path) -> bytes:
     """Return the signature. Raises CommandError if the file is not a private key."""
     require_cryptography()
+    return _private_key(key_file).sign(_PURPOSE + content)
+
+
+def _private_key(file: Path) -> Ed25519PrivateKey:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     try:
-        key = Ed25519PrivateKey.from_private_bytes(bytes.fromhex(read_text(key_file)))
+        return Ed25519PrivateKey.from_private_bytes(bytes.fromhex(read_text(file)))
     except (OSError, ValueError) as error:
-        raise CommandError(f"{key_file} is not a private key; make one with: roleml key NAME") from error
-    return key.sign(_PURPOSE + content)
+        raise CommandError(f"{file} is not a private key; make one with: roleml key NAME") from error
 
 
 def is_signed_by(content: bytes, signature: bytes, public: str) -> bool:

@@ -143,6 +143,21 @@ def test_a_signature_is_valid_for_one_owner_and_one_content(tmp_path: Path) -> N
 
 
 @pytest.mark.extra
+def test_the_key_of_a_user_never_makes_a_client_of_secure_sums(tmp_path: Path) -> None:
+    from roleml.library.secure.identity import write_keys
+
+    write_keys(tmp_path, ["north"])
+    clients = (tmp_path / "public.txt").read_text()
+    assert public_key(tmp_path, "alice") == public_key(tmp_path, "alice") != public_key(tmp_path, "bob")
+    assert (tmp_path / "alice.key").stat().st_mode & 0o777 == 0o600
+    assert (tmp_path / "public.txt").read_text() == clients
+    with pytest.raises(CommandError, match=r"north is in .*public\.txt, and so counts as a client"):
+        public_key(tmp_path, "north")
+    with pytest.raises(CommandError, match="name"):
+        public_key(tmp_path / "keys", "../alice")
+
+
+@pytest.mark.extra
 def test_only_a_signed_run_has_modules_and_only_those_that_it_needs(tmp_path: Path) -> None:
     file = study(tmp_path, "study", 1)
     public_key(tmp_path, "alice")
