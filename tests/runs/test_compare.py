@@ -112,6 +112,17 @@ def test_runs_with_different_metrics_and_lengths_can_be_compared(tmp_path: Path)
     assert second.best("perplexity") == Value(8.0, None)
 
 
+def test_a_run_that_only_its_clients_test_has_their_numbers_in_its_row(tmp_path: Path) -> None:
+    both = record(tmp_path / "both", {"test_accuracy": [0.5], "clients.test_accuracy": [0.6]})
+    devices = record(tmp_path / "devices", {"clients.val_loss": [2.0], "clients.test_accuracy": [0.7]})
+    comparison = compare([read_run(both), read_run(devices)], ["test_accuracy"])
+    assert [group.final("test_accuracy") for group in comparison.groups] == [(0.5, None), (0.7, None)]
+    assert comparison.warnings == [
+        f"the row of {devices} has clients.test_accuracy, which its clients measured"
+    ]
+    assert compare([read_run(devices)]).metrics == ["clients.test_accuracy", "clients.val_loss"]
+
+
 def test_runs_without_a_configuration_have_the_names_of_their_folders(tmp_path: Path) -> None:
     for name in ("monday", "tuesday"):
         record(tmp_path / name, {"accuracy": [0.5]})

@@ -5,11 +5,11 @@ from __future__ import annotations
 import math
 import statistics
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from roleml.library.federated.evaluation import MODES, Mode, mode_of
+from roleml.library.federated.evaluation import CLIENTS, MODES, Mode, mode_of
 from roleml.library.federated.evaluation import lower_is_better as is_lower_better
 from roleml.runs.compare.differences import differences, identity, relevant, without_seeds
 from roleml.runs.compare.runs import RecordedRun, is_test
@@ -120,6 +120,7 @@ def compare(
     runs, left_out = _counting(runs, labels or {})
     if not runs and left_out:
         raise CommandError("\n  ".join(["none of these runs is complete:", *left_out]))
+    runs, renamed = _with_common_names(runs)
     configs = _configs(runs) if labels is None else labels
     groups: dict[tuple[str, str | None], list[RecordedRun]] = {}
     for run in runs:
@@ -151,7 +152,26 @@ def compare(
     if any("chosen_step" in run.curves for run in runs):  # only the chosen model was tested
         modes = {name: mode for name, mode in modes.items() if not is_test(name)}
     warnings = [line for group in compared for line in _warnings(group, names)]
+    warnings += [
+        f"the row of {folder} has {', '.join(CLIENTS + name for name in shown)}, which its clients measured"
+        for folder, own in renamed.items()
+        if (shown := [name for name in names if name in own])
+    ]
     return Comparison(_sorted(compared), list(columns), names, others, modes, left_out, warnings)
+
+
+def _with_common_names(runs: Sequence[RecordedRun]) -> tuple[list[RecordedRun], dict[Path, list[str]]]:
+    """Let `clients.accuracy` stand for the `accuracy` of other runs, in a run that only its clients test.
+
+    Return all runs, and the new names of each.
+    """
+    usual, found, renamed = {name for run in runs for name in run.main}, [], {}
+    for run in runs:
+        own = {CLIENTS + name: name for name in usual - run.curves.keys() if CLIENTS + name in run.main}
+        curves = {**run.curves, **{new: run.curves[old] for old, new in own.items()}}
+        found.append(replace(run, curves=curves, main=[own.get(name, name) for name in run.main]))
+        renamed[run.folder] = list(own.values())
+    return found, renamed
 
 
 def _warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:

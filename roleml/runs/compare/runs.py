@@ -191,7 +191,7 @@ class Curves:
         shown = [
             name for name in main if name not in (*OF_THE_WORK, CHOSEN_STEP) and not _is_detail(name, main)
         ]
-        return curves, sorted(shown, key=lambda name: not name.startswith("test_"))
+        return curves, sorted(shown, key=lambda name: (not name.startswith("test_"), not is_test(name)))
 
 
 def _drop_after(steps: dict[float, Any], step: float) -> bool:
