@@ -52,6 +52,7 @@ def test_devices_give_the_figures_and_the_trees_of_the_simulation(
         )
         study, trained = (world.result(world.submit(file, signed=False)) for file in files)
     columns = json.loads((study / "statistics.json").read_text())["columns"]
+    assert (study / "report.html").read_text().count('<section class="column ') == len(columns)
     for name, wanted in federated.statistics(CLINICS, min_count=1, quiet=True).columns.items():
         assert columns[name]["all"] == wanted["all"]
         assert columns[name]["clients"] == {"north": wanted["clients"]["north"]}

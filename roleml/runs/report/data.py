@@ -18,6 +18,7 @@ from roleml.runs.folder import CONFIG, OUTCOME, RUN
 from roleml.runs.report.curves import Curve, in_order
 from roleml.runs.report.digest import Digest, Digester, Share, Span
 from roleml.runs.run import Run as Description
+from roleml.runs.statistics.result import Statistics
 from roleml.shared.usage import CommandError
 
 __all__ = ["OUTCOME", "Curve", "Link", "Reader", "Run", "Share", "Span", "in_order"]
@@ -61,6 +62,8 @@ class Run:
     drawn: dict[str, str] = field(default_factory=dict, repr=False, compare=False)
     #: the number of actors in the outcome of a simulation; some of them may have no report
     actor_count: int = 0
+    #: the figures, if the run is a study
+    statistics: Statistics | None = None
 
     @staticmethod
     def read(folder: Path) -> Run:
@@ -151,6 +154,8 @@ class Reader:
                 digest,
                 self._drawn,
                 outcome.get("actors", 0),
+                # run.json leaves a long result out
+                Statistics.of(outcome.get("result") or (description and description.result), folder),
             )
 
     def _begin(self, which: object) -> None:

@@ -7,6 +7,7 @@ import hashlib
 import re
 import time
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from html import escape, unescape
 from importlib.resources import files
 from pathlib import Path
@@ -19,7 +20,7 @@ from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, curve, log_button, n
 from roleml.runs.report.data import Reader, Run, in_order
 from roleml.runs.report.result import result_of
 from roleml.runs.report.summary import by_class, summary
-from roleml.runs.statistics.result import Statistics
+from roleml.runs.statistics.page import body as figures
 from roleml.runs.topology import Edge, Group, Topology
 from roleml.shared.printable import printable
 from roleml.shared.units import ago, size
@@ -51,8 +52,8 @@ def write(folder: Path, file: Path | None = None) -> Path:
     """
     page = file or folder / PAGE
     run = Reader(folder).read()
-    if statistics := Statistics.of(run.description and run.description.result, page.parent):
-        statistics.write()
+    if run.statistics:
+        replace(run.statistics, folder=page.parent).write()
     page.write_text(html(run), encoding="utf-8", errors="backslashreplace")
     return page
 
@@ -72,6 +73,7 @@ def html(run: Run, *, live: str | None = None, top: str = "") -> str:
     parts = {
         "top": top,
         "summary": summary(run, result, live=live is not None),
+        "statistics": _section("Statistics", figures(run.statistics.study) if run.statistics else ""),
         "curves": _section("Curves", _curves(run, result.step)),
         "classes": _section("Classes", by_class(result)),
         "timeline": _section("Timeline", _timeline(run)),

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK
+from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Run
 
 __all__ = ["Result", "result_of"]
@@ -65,7 +66,7 @@ def result_of(run: Run) -> Result:
     groups["returned by the last command"] = {
         name: value
         for name, value in returned.items()
-        if isinstance(value, float) and value != values.get(name)
+        if isinstance(value, float) and value != values.get(name) and not is_detail(name, values)
     }
     if last is None:
         return Result("Result", groups)
@@ -76,6 +77,9 @@ def result_of(run: Run) -> Result:
 
 def _by_data(run: Run, values: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
     captions = {start: text + _dataset(run, element) for start, (text, element) in _DATA.items()}
+    roles = _at(run.description and run.description.settings, "roles")
+    if any(_at(each, run.digest.role).get("class") == "script-coordinator" for each in roles.values()):
+        captions["clients."] = "as the scripts have reported"
     groups: dict[str, dict[str, Any]] = {caption: {} for caption in (*captions.values(), "privacy")}
     for name, value in values.items():
         if name not in (*OF_THE_WORK, CHOSEN_STEP) and (start := _START.match(name)):

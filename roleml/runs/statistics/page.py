@@ -9,7 +9,7 @@ from typing import Any
 
 from roleml.runs.statistics.text import cells, findings, labels, notes, shown
 
-__all__ = ["page"]
+__all__ = ["body", "page"]
 
 HERE = Path(__file__).parent
 #: the number of categories in a plot, and of clients in a table, beyond which only notable ones are shown
@@ -20,10 +20,20 @@ Column = Mapping[str, Any]
 
 def page(study: Mapping[str, Any]) -> str:
     """Return the page as one file, without scripts."""
+    style = (HERE.parent / "report" / "page.css").read_text(encoding="utf-8")
+    return f"""<!doctype html>
+<html lang="en"><head><meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<title>Statistics</title><style>{style}</style></head><body>
+<h1>Statistics</h1>
+{body(study)}
+</body></html>
+"""
+
+
+def body(study: Mapping[str, Any]) -> str:
+    """Return the figures as HTML, for a page with the style of the report."""
     columns = study["columns"]
-    style = "".join(
-        (each / "page.css").read_text(encoding="utf-8") for each in (HERE.parent / "report", HERE)
-    )
     rows = [each["all"]["count"] + each["all"]["missing"] for each in columns.values() if each["all"]]
     found = [
         f'<a href="#column{place}">{escape(name)}</a>: <b>{escape(client)}</b> {escape(text)}'
@@ -41,17 +51,11 @@ def page(study: Mapping[str, Any]) -> str:
         "differences": len(found),
         "least count": study["min_count"],
     }
-    return f"""<!doctype html>
-<html lang="en"><head><meta charset="utf-8">
-<meta name="viewport" content="width=device-width, initial-scale=1">
-<title>Statistics</title><style>{style}</style></head><body>
-<h1>Statistics</h1>
+    return f"""<style>{(HERE / "page.css").read_text(encoding="utf-8")}</style>
 <ul class="facts">{_each("li", (f"<b>{shown(value)}</b>{name}" for name, value in facts.items()))}</ul>
 <p class="faint">{escape(" ".join(notes(study)))} Hatched bars are hidden, and have equal heights.</p>
 <h2>Who differs</h2><ul class="findings">{_each("li", found or [nothing])}</ul>
-{"".join(_section(place, *each) for place, each in enumerate(columns.items()))}
-</body></html>
-"""
+{"".join(_section(place, *each) for place, each in enumerate(columns.items()))}"""
 
 
 def _each(tag: str, contents: Iterable[str]) -> str:
@@ -67,7 +71,7 @@ def _section(place: int, name: str, column: Column) -> str:
     ]
     bins = _bins(column)
     top = max((_share(each, at) for _, _, each in groups if "counts" in each for at in bins), default=0) or 1
-    body = "".join(
+    rows = "".join(
         f'<tr class="{kind}"><th scope="row">{escape(client)}{" ≠" if kind == "differs" else ""}</th>'
         f"<td>{_bars(column, figures, bins, top)}</td>{_each('td', cells(column, figures).values())}</tr>"
         for client, kind, figures in groups
@@ -76,8 +80,8 @@ def _section(place: int, name: str, column: Column) -> str:
     cut = len(groups) <= len(column["clients"]) or len(column.get("categories", ())) > CATEGORIES
     more = '<p class="faint">statistics.json has all clients and categories.</p>' if cut else ""
     return (
-        f'<section class="column {column["kind"]}-kind" id="column{place}"><h2>{escape(name)}</h2>'
-        f'<div class="wide"><table><thead><tr>{head}</tr></thead><tbody>{body}</tbody></table></div>{more}'
+        f'<section class="column {escape(column["kind"])}-kind" id="column{place}"><h2>{escape(name)}</h2>'
+        f'<div class="wide"><table><thead><tr>{head}</tr></thead><tbody>{rows}</tbody></table></div>{more}'
         "</section>"
     )
 
