@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from roleml.core.actor.actor import Actor
 from roleml.core.logs import logged_warnings
+from roleml.hub.journal import last_entries
 from roleml.hub.parts import Job
 from roleml.hub.submission import RECORDER, Study
 from roleml.library.federated.coordinator import FLCoordinator
@@ -71,8 +73,10 @@ class Server(ExitStack):
     def conduct(self, recording: Recording, configs: Mapping[str, Any]) -> None:
         """Execute the commands, once all actors have started."""
         roles = sum(len(config["roles"]) for config in configs.values()) - 1  # without the Conductor
+        conductor = conductor_of(self._actors[CONDUCTOR])
+        recording.catch_up(partial(last_entries, conductor))
         try:
-            outcome = conduct(self._experiment, conductor_of(self._actors[CONDUCTOR]), roles)
+            outcome = conduct(self._experiment, conductor, roles)
         except KeyboardInterrupt:
             self._save_model(configs)
             self._cancel_tasks()

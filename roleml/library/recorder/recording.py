@@ -20,7 +20,7 @@ from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.context import ActorProfile, Context, RoleInstanceID
 from roleml.core.role.metrics import METRICS
 from roleml.library.recorder.base import MetricsRecorder
-from roleml.library.recorder.entries import Entry
+from roleml.library.recorder.entries import RECORD, Entry, RecordReader
 from roleml.library.recorder.logs import LogRecorder
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.record import ACTORS, SURVEY_S, Record, reports_in
@@ -70,9 +70,10 @@ class Recording:
         self._lock = threading.RLock()  # held while actors are asked for reports
         self._begun = False
         self._from_start = from_start
-        #: the last reports of an earlier recording in the folder, and the sources that have logged since
+        #: the last reports of an earlier recording in the folder, and the sources that have logged since,
+        #: each with the number of all its entries until then
         self._earlier: dict[str, Any] = {}
-        self._between: set[RoleInstanceID] = set()
+        self._between: dict[RoleInstanceID, int] = {}
         self._names: set[str] = set()
         self._silent: set[str] = set()
         self._counts: dict[RoleInstanceID, _Count] = {}
@@ -122,6 +123,26 @@ class Recording:
             self._begun = True
             self._record.begin(len(actors), self._survey)
 
+    def catch_up(self, last_entries: Callable[[RoleInstanceID, int], Sequence[Entry]]) -> None:
+        """After :meth:`follow`, add the entries from between an earlier recording and this one.
+
+        ``last_entries(source, count)`` returns the end of the first ``count`` entries of the source's
+        process. Unless these reach back to the record, or to the beginning, the gap remains.
+        """
+        if self.folder is None or not self._between:
+            return
+        file = self.folder / RECORD
+        known = {(each.source, each.time) for each in RecordReader(file).new()} if file.exists() else set()
+        for source, count in list(self._between.items()):
+            entries = last_entries(source, count)
+            missed = [each for each in entries if (source, each.time) not in known]
+            for entry in missed:
+                self._record.add(entry)
+            with self._lock:
+                self._counts[source].due += len(missed)
+                if len(entries) == count or len(missed) < len(entries):
+                    del self._between[source]
+
     def finish(self, timeout_s: float = 5.0) -> None:
         """Wait for all metrics that were logged until now, and write the report of each actor.
 
@@ -163,7 +184,7 @@ class Recording:
                     early = emitted if self._begun or self._from_start else 0
                     self._counts[source] = _Count(report["pid"], emitted, early)
                     if not early and self._has_logged_since_earlier(source, report["pid"], emitted):
-                        self._between.add(source)
+                        self._between[source] = emitted
                     self._record.tracker.expect(source)
                     recorded.append(source)
                 self._counts[source].update(report["pid"], emitted)

@@ -68,6 +68,33 @@ def test_lost_entries_and_those_of_a_late_actor_are_counted(
     assert "the record is not whole: it lacks 2 of 3" in caplog.text
 
 
+@pytest.mark.parametrize(
+    ("kept", "steps", "is_whole"), [(3, [1, 2, 3, 4], True), (2, [1, 2, 3, 4], False), (0, [1, 4], False)]
+)
+def test_a_recording_catches_up_on_entries_that_reach_back_to_its_record(
+    actors: Actors, tmp_path: Path, kept: int, steps: list[int], is_whole: bool
+) -> None:
+    actors.start("a", {"learner": (role := Learner())})
+    role.metrics.log(0, loss=1.0)  # so that no answer has all entries
+    logged: list[Entry] = []
+    with Recording(actors.broker, None, name="all", on_entry=logged.append) as everything:
+        everything.follow(["a"])
+        with Recording(actors.broker, tmp_path) as recording:
+            recording.follow(["a"])
+            role.metrics.log(1, loss=1.0)
+            recording.finish()
+        role.metrics.log(2, loss=1.0)
+        role.metrics.log(3, loss=1.0)
+        everything.finish()
+    with Recording(actors.broker, tmp_path) as recording:
+        recording.follow(["a"])
+        recording.catch_up(lambda source, count: logged[count - 1 - kept :])
+        role.metrics.log(4, loss=1.0)
+        recording.finish()
+    assert [entry.step for entry in read_record(tmp_path / RECORD)] == steps
+    assert (gaps_of(tmp_path) == []) == is_whole
+
+
 def test_entries_between_two_recordings_are_a_gap(actors: Actors, tmp_path: Path) -> None:
     actors.start("a", {"learner": (role := Learner())})
     role.metrics.log(1, loss=1.0)
