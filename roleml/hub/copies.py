@@ -11,13 +11,20 @@ from roleml.hub.messages import CHUNK_BYTES, HUB, OPEN, RunView
 from roleml.hub.parts import SERVER_STOP_S
 from roleml.hub.texts import reasons
 from roleml.runs.folder import RUN, RUNS
+from roleml.runs.report.charts import number as shown
+from roleml.runs.report.curves import is_detail
+from roleml.runs.report.data import Reader
 from roleml.runs.report.page import write
+from roleml.runs.report.result import result_of
 from roleml.runs.run import Run, State
 from roleml.shared.usage import CommandError
 
-__all__ = ["Copy", "fetch"]
+__all__ = ["REPORTED", "Copy", "fetch", "result_lines"]
 
 _STATES: dict[str, State] = {"stopped": "interrupted", "failed": "failed"}
+
+#: the suffixes of the files that a report is made of
+REPORTED = (".json", ".jsonl", ".yaml")
 
 
 class Copy:
@@ -76,3 +83,19 @@ def fetch(client: HubClient, number: int, folder: Path | None = None) -> tuple[R
     Copy(client, number, folder).update(view)
     write(folder)
     return view, folder
+
+
+def result_lines(folder: Path) -> list[str]:
+    """Return the result of a run as its report begins with it, or else the figures of its study."""
+    run = Reader(folder).read()
+    if run.statistics:
+        return repr(run.statistics).splitlines()
+    result, lines = result_of(run), []
+    for caption, values in result.groups.items():
+        if numbers := [
+            f"{name} {shown(value)}"
+            for name, value in values.items()
+            if isinstance(value, int | float) and not is_detail(name, values)
+        ]:
+            lines.append(f"{caption.partition(':')[0]}: {', '.join(numbers)}")
+    return [*([result.title] if lines else []), *lines, *(f"warning: {each}" for each in run.warnings)]

@@ -18,7 +18,7 @@ from typing import IO, Any
 
 from roleml.hub import pages
 from roleml.hub.client import HubClient
-from roleml.hub.copies import Copy, fetch
+from roleml.hub.copies import REPORTED, Copy, fetch
 from roleml.hub.messages import OPEN
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.lock import locked
@@ -68,10 +68,7 @@ class Site(ThreadingHTTPServer):
         live = is_open or bool(view.waiting)
         with self._lock, locked(folder) if is_open else nullcontext():  # the lock marks the copy as running
             if number not in self._copies:
-                self._copies[number] = (
-                    Copy(self.client, number, folder, (".json", ".jsonl", ".yaml")),
-                    Reader(folder),
-                )
+                self._copies[number] = Copy(self.client, number, folder, REPORTED), Reader(folder)
             copy, reader = self._copies[number]
             if not copy.update(view):
                 return pages.document(folder.name, pages.banner(view), live=live)

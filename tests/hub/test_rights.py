@@ -53,9 +53,12 @@ def test_an_unsigned_run_of_the_library_trains_on_the_data_of_each_device(
     world: World, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert typed(world, "bob", "submit", short_form(world, "plain", lr=0.5), "--watch") == 0
-    number, folder = int(capsys.readouterr().out), world.folder / "plain"
-    assert typed(world, "bob", "fetch", number, "--output", folder) == 0
-    run = Run.read(folder)
+    (number, watched), folder = capsys.readouterr(), world.folder / "plain"
+    assert typed(world, "bob", "fetch", int(number), "--output", folder) == 0
+    run, fetched = Run.read(folder), capsys.readouterr()
+    assert fetched.out == f"{folder}\n"
+    for text in (watched, fetched.err):
+        assert f"clients.test_accuracy {run.result['clients.test_accuracy']:.4g}" in text
     assert run.details["hub"]["devices"] == {"north": "north", "south": "south"}
     assert run.result["clients.test_accuracy"] > 0.9
     assert (folder / "model.npz").exists()

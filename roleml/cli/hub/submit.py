@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import argparse
 import os
-import sys
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, setting
-from roleml.cli.hub.user import add_command, connected
+from roleml.cli.hub.user import add_command, connected, say
 from roleml.hosting.foreground import telling
-from roleml.shared.printable import printable
 
 if TYPE_CHECKING:
     from roleml.hub.client import HubClient
@@ -61,7 +60,7 @@ def run_submit(arguments: argparse.Namespace) -> int:
     with connected(arguments) as client:
         number = client.submit(submission)
         if number is None:
-            _say("the hub is offline; the broker stores the run, which gets its id when the hub is back")
+            say("the hub is offline; the broker stores the run, which gets its id when the hub is back")
             return 3 if arguments.watch else 0
         with _going_on(number):
             print(number, flush=True)
@@ -69,7 +68,7 @@ def run_submit(arguments: argparse.Namespace) -> int:
                 return _watch(client, number)
             view = client.wait(number, lambda view: not view.undecided, ANSWER_S)
     state, *refusals = reasons(view)
-    _say(f"run {number} {state}", *refusals)
+    say(f"run {number} {state}", *refusals)
     return 1 if view.state in ("refused", "failed") else 0
 
 
@@ -87,11 +86,12 @@ def run_key(arguments: argparse.Namespace) -> int:
     from roleml.hub.signatures import public_key
 
     print(f"trusts: {{{arguments.user}: '{public_key(arguments.folder, arguments.user)}'}}")
-    _say(f"the private key is {arguments.folder / arguments.user}.key; give only the line above to others")
+    say(f"the private key is {arguments.folder / arguments.user}.key; give only the line above to others")
     return 0
 
 
 def _watch(client: HubClient, number: int) -> int:
+    from roleml.hub.copies import REPORTED, Copy, result_lines
     from roleml.hub.texts import facts, remarks
 
     shown: object = ()
@@ -99,13 +99,17 @@ def _watch(client: HubClient, number: int) -> int:
     for view in client.follow(number):
         news = view and (view.state, view.reason, view.position, view.present, view.hanging, view.refusals)
         if news != shown and view is None:
-            _say("the hub is offline; the run continues when it is back")
+            say("the hub is offline; the run continues when it is back")
         elif news != shown and view is not None:
             unusual = view.reason or view.refusals or view.hanging or view.present < len(view.hosts)
-            _say("  ".join(filter(None, [view.state, *facts(view)])), *(remarks(view) if unusual else ()))
+            say("  ".join(filter(None, [view.state, *facts(view)])), *(remarks(view) if unusual else ()))
         shown = news
+    if view is not None and view.state == "finished":
+        with tempfile.TemporaryDirectory() as folder:
+            if Copy(client, number, Path(folder), REPORTED).update(view):
+                say(*result_lines(Path(folder)))
     if view is not None and view.hosts:
-        _say(f"its results: roleml fetch {number}")
+        say(f"its results: roleml fetch {number}")
     return 0 if view is not None and view.state == "finished" else 1
 
 
@@ -114,9 +118,5 @@ def _going_on(number: int) -> Iterator[None]:
     try:
         yield
     except KeyboardInterrupt:
-        _say(f"run {number} goes on; to stop it: roleml stop {number}")
+        say(f"run {number} goes on; to stop it: roleml stop {number}")
         raise
-
-
-def _say(*lines: str) -> None:
-    print("\n  ".join(map(printable, lines)), file=sys.stderr, flush=True)

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.cli.command import at_least
-from roleml.cli.hub.user import add_command, connected
+from roleml.cli.hub.user import add_command, connected, say
 from roleml.hosting.foreground import telling
 from roleml.shared.printable import printable
 
@@ -51,16 +51,17 @@ def run_stop(arguments: argparse.Namespace) -> int:
 
 
 def run_fetch(arguments: argparse.Namespace) -> int:
-    """Download the settings, metrics, logs and model of a run, write its report, and print its folder."""
-    from roleml.hub.copies import fetch
+    """Download the settings, metrics, logs and model of a run, write its report, and print its result and its
+    folder.
+    """
+    from roleml.hub.copies import fetch, result_lines
 
     with connected(arguments) as client:
         view, folder = fetch(client, arguments.number, arguments.output)
-    if view.state != "finished":
-        print(
-            f"run {view.number} has not finished: {view.state}, {view.position or 'no steps'}",
-            file=sys.stderr,
-        )
+    if view.state == "finished":
+        say(*result_lines(folder))
+    else:
+        say(f"run {view.number} has not finished: {view.state}, {view.position or 'no steps'}")
     print(folder)
     return 0
 

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import argparse
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least
 from roleml.hosting.foreground import Command, telling
+from roleml.shared.printable import printable
 
 if TYPE_CHECKING:
     from roleml.hub.client import HubClient
 
-__all__ = ["add_command", "add_login", "connected"]
+__all__ = ["add_command", "add_login", "connected", "say"]
 
 EXIT_CODES = """\
 exit codes: 0 success; 1 the run was refused, or did not finish while it was watched; 2 usage error; 3 the
@@ -53,3 +55,9 @@ def connected(arguments: argparse.Namespace) -> Iterator[HubClient]:
 
     with stop_signals(), connect(arguments.broker, arguments.name) as client:
         yield client
+
+
+def say(*lines: str) -> None:
+    """Print for people, and indent all lines but the first. The standard output is for ids and paths."""
+    if lines:
+        print("\n  ".join(map(printable, lines)), file=sys.stderr, flush=True)
