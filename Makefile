@@ -29,7 +29,7 @@ BIN      := $(VENV)/bin
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo unit test combinations mutants test-newest test-oldest test-part test-brokers update release faults soak fuzz broker browser lint format examples bench docs notebook schema clean
+.PHONY: help demo unit test combinations mutants test-newest test-oldest test-part test-brokers update release faults soak compose fuzz broker browser lint format examples bench docs notebook schema clean
 
 help: ## show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -100,6 +100,9 @@ faults: $(VENV)/.dev broker ## test faults of processes, the broker and the netw
 # With a fixed threshold, glibc returns freed payloads to the system. So the soak measures the memory that is in use.
 soak: $(VENV)/.dev broker ## an hour of calls, events and restarts into tests/faults/RESULTS.md, or ARGS="--minutes 5"
 	@MALLOC_MMAP_THRESHOLD_=131072 $(BIN)/python -m tests.faults.soak --page tests/faults/RESULTS.md $(ARGS)
+
+compose: $(VENV)/.dev ## ten standing devices, five runs and their faults in Docker; ARGS="--pictures FOLDER" saves the pages
+	$(BIN)/python -m tests.compose.standing $(ARGS)
 
 fuzz: $(VENV)/.dev $(VENV)/.fuzz ## coverage-guided fuzzing of all decoders (three minutes, or ARGS="--seconds 60 header")
 	$(BIN)/python -m tests.fuzz.run $(ARGS)

@@ -139,6 +139,10 @@ class World(contextlib.ExitStack):
         self.until(lambda: not self.processes(name))
         return code
 
+    def kill(self, name: str, pid: int) -> None:
+        """Kill one of the `processes` of a machine."""
+        os.kill(pid, signal.SIGKILL)
+
     def log(self, name: str) -> str:
         file = self.folder / f"{name}.log"
         return file.read_text(encoding="utf-8") if file.exists() else ""
@@ -146,7 +150,10 @@ class World(contextlib.ExitStack):
     def processes(self, name: str, number: int | str = r"\d+") -> list[int]:
         """Return the living processes that a machine has started for a run."""
         pids = map(int, re.findall(rf"run {number} of \w+ has the process (\d+)", self.log(name)))
-        return [pid for pid in pids if is_running(pid, str(self.folder))]
+        return [pid for pid in pids if self.is_running(name, pid)]
+
+    def is_running(self, name: str, pid: int) -> bool:
+        return is_running(pid, str(self.folder))
 
     def client(self, user: str = "alice") -> HubClient:
         if user not in self.clients:
@@ -187,7 +194,7 @@ class World(contextlib.ExitStack):
     def until(self, condition: Callable[[], object]) -> None:
         end_s = time.monotonic() + DEADLINE_S
         while not condition():
-            assert time.monotonic() < end_s, "\n".join(map(self.log, self.programs))
+            assert time.monotonic() < end_s, "\n".join(map(self.log, self.urls))
             time.sleep(0.2)
 
 
