@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from roleml import federated
 from roleml.cli.main import main
 from roleml.hub.client import HubClient
 from roleml.hub.messages import Orders, parsed
@@ -61,7 +62,7 @@ def test_an_unsigned_run_of_the_library_trains_on_the_data_of_each_device(
         assert f"clients.test_accuracy {run.result['clients.test_accuracy']:.4g}" in text
     assert run.details["hub"]["devices"] == {"north": "north", "south": "south"}
     assert run.result["clients.test_accuracy"] > 0.9
-    assert (folder / "model.npz").exists()
+    assert list(federated.load(folder).predict(world.folder / "laptop.csv")[:4]) == list("abab")
 
 
 @pytest.mark.parametrize("signed", [False, True])
