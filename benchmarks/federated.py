@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import importlib
 import json
+import random
 import resource
 import sys
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from itertools import pairwise
 
@@ -79,6 +81,14 @@ def samples_of(client: int, number: int) -> tuple[torch.Tensor, torch.Tensor]:
     """Return the samples of a client. Some clients have the same ones."""
     begin = client * number % SAMPLES
     return X[begin : begin + number], Y[begin : begin + number]
+
+
+def selected(task: Task) -> Iterator[int]:
+    """Yield the clients that RoleML selects: it draws from a list that is sorted by name."""
+    clients = sorted(range(task.clients), key=lambda number: f"client{number + 1}")
+    generator = random.Random(0)
+    while True:
+        yield from generator.sample(clients, task.per_round)
 
 
 def main(simulator: str, name: str, rounds: str = "") -> None:

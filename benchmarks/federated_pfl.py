@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import random
 import time
-from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
 import torch
-from federated import BATCH, LEARNING_RATE, TESTED, Task, new_module, samples_of
+from federated import BATCH, LEARNING_RATE, TESTED, Task, new_module, samples_of, selected
 from pfl.aggregate.simulate import SimulatedBackend
 from pfl.algorithm.base import NNAlgorithmParams
 from pfl.algorithm.federated_averaging import FederatedAveraging
@@ -49,14 +47,6 @@ class Averaging(FederatedAveraging):
     def get_next_central_contexts(self, *args: Any, **options: Any) -> Any:
         contexts, model, metrics = super().get_next_central_contexts(*args, **options)
         return contexts and tuple(replace(each, do_evaluation=False) for each in contexts), model, metrics
-
-
-def selected(task: Task) -> Iterator[int]:
-    """Yield the clients that RoleML selects: it draws from a list that is sorted by name."""
-    clients = sorted(range(task.clients), key=lambda number: f"client{number + 1}")
-    generator = random.Random(0)
-    while True:
-        yield from generator.sample(clients, task.per_round)
 
 
 def simulate(task: Task) -> tuple[float, float]:
