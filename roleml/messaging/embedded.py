@@ -197,6 +197,8 @@ class EmbeddedTransport(Transport):
         self._broker.unwatch(self, actor)
 
     def announce(self, state: Presence) -> None:
+        if state is Presence.READY and (dormant := self._broker.dormant) and dormant.roles_of(self.name):
+            return  # it is waking up, and has counted as ready all the time
         for watcher in self._broker.watchers(self.name):
             receiver = watcher._receiver
             if receiver is not None and watcher is not self:

@@ -14,6 +14,7 @@ from roleml.core.actor.log_forwarding import is_forwarded, line_of
 from roleml.core.logs import Sink, active_actor, let_pass
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
+from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Pace, Request
 
 __all__ = ["Feed", "Logged", "starting"]
@@ -31,6 +32,8 @@ class Feed(Sink):
         super().__init__(logging.WARNING)
         #: true if metrics also stay in memory, for the outcome of the run
         self.keeps_metrics = True
+        #: the number of tasks whose handlers have ended; threads may lose a count
+        self.tasks_ended = 0
         self._logged: Logged | None = None
         self._actors: Mapping[str, bool] = {}
         self._handling: dict[object, str] = {}  # without a lock: each use is a single operation
@@ -75,6 +78,7 @@ class Feed(Sink):
             return pace(request, work)
         finally:
             del self._handling[key]
+            self.tasks_ended += request.kind is Kind.TASK
 
     def busy(self) -> set[str]:
         """Return the actors with a running handler."""

@@ -35,6 +35,7 @@ from roleml.simulation.feed import Feed, Logged
 from roleml.simulation.idle import IdleModels
 from roleml.simulation.memory import own_bytes
 from roleml.simulation.processes import SimulatedProcess, use_one_thread_of_torch
+from roleml.simulation.task_limit import TaskLimit
 from roleml.simulation.timeline import Timeline
 
 __all__ = ["Host", "Returned", "total"]
@@ -66,6 +67,7 @@ class Host:
         #: set this before :meth:`feed`
         self.logged: Logged = lambda item: None
         self._feed = Feed()
+        self._limit = TaskLimit(lambda: self._feed.tasks_ended)
         self._feeds_logs = False
         self._chosen: Mapping[str, str] = {}
         self._all_configs: Mapping[str, Mapping[str, Any]] = {}
@@ -152,14 +154,14 @@ class Host:
     def begin(self, begin_s: float) -> None:
         """Start the time of the devices. It counts from this value of `time.monotonic()`.
 
-        From now on, only as many tasks compute at a time as there are processors for this process.
+        From now on, at most as many tasks compute at a time as there are processors for this process.
         """
         if self._feeds_logs:
             self._feed.include_info()
         gc.freeze()
         self._collect()
         self._undo = _compute_in_one_thread()
-        shared_pool().limit = max(1, (os.cpu_count() or 1) // self._experiment.workers)
+        self._limit.begin(max(1, (os.cpu_count() or 1) // self._experiment.workers))
         shared_pool().batch = self._experiment.batch
         self._timeline.begin(begin_s)
         for process in self.processes.values():
@@ -200,7 +202,8 @@ class Host:
             self.hurry()
 
     def _restore(self) -> None:
-        shared_pool().limit, shared_pool().batch = None, 1
+        self._limit.end()
+        shared_pool().batch = 1
         gc.unfreeze()
         self._collect()
         self._undo()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import queue
+import threading
 import time
 from collections.abc import Iterator, Mapping
 from types import TracebackType
@@ -17,7 +18,7 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Message, TaskInvocation
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.deadline import Deadline
-from roleml.shared.executors import waiting
+from roleml.shared.executors import shared_pool, waiting
 
 __all__ = ["Answer", "Answers", "messages_for"]
 
@@ -26,6 +27,8 @@ ASK_AGAIN_S = 1.0
 #: A client that holds Python's lock misses its heartbeats, and is lost like a dead one. This takes longer
 #: than the first time. A client that is lost so late in its task has the second time to return.
 MAYBE_BUSY_S, RETURN_S = 10.0, 60.0
+#: the longest time for which answers are gathered while the tasks of this process take turns
+GATHER_S = 0.05
 
 
 def messages_for(
@@ -89,6 +92,8 @@ class Answers:
         self._absent: dict[RoleInstanceID, _Call] = {}
         self._arrived: queue.SimpleQueue[tuple[RoleInstanceID, TaskInvocation | MemberChange, float]]
         self._arrived = queue.SimpleQueue()
+        #: the number of news that `_gather` waits for, and the event that tells of them
+        self._gathering: tuple[int, threading.Event] | None = None
 
     def __enter__(self) -> Answers:
         return self
@@ -121,7 +126,7 @@ class Answers:
             [client for client in messages if client not in back],
             self._channel,
             message_map=messages,
-            on_result=lambda client, task: self._arrived.put((client, task, time.monotonic())),
+            on_result=self._put,
             key=self._key,
             wait=False,
         )
@@ -130,15 +135,26 @@ class Answers:
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Record a change that was reported to a member handler. May be called from any thread."""
         if not self._waits and change != "joined":
-            self._arrived.put((client, change, time.monotonic()))
+            self._put(client, change)
+
+    def _put(self, client: RoleInstanceID, news: TaskInvocation | MemberChange) -> None:
+        self._arrived.put((client, news, time.monotonic()))
+        if (gathering := self._gathering) and self._arrived.qsize() >= gathering[0]:
+            gathering[1].set()
 
     def lose(self, client: RoleInstanceID) -> None:
         """Stop waiting for a client, and cancel its task. May be called from any thread."""
         self.record(client, "left")
 
-    def until(self, deadline: Deadline) -> Iterator[Answer]:
-        """Yield answers as they arrive, until all are there or the deadline has passed."""
+    def until(self, deadline: Deadline, needed: int | None = None) -> Iterator[Answer]:
+        """Yield answers as they arrive, until all are there or the deadline has passed.
+
+        A caller that reads at least `needed` answers may get several of them together, a little later.
+        """
+        spare = 0 if needed is None else max(0, len(self._calls) - needed)
         while self._calls:
+            if needed is not None and shared_pool().limit == 1 and self._arrived.empty():
+                self._gather(len(self._calls) - spare, min(deadline.next_wait_s(), GATHER_S))
             wait_s = min(deadline.next_wait_s(), ASK_AGAIN_S if self._lost or self._return_by_s else math.inf)
             try:
                 with waiting():
@@ -160,6 +176,14 @@ class Answers:
                 yield from self._take_change(client, news, at_s)
             else:
                 yield from self._take_outcome(client, news, at_s)
+
+    def _gather(self, number: int, timeout_s: float) -> None:
+        """Wait for several answers. Merging one would compete with the next client for Python's lock."""
+        self._gathering = number, (gathered := threading.Event())
+        if self._arrived.qsize() < number:
+            with waiting():
+                gathered.wait(timeout_s)
+        self._gathering = None
 
     def _take_change(self, client: RoleInstanceID, change: MemberChange, at_s: float) -> Iterator[Answer]:
         call = self._calls.get(client)

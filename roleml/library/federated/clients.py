@@ -34,9 +34,9 @@ class Clients:
         #: the number of times that a client joined or came back
         self.arrivals = 0
 
-    def all(self) -> set[RoleInstanceID]:
+    def all(self) -> frozenset[RoleInstanceID]:
         """Return all clients, including those that are offline."""
-        return set(self._role.ctx.relationships.get_relationship_view(CLIENT))
+        return self._role.ctx.relationships.get_relationship_view(CLIENT)
 
     def away(self) -> set[RoleInstanceID]:
         """Return the clients whose actors are offline, or not started yet."""
@@ -65,7 +65,10 @@ class Clients:
         deadline = Deadline()
         while True:
             arrivals, clients = self.arrivals, self.all()
-            there, wanted = len(clients - self.away()), len(clients) if number is None else number
+            there, wanted = (
+                len(clients) - len(clients & self.away()),
+                len(clients) if number is None else number,
+            )
             if there >= wanted or (number is None and time.monotonic() > self._joined_s + START_S):
                 return
             deadline.report(logger, "waiting for clients: %d of %d are online", there, wanted)

@@ -217,7 +217,7 @@ class FLCoordinator(Role):
         """Return the parameters of the model."""
         return self.model().get_params()
 
-    @MemberHandler(CLIENT)
+    @MemberHandler(CLIENT, initial=False)
     def on_client(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Leave out clients that are offline, until they are back."""
         self._clients.record(client, change)
@@ -305,7 +305,8 @@ class FLCoordinator(Role):
             self._test(this)
             progress.add(this.seconds, this.nbytes, this.measured if self.algorithm.partial else this.result)
             progress.clients_validate |= self._measuring.clients_validate
-            self.goal.record(progress, this.measured, self.model().get_params())
+            if self.goal.metric is not None:
+                self.goal.record(progress, this.measured, self.model().get_params())
             self._tell(this)
             self.save_checkpoint()
         if self.keeps_checkpoints:  # with the last model, if the best one replaces it
@@ -353,7 +354,8 @@ class FLCoordinator(Role):
                     return
                 self._ask(selected, this)
                 more = bool(selected) and this.asked.issuperset(selected)  # a configurator may want fewer
-                for answer in self._answers.until(Deadline(self.deadline.seconds)):
+                needed = this.enough - len(this.answers)
+                for answer in self._answers.until(Deadline(self.deadline.seconds), needed):
                     self._take(answer, this)
                     if len(this.answers) >= this.enough:
                         break
@@ -363,8 +365,8 @@ class FLCoordinator(Role):
             self._take_late(this)
         if this.failed and not (this.answers or this.late_answers):
             raise self._failure(this) from this.first_error
-        clients = self._clients.all() - self._merging.empty
-        self.algorithm.clients = clients - (set() if self._waits else self._clients.away())
+        clients = _without(self._clients.all(), self._merging.empty)
+        self.algorithm.clients = clients if self._waits else _without(clients, self._clients.away())
         self.model().set_params(self._merging.next_model(this, len(clients)))
         for client, seconds in self._answers.missing.items():
             this.late.add(client)
@@ -559,3 +561,7 @@ class FLCoordinator(Role):
     @property
     def _waits(self) -> bool:
         return self.keeps_checkpoints if self.wait_for_lost is None else self.wait_for_lost
+
+
+def _without(clients: frozenset[RoleInstanceID], some: set[RoleInstanceID]) -> frozenset[RoleInstanceID]:
+    return clients - some if some else clients  # a copy of a million clients takes long

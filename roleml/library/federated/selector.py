@@ -70,8 +70,8 @@ class ClientSelector(Role):
             f"(ratio={ratio}, count={count})",
         )
         excluded = set(without)
-        candidates = [member for member in members if member not in excluded] if excluded else list(members)
-        return candidates if k >= len(candidates) else self._draw(candidates, k)
+        candidates = [member for member in members if member not in excluded] if excluded else members
+        return list(candidates) if k >= len(candidates) else self._draw(candidates, k)
 
     def _members(self) -> Sequence[RoleInstanceID]:
         view, known = self.ctx.relationships.get_relationship_view(self.RELATIONSHIP_NAME), self._sorted
@@ -79,7 +79,7 @@ class ClientSelector(Role):
             known = self._sorted = view, sorted(view)
         return known[1]
 
-    def _draw(self, candidates: list[RoleInstanceID], k: int) -> list[RoleInstanceID]:
+    def _draw(self, candidates: Sequence[RoleInstanceID], k: int) -> list[RoleInstanceID]:
         # the state of the shared `random` module depends on all other draws of this process, so do not use it
         with self._lock:
             if self._generator is None:

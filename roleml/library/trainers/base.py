@@ -178,7 +178,7 @@ class BaseModelMaintainer(Role):
             model.set_params(update)
             return frozenset()
         if self._names is None:
-            own = model.get_params()
+            own = model.params_in_place() if hasattr(type(model), "params_in_place") else model.get_params()
             self._names = frozenset(own) if isinstance(own, Mapping) else frozenset()
         if self._names <= update.keys():
             model.set_params(update)

@@ -220,6 +220,8 @@ class EpochTrainer(SummingTrainer):
                     f"in 'return local.weights(), None'; it returned {type(returned).__name__}"
                 )
             trained, told = returned
+            if self.replaced_params and hasattr(model, "drop_gradients"):
+                model.drop_gradients()  # they belong to parameters that the server replaces
             self.require(
                 told is None or not self.private,
                 f"{self.id} sends only updates with noise, and the algorithm {algorithm.spec['type']!r} "

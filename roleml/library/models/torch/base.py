@@ -105,6 +105,12 @@ class SimpleTorchModel(FreeableModel, ABC):
             return {name: copied(value) for name, value in state.items()}
         return state
 
+    def params_in_place(self) -> Any:
+        """Work like `get_params`, but avoid a copy. The result changes with the model."""
+        if type(self).get_params is not SimpleTorchModel.get_params:
+            return self.get_params()
+        return self._params_of(self.module, keep_vars=True)
+
     def param_kinds(self) -> dict[str, Kind]:
         """Return the kind of each entry of `get_params()`: see `bases.ParametersDescribed`."""
         if type(self).get_params is not SimpleTorchModel.get_params:  # it may use other names

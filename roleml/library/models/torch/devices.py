@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 from functools import cache
+from itertools import chain
 
 import torch
 from torch import nn
@@ -78,6 +79,8 @@ def _is_available(kind: str) -> bool:
 
 def move(module: nn.Module, device: torch.device) -> None:
     """Move a module to a device. Unlike `module.to`, this keeps buffers that several layers share."""
+    if all(tensor.device == device for tensor in chain(module.parameters(), module.buffers())):
+        return
     before, moved = list(module.named_buffers(remove_duplicate=False)), dict[int, torch.Tensor]()
     module.to(device)
     for name, buffer in before:

@@ -62,6 +62,11 @@ class FreeableModel:
             tensor.data = tensor.new_empty(0)
         return values, fill
 
+    def drop_gradients(self) -> None:
+        """Free the memory of the gradients."""
+        for parameter in self._module.parameters():
+            parameter.grad = None
+
     def _drop(self, names: Collection[str]) -> None:
         """Drop parameters. Tied weights are dropped under each of their names."""
         tensors = self._tensors_by_name() if names else {}
