@@ -126,8 +126,16 @@ format: $(VENV)/.dev ## format the code, and fix lint errors automatically
 examples: $(VENV)/.dev broker ## run all examples on both brokers, and print the results
 	@$(BIN)/python examples/table.py $(ARGS)
 
-bench: $(VENV)/.dev broker ## run all benchmarks, compare them with the last run, and write benchmarks/README.md
-	$(BIN)/python benchmarks/all.py $(ARGS)
+bench: $(VENV)-bench/.peers broker ## measure the targets for speed beside the peers, and write docs/measurements.md
+	$(VENV)-bench/bin/python benchmarks/all.py $(ARGS)
+
+# The peers have their own environment. It borrows the project's packages, so all programs use the same torch.
+$(VENV)-bench/.peers: benchmarks/peers.txt $(VENV)/.dev
+	$(BIN)/python -m venv --clear --without-pip $(@D)
+	$(BIN)/python -c 'import site; print(f"import site; site.addsitedir({site.getsitepackages()[0]!r})")' \
+	  > "`$(@D)/bin/python -c 'import site; print(site.getsitepackages()[0])'`/project.pth"
+	$(@D)/bin/python -m pip install --quiet --no-compile --no-warn-conflicts --requirement $<
+	@touch $@
 
 docs: $(VENV)/.docs ## build the manual as HTML in docs/_build
 	$(BIN)/sphinx-build -q -W -b html docs docs/_build
@@ -141,7 +149,7 @@ schema: $(VENV)/.dev ## write the generated pages of the manual: keys, schema, e
 	$(BIN)/python -m tests.released.stubs
 
 clean: ## delete .venv, caches and build output, but not runs/
-	rm -rf $(VENV) .venv-unit* .venv-newest .venv-oldest build dist docs/_build docs/errors .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(VENV)-bench .venv-unit* .venv-newest .venv-oldest build dist docs/_build docs/errors .mypy_cache .ruff_cache .pytest_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # A stamp per set of packages: a second run finds it newer than the versions and starts at once. The build backend

@@ -1,10 +1,10 @@
-"""Run all benchmarks, compare them with the last run on a similar machine, and write benchmarks/README.md.
+"""Measure the project's targets for speed, and write the table of docs/measurements.md.
 
-    python benchmarks/all.py [--quick] [--only NAME] [--strict]
+    make bench [ARGS="--quick --only NAME --strict"]
 
-Each run is appended to benchmarks/history.jsonl. Only counts, and ratios to something that was measured in
-the same run, are compared. Results that are worse by more than 15% are marked. With --strict, they lead to
-exit code 1.
+Each run is appended to benchmarks/history.jsonl, and compared with the last one on a similar machine. Only
+counts, and ratios to something that was measured in the same run, are compared. With --strict, a result that
+is worse by more than 15% leads to exit code 1.
 """
 
 from __future__ import annotations
@@ -23,23 +23,11 @@ from rows import machine, write_between
 
 HERE = Path(__file__).resolve().parent
 HISTORY = HERE / "history.jsonl"
-PAGE = HERE / "README.md"
+PAGE = HERE.parent / "docs" / "measurements.md"
 BEGIN, END = "<!-- made by make bench: begin -->", "<!-- made by make bench: end -->"
 
-#: Name -> whether it has the option --quick.
-BENCHMARKS = {
-    "broker": True,
-    "inprocess": True,
-    "codec": False,
-    "updates": True,
-    "imports": False,
-    "steps": False,
-    "simulation": True,
-    "batching": True,
-    "scale": True,
-}
-#: Benchmarks that write their own tables.
-OWN_PAGE = {"scale"}
+#: the benchmarks with targets, and their arguments
+BENCHMARKS: dict[str, list[str]] = {"simulation": [], "broker": ["--targets"]}
 WORSE = 1.15
 
 
@@ -55,8 +43,8 @@ def measure(name: str, *, quick: bool) -> list[dict[str, Any]]:
     print(f"== {name}", flush=True)
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / "rows.json"
-        command = [sys.executable, str(HERE / f"{name}.py"), "--json", str(file)]
-        subprocess.run(command + (["--quick"] if quick and BENCHMARKS[name] else []), check=True)
+        command = [sys.executable, str(HERE / f"{name}.py"), "--json", str(file), *BENCHMARKS[name]]
+        subprocess.run(command + (["--quick"] if quick else []), check=True)
         rows: list[dict[str, Any]] = json.loads(file.read_text(encoding="utf-8"))
         return rows
 
@@ -92,20 +80,15 @@ def compared(
     return found
 
 
-def table(run: Mapping[str, Any], before: Mapping[str, Any] | None) -> str:
-    """Return the rows as Markdown, without those that have a separate page."""
-    since = f" Compared with {before['date']} ({before['commit']})." if before else ""
-    lines = [f"{run['date']}, {run['commit']}, {run['machine']}.{since}", ""]
-    lines += ["| benchmark | | value | target | since last time | absolute |", "|---|---|---|---|---|---|"]
-    for name, row, factor in compared(run, before):
-        if name in OWN_PAGE:
-            continue
-        target = row["target"] + (" **missed**" if row["holds"] is False else "")
-        changed = "" if factor is None else f"{100 * (factor - 1):+.0f} %"
-        if factor is not None and factor > WORSE:
-            changed = f"**{changed} worse**"
-        cells = [name, row["name"].strip(), f"{row['value']:,.2f}", target, changed, row["absolute"]]
-        lines.append("| " + " | ".join(cells) + " |")
+def table(run: Mapping[str, Any]) -> str:
+    """Return the rows as Markdown."""
+    lines = [f"`make bench` on {run['date']}: {run['machine']}.", ""]
+    lines += ["| | measure | value | target | absolute |", "|---|---|---|---|---|"]
+    for name, rows in run["rows"].items():
+        for row in rows:
+            target = row["target"] + (", **missed**" if row["holds"] is False else "")
+            cells = [name, row["name"].strip(), f"{row['value']:,.2f}", target, row["absolute"]]
+            lines.append("| " + " | ".join(cells) + " |")
     return "\n".join(lines)
 
 
@@ -124,6 +107,7 @@ def main() -> int:
     parser.add_argument("--strict", action="store_true", help="exit code 1 if a result has become worse")
     options = parser.parse_args()
     names = options.only or list(BENCHMARKS)
+    begin_s = time.monotonic()
     run = {
         "date": time.strftime("%Y-%m-%d"),
         "commit": commit(),
@@ -134,8 +118,9 @@ def main() -> int:
     before = last_like(run, read_history())
     with HISTORY.open("a", encoding="utf-8") as file:
         file.write(json.dumps(run) + "\n")
+    print(f"\n{table(run)}\n\nmeasured in {(time.monotonic() - begin_s) / 60:.1f} minutes")
     if not options.quick and not options.only:
-        write_page(table(run, before))
+        write_page(table(run))
     worse = [(name, row, factor) for name, row, factor in compared(run, before) if factor and factor > WORSE]
     since = before["date"] if before else ""
     for name, row, factor in worse:

@@ -1,6 +1,6 @@
-"""Tasks of federated averaging for RoleML and pfl-research.
+"""Tasks of federated averaging for RoleML and its peers.
 
-Both train the same clients in each round, with the same model, data, batches and optimiser. So the final
+All train the same clients in each round, with the same model, data, batches and optimiser. So the final
 models are equal, except for rounding. `simulation.py` runs each simulator in a new process.
 """
 
@@ -11,15 +11,16 @@ import json
 import random
 import resource
 import sys
+import threading
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import pairwise
 
 import torch
 from torch import nn
 
-__all__ = ["BATCH", "LEARNING_RATE", "TASKS", "TESTED", "Task", "main", "new_module", "samples_of"]
+__all__ = ["BATCH", "LEARNING_RATE", "TESTED", "Task", "main", "new_module", "samples_of", "selected"]
 
 CLASSES, BATCH, LEARNING_RATE = 10, 10, 0.1
 #: number of samples for all clients together, and for the tests of the server
@@ -35,14 +36,6 @@ class Task:
     per_round: int
     rounds: int
     samples: int = 50
-
-
-TASKS = {
-    "logistic": Task("logistic", 1000, 10, 100),
-    "logistic-10000": Task("logistic", 10_000, 100, 20),
-    "cnn": Task("cnn", 100, 10, 5),
-    "cnn-1000": Task("cnn", 1000, 50, 5),
-}
 
 
 def new_module(kind: str) -> nn.Module:
@@ -75,6 +68,7 @@ def _make_samples() -> tuple[torch.Tensor, torch.Tensor]:
 
 
 X, Y = _make_samples()
+torch.optim.SGD([torch.zeros(1)])  # for its first optimiser, torch imports a thousand modules
 
 
 def samples_of(client: int, number: int) -> tuple[torch.Tensor, torch.Tensor]:
@@ -91,16 +85,30 @@ def selected(task: Task) -> Iterator[int]:
         yield from generator.sample(clients, task.per_round)
 
 
-def main(simulator: str, name: str, rounds: str = "") -> None:
-    """Simulate a task, and print the measurements. Imports and the data are not included."""
-    task = TASKS[name]
-    if rounds:
-        task = replace(task, rounds=int(rounds))
+class Display:
+    """A display of the progress, which notes the processor time of the thread that prepares and shows it."""
+
+    def __init__(self) -> None:
+        self.processor_s = 0.0
+
+    def __call__(self, progress: object) -> None:
+        print(progress)
+        if threading.current_thread() is not threading.main_thread():
+            self.processor_s = time.thread_time()
+
+
+def main(given: str) -> None:
+    """Simulate a task, and print the measurements. Imports and the data are not included.
+
+    `given` is a list in JSON: the simulator, the fields of the task, and further arguments of `simulate`.
+    """
+    simulator, fields, options = json.loads(given)
     simulate = importlib.import_module(f"federated_{simulator}").simulate
-    torch.optim.SGD([torch.zeros(1)])  # for its first optimiser, torch imports a thousand modules
+    if options.pop("display", False):
+        options["on_progress"] = Display()
     unit = 1024**2 if sys.platform == "darwin" else 1024
     cpu_s, begin_s = time.process_time(), time.perf_counter()
-    seconds, loss = simulate(task)
+    seconds, loss = simulate(Task(**fields), **options)
     measured = {
         "seconds": time.perf_counter() - begin_s,
         "rounds_s": seconds,
@@ -108,4 +116,6 @@ def main(simulator: str, name: str, rounds: str = "") -> None:
         "peak_mb": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / unit,
         "loss": loss,
     }
+    if "on_progress" in options:
+        measured["display_s"] = options["on_progress"].processor_s
     print(json.dumps(measured))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import torch
 from federated import BATCH, LEARNING_RATE, TESTED, Task, new_module, samples_of
@@ -12,6 +13,7 @@ from roleml.library.data.batches import combine
 from roleml.library.data.templates import XYDataset
 from roleml.library.data.views import DatasetView, DatasetViewFactory
 from roleml.library.models.torch.classification import SimpleTorchXYModel
+from roleml.library.recorder.progress import OnProgress
 from roleml.simulation import Experiment, run
 
 
@@ -29,11 +31,10 @@ def data(client: int, samples: int, batch_size: int = BATCH) -> DatasetView:
     return DatasetViewFactory(dataset, combiner=combine, batch_size=batch_size, always_combine=True)
 
 
-def simulate(task: Task, record: Path | None = None, batch: int = 1) -> tuple[float, float]:
+def simulate(task: Task, on_progress: OnProgress | None = None, **settings: Any) -> tuple[float, float]:
     """Return the seconds of the rounds, and the loss of the final model.
 
-    With `record`, the run is recorded in that folder, and its progress is followed. `batch` is the number of
-    models that are trained as one computation.
+    `settings` are keys of the section `experiment`, such as `workers`.
     """
     model = {"class": f"{__name__}.Model", "constructor_args": {"kind": task.model, "seed": 0}}
     test = {"client": 0, "samples": TESTED, "batch_size": TESTED}
@@ -60,8 +61,8 @@ def simulate(task: Task, record: Path | None = None, batch: int = 1) -> tuple[fl
         },
         "relationship_rules": {"server": {"trainer": "client.*"}, "conductor": {"coordinator": "server"}},
         "relationship_links": {"server": {"client": "trainer"}},
-        "experiment": {"commands": [f"call coordinator run num_rounds={task.rounds}"], "batch": batch},
+        "experiment": {"commands": [f"call coordinator run num_rounds={task.rounds}"], **settings},
     }
     experiment = Experiment(Path(__file__).resolve(), config).quieter()
-    outcome = run(experiment, record=record, on_progress=str if record else None)
+    outcome = run(experiment, on_progress=on_progress)
     return outcome.seconds, outcome.result["loss"]

@@ -42,15 +42,16 @@ def machine() -> str:
 
 def report(rows: Sequence[Row], title: str) -> None:
     """Print the ratios with their targets, then the absolute figures."""
-    print(f"\n{title:<52}{'':>10}   target")
+    width = max([52, *(len(row.name) for row in rows)])
+    print(f"\n{title:<{width}}{'':>10}   target")
     for row in rows:
         mark = {None: "", True: "", False: "   MISSED"}[row.holds]
-        print(f"{row.name:<52}{row.value:>10.2f}   {row.target}{mark}")
+        print(f"{row.name:<{width}}{row.value:>10.2f}   {row.target}{mark}")
     if any(row.absolute for row in rows):
         print("\nabsolute, of this machine at this time")
     for row in rows:
         if row.absolute:
-            print(f"{row.name:<52}   {row.absolute}")
+            print(f"{row.name:<{width}}   {row.absolute}")
 
 
 def write(rows: Sequence[Row], path: Path | None) -> None:

@@ -1,16 +1,12 @@
-"""The cost of simulating federated averaging in one process, also compared with pfl-research.
+"""Federated averaging in RoleML, compared with pfl-research, Flower and a plain PyTorch loop.
 
-The first rows are for `examples/simulation`, with other numbers of clients and rounds. Memory is the largest
-resident size. The floor is the memory of a process that has only imported the modules of the clients.
+The programs take turns, each in a new process, and do the same work: see `federated.py`. The times include
+the start and the end of the clients, but no imports. Memory is the largest resident size of the process.
 
-One row has 10,000 clients, whose metrics are recorded and whose progress is displayed.
-
-The others compare RoleML with pfl-research, using the tasks of `federated.py`. The two take turns, each in a
-new process. The times include the deployment, but no imports. The project does not use pfl-research, so
-install both into a separate environment:
-
-    pip install '.[torch]' pfl
+    make bench ARGS="--only simulation"
     python benchmarks/simulation.py [--quick] [--turns 3]
+
+The second form leaves out the peers that are not installed: see `peers.txt`.
 """
 
 from __future__ import annotations
@@ -18,129 +14,143 @@ from __future__ import annotations
 import argparse
 import importlib.util
 import json
+import os
 import statistics
 import subprocess
 import sys
+from collections.abc import Iterator, Mapping
 from pathlib import Path
+from typing import Any, NamedTuple
 
 from rows import Row, report, write
 
 HERE = Path(__file__).resolve().parent
-EXAMPLE = HERE.parent / "examples" / "simulation" / "config.yaml"
 
-CHILD = """
-import dataclasses, json, resource, sys, time
-from roleml.library.federated import aggregator, configurator, coordinator, selector
-from roleml.library.trainers import epoch
-from roleml.library.data import digits
-from roleml.library.models.templates import sklearn
-from roleml.simulation import Experiment, run
-unit = 1024**2 if sys.platform == "darwin" else 1024
-peak_mb = lambda: resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / unit
-path, clients, rounds = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
-floor_mb = peak_mb()
-command = f"start --num_rounds {rounds} --select_ratio 0.1"
-experiment = Experiment.load(path).changed(commands=[command]).quieter()
-profiles = [{"name": "server"}, {"name": "client", "count": clients}]
-config = {**experiment.config, "profiles": profiles}
-begin = time.perf_counter()
-outcome = run(dataclasses.replace(experiment, config=config))
-print(json.dumps({
-    "seconds": outcome.seconds, "around": time.perf_counter() - begin - outcome.seconds,
-    "cpu": time.process_time(), "floor_mb": floor_mb, "peak_mb": peak_mb(),
-    "megabytes": outcome.bytes_sent / 1e6, "accuracy": outcome.result["accuracy"],
-}))
-"""
+Measured = dict[str, float]
+#: the figures of a run, with their names and units
+FIGURES = {
+    "seconds": ("seconds", "s"),
+    "rounds_s": ("seconds of the rounds", "s"),
+    "cpu_s": ("processor time", "s"),
+    "peak_mb": ("peak memory", "MB"),
+}
 
 
-def measure(clients: int, rounds: int) -> dict[str, float]:
-    done = subprocess.run(
-        [sys.executable, "-c", CHILD, str(EXAMPLE), str(clients), str(rounds)],
-        capture_output=True,
-        text=True,
-        check=True,
-    )
-    measured: dict[str, float] = json.loads(done.stdout.splitlines()[-1])
+class Program(NamedTuple):
+    """A simulator with its settings. Its module is `federated_<simulator>.py`."""
+
+    name: str
+    simulator: str
+    package: str = "torch"
+    #: the number of threads of torch
+    threads: int = 1
+    workers: int = 1
+
+
+ROLEML = Program("RoleML", "roleml")
+WORKERS = Program("RoleML with two workers", "roleml", workers=2)
+PFL = Program("pfl-research", "pfl", "pfl")
+PFL_TWO = Program("pfl-research with two threads", "pfl", "pfl", threads=2)
+LOOP = Program("plain loop", "loop")
+FLOWER = Program("Flower without Ray", "flower", "flwr")
+
+
+class Comparison(NamedTuple):
+    ours: Program
+    theirs: Program
+    figure: str
+    target: float | None = None
+
+
+LOGISTIC = (
+    Comparison(ROLEML, PFL, "seconds", 0.9),
+    Comparison(ROLEML, LOOP, "seconds", 1.5),
+    Comparison(ROLEML, FLOWER, "seconds"),
+    Comparison(ROLEML, PFL, "cpu_s", 1.0),
+    Comparison(ROLEML, PFL, "peak_mb", 1.0),
+)
+CNN = (
+    Comparison(ROLEML, PFL_TWO, "seconds", 0.95),
+    Comparison(ROLEML, PFL_TWO, "peak_mb", 1.0),
+    Comparison(WORKERS, PFL_TWO, "rounds_s", 0.9),  # the start of a worker consists of imports
+)
+#: The largest relative difference between the final losses. The CNN amplifies errors of rounding.
+TOLERANCE = {"logistic": 1e-3, "cnn": 0.1}
+
+
+def measure(program: Program, task: Mapping[str, Any], **options: Any) -> Measured:
+    """Simulate a task in a new process. `task` has the fields of `federated.Task`."""
+    options |= {"workers": program.workers} if program.workers > 1 else {}
+    given = json.dumps([program.simulator, task, options])
+    command = [sys.executable, "-c", "import sys, federated; federated.main(sys.argv[1])", given]
+    environment = {**os.environ, "OMP_NUM_THREADS": str(program.threads), "FLWR_TELEMETRY_ENABLED": "0"}
+    done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, cwd=HERE, env=environment)
+    measured: Measured = json.loads(done.stdout.splitlines()[-1])
+    print(f"{task['model']}, {task['clients']} clients, {program.name}: {measured['seconds']:.1f} s")
     return measured
 
 
-MANY = """
-import resource, sys, tempfile, time
-from pathlib import Path
-from federated import Task
-from federated_roleml import simulate
-begin_s = time.perf_counter()
-with tempfile.TemporaryDirectory() as folder:
-    seconds, _ = simulate(Task("logistic", 10_000, 100, int(sys.argv[1])), Path(folder))
-around = time.perf_counter() - begin_s - seconds
-unit = 1024**2 if sys.platform == "darwin" else 1024
-print(seconds, around, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / unit)
-"""
-
-
-def measure_many(rounds: int) -> Row:
-    """Return the memory for 10,000 clients, of which 100 train in each round."""
-    command = [sys.executable, "-c", MANY, str(rounds)]
-    done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, cwd=HERE)
-    seconds, around, peak_mb = map(float, done.stdout.splitlines()[-1].split())
-    absolute = f"{seconds:.1f} s for the rounds, {around:.1f} s to start and stop the actors"
-    name = f"10,000 clients, {rounds} rounds of 100, recorded: MB at the peak"
-    return Row(name, peak_mb, "under 2000", peak_mb < 2000, absolute)
-
-
-def compare(task: str, turns: int) -> list[Row]:
-    """Simulate a task with both programs in turn, and compare their medians."""
-    program = "import sys, federated; federated.main(*sys.argv[1:])"
-    measured: dict[str, list[dict[str, float]]] = {"roleml": [], "pfl": []}
+def compare(task: Mapping[str, Any], comparisons: tuple[Comparison, ...], turns: int) -> Iterator[Row]:
+    """Let the programs take turns, and compare their medians. Raises RuntimeError if their models differ."""
+    possible = [each for each in comparisons if importlib.util.find_spec(each.theirs.package)]
+    for name in sorted({each.theirs.name for each in comparisons if each not in possible}):
+        print(f"{name} is not installed, so there is no comparison with it")
+    runs: dict[Program, list[Measured]] = {program: [] for each in possible for program in each[:2]}
     for _ in range(turns):
-        for simulator, runs in measured.items():
-            done = subprocess.run(
-                [sys.executable, "-c", program, simulator, task],
-                stdout=subprocess.PIPE,
-                text=True,
-                check=True,
-                cwd=HERE,
-            )
-            runs.append(json.loads(done.stdout.splitlines()[-1]))
-    losses = [run["loss"] for runs in measured.values() for run in runs]
-    if max(losses) - min(losses) > 1e-3 * max(losses):
-        raise RuntimeError(f"the two did not do the same work: their models have the losses {losses}")
-    rows = []
-    for key, unit, most in (("seconds", "s", 1.0), ("cpu_s", "s of CPU", 1.0), ("peak_mb", "MB", 1.2)):
-        ours, theirs = (statistics.median(run[key] for run in runs) for runs in measured.values())
-        ratio, absolute = ours / theirs, f"RoleML {ours:.1f} {unit}, pfl-research {theirs:.1f} {unit}"
-        name = f"{task}: {unit} / pfl-research"
-        rows.append(Row(name, ratio, f"at most {most:g}", ratio <= most, absolute))
-    return rows
+        for program, own in runs.items():
+            own.append(measure(program, task))
+    losses = [run["loss"] for own in runs.values() for run in own]
+    if losses and max(losses) - min(losses) > TOLERANCE[task["model"]] * max(losses):
+        raise RuntimeError(f"the programs did not do the same work: their models have the losses {losses}")
+    for ours, theirs, figure, target in possible:
+        mine, other = (statistics.median(run[figure] for run in runs[each]) for each in (ours, theirs))
+        title, unit = FIGURES[figure]
+        name = f"{task['model']}, {title}: {ours.name} / {theirs.name}"
+        yield _at_most(name, mine / other, target, f"{mine:,.1f} {unit} / {other:,.1f} {unit}")
+
+
+def many(*, quick: bool) -> Iterator[Row]:
+    """Measure the cost of clients that do not train, and of the progress display."""
+    few, most = (1000, 20_000) if quick else (10_000, 1_000_000)
+    task = {"model": "logistic", "clients": few, "per_round": 10, "rounds": 1}
+    short = measure(ROLEML, task)
+    name = f"{few:,} clients, made on demand: seconds to start and end"
+    yield _at_most(name, short["seconds"] - short["rounds_s"], 5, comparable=False)
+
+    shown = measure(ROLEML, task | {"per_round": 50, "rounds": 2 if quick else 20}, display=True)
+    name, absolute = f"{few:,} clients: progress display, % of the processor time", "{:.3f} s of {:.1f} s"
+    share = 100 * shown["display_s"] / shown["cpu_s"]
+    yield _at_most(name, share, 1, absolute.format(shown["display_s"], shown["cpu_s"]))
+
+    cohort = few // 10
+    small, large = (measure(ROLEML, task | {"clients": each, "per_round": cohort}) for each in (few, most))
+    name = f"{most:,} clients, of which {cohort:,} train: kB for each of the others"
+    absolute = f"{large['peak_mb']:,.0f} MB, {large['seconds']:.0f} s, of which {large['rounds_s']:.0f} s"
+    each_kb = 1024 * (large["peak_mb"] - small["peak_mb"]) / (most - few)
+    yield Row(name, each_kb, absolute=f"{absolute} for the round")
+    each_kb = 1024 * (small["peak_mb"] - short["peak_mb"]) / (cohort - 10)
+    yield Row("kB for each client that has trained, with its model", each_kb)
+
+
+def _at_most(name: str, value: float, target: float | None, absolute: str = "", **more: bool) -> Row:
+    if target is None:
+        return Row(name, value, absolute=absolute, **more)
+    return Row(name, value, f"at most {target:g}", value <= target, absolute, **more)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--quick", action="store_true", help="fewer rounds")
+    parser.add_argument("--quick", action="store_true", help="fewer clients and rounds, and one turn")
     parser.add_argument("--turns", type=int, default=3, help="runs of each task with each program")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the rows to this file")
     options = parser.parse_args()
-    runs = [(100, 2), (500, 2)] if options.quick else [(100, 50), (500, 10), (500, 50), (500, 100)]
-    rows = []
-    for clients, rounds in runs:
-        m = measure(clients, rounds)
-        absolute = (
-            f"{m['around']:.1f} s around, {m['cpu']:.1f} s of CPU, {m['peak_mb']:.0f} MB at the peak of "
-            f"which {m['floor_mb']:.0f} are the floor, {m['megabytes']:.1f} MB sent, "
-            f"accuracy {m['accuracy']:.3f}"
-        )
-        name = f"{clients} clients, {rounds} rounds: seconds"
-        rows.append(Row(name, m["seconds"], absolute=absolute, comparable=False))
-        rows.append(Row(f"{clients} clients, {rounds} rounds: MB at the peak", m["peak_mb"]))
-    rows.append(measure_many(2 if options.quick else 20))
-    if importlib.util.find_spec("pfl") is None:
-        print("pfl-research is not installed, so there is no comparison with it")
-    else:
-        for task in ("logistic",) if options.quick else ("logistic", "cnn", "cnn-1000"):
-            rows += compare(task, 1 if options.quick else options.turns)
-    report(rows, "federated averaging in one process")
+    quick, turns = options.quick, 1 if options.quick else options.turns
+    logistic = {"model": "logistic", "clients": 1000, "per_round": 10, "rounds": 10 if quick else 100}
+    cnn = {"model": "cnn", "clients": 100, "per_round": 10, "rounds": 1 if quick else 5}
+    rows = [*compare(logistic, LOGISTIC, turns), *compare(cnn, CNN, turns), *many(quick=quick)]
+    report(rows, "simulation")
     write(rows, options.json)
 
 

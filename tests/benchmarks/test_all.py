@@ -59,29 +59,24 @@ def test_a_factor_above_one_means_worse(
     assert bench.change(now, before) == (None if factor is None else pytest.approx(factor))
 
 
-def test_the_table_marks_missed_targets_and_regressions(bench: Any) -> None:
-    before = run(row("call", 1.0), row("rate", 1.0, more_is_better=True), row("same", 1.0))
+def test_the_table_marks_missed_targets(bench: Any) -> None:
     now = run(
-        row("call", 1.2, target="at most 1.1", holds=False),
-        row("rate", 0.95, more_is_better=True),
-        row("same", 1.0),
+        row("call", 1.2, target="at most 1.1", holds=False, absolute="6 s / 5 s"),
+        row("rate", 0.95, target="at least 0.8", holds=True),
         row("new", 3.0),
-        date="2026-01-02",
     )
-    text = bench.table(now, before)
-    assert "2026-01-02, abc, m. Compared with 2026-01-01 (abc)." in text
-    assert "| broker | call | 1.20 | at most 1.1 **missed** | **+20 % worse** |  |" in text
-    assert "| broker | rate | 0.95 |  | +5 % |  |" in text
-    assert "| broker | new | 3.00 |  |  |  |" in text
-    assert "Compared" not in bench.table(now, None)
+    lines = bench.table(now).splitlines()
+    assert lines[0] == "`make bench` on 2026-01-01: m."
+    assert lines[4:] == [
+        "| broker | call | 1.20 | at most 1.1, **missed** | 6 s / 5 s |",
+        "| broker | rate | 0.95 | at least 0.8 |  |",
+        "| broker | new | 3.00 |  |  |",
+    ]
 
 
-def test_figures_with_a_separate_page_are_not_in_the_table(bench: Any) -> None:
-    now = run(row("call", 1.0))
-    now["rows"]["scale"] = [row("200 actors: queues", 2011.0)]
-    text = bench.table(now, None)
-    assert "| broker | call |" in text
-    assert "200 actors" not in text
+def test_the_page_of_the_manual_has_the_marks_for_the_table(bench: Any) -> None:
+    page = bench.PAGE.read_text(encoding="utf-8")
+    assert page.index(bench.BEGIN) < page.index(bench.END)
 
 
 def test_the_table_is_written_between_the_marks_of_the_page(bench: Any, tmp_path: Path) -> None:
