@@ -15,7 +15,7 @@ from rows import Row, report, write
 from simulation import ROLEML, measure
 
 #: the models, and the number of samples of each client
-MODELS = {"logistic": 500, "mlp": 500, "deep": 500, "cnn": 20}
+MODELS = {"logistic": 500, "mlp": 500, "deep": 500}
 
 
 def compare(model: str, rounds: int, turns: int) -> list[Row]:

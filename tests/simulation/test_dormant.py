@@ -19,6 +19,7 @@ from roleml.core.builders.errors import ConfigError
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.library.conductor import Conductor
+from roleml.library.federated.clients import Clients
 from roleml.simulation import Experiment, Outcome, dormant, run
 from tests.actors import wait_until
 
@@ -231,7 +232,10 @@ def test_the_weights_and_metrics_are_those_of_clients_that_are_made_at_once(
         "experiment": {"commands": ["call coordinator run"]},
     }
     experiment = Experiment(tmp_path / "config.yaml", config).quieter()
+    told, record = set[str](), Clients.record
+    monkeypatch.setattr(Clients, "record", lambda *given: (told.add(given[1].actor_name), record(*given)))
     late = run(experiment, record=tmp_path / "run")
+    assert told <= {"client1", *(row["actor"] for row in late.metrics)}  # the others cost no time
     monkeypatch.setattr(dormant, "FEW", 20)
     early = run(experiment)
     assert late.result["sum"] == early.result["sum"]

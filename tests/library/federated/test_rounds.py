@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from typing import Any
 
@@ -21,7 +22,8 @@ from roleml.library.mergers.numpy import (
     WeightedArrayDictAverager,
 )
 from roleml.library.mergers.robust import CoordinateMedian
-from tests.actors import Gate, wait_until
+from roleml.shared.executors import shared_pool, waiting
+from tests.actors import DEADLINE_S, Gate, wait_until
 from tests.library.conftest import Caller
 
 Host = Callable[..., rml.Actor]
@@ -250,6 +252,22 @@ class Endless:
         except rml.TaskCancelledError:
             self.cancelled.open()
             raise
+
+
+def test_answers_are_gathered_only_until_there_are_enough(
+    federation: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def slow(*_: Any, **__: Any) -> None:
+        with waiting():
+            ended.wait(DEADLINE_S)
+
+    ended = threading.Event()
+    monkeypatch.setattr("roleml.library.federated.answers.GATHER_S", 3600)
+    monkeypatch.setattr(shared_pool(), "limit", 1)
+    app = federation(Client(slow), Client(), Client(), enough=2)
+    app.run()
+    ended.set()
+    assert app.next_round()["late"] == [client(0)]
 
 
 def test_enough_answers_end_a_round_and_cancel_the_other_clients(federation: Start) -> None:

@@ -257,3 +257,11 @@ def test_entries_keep_their_form_and_variances_stay_positive(host: Host, steps: 
     app.run(num_rounds=4)
     assert_has(app.model.get_params(), dict(Forms().module.named_buffers(recurse=False)))
     assert app.model.module[0].running_var.min() > 0
+
+
+def test_an_idle_client_keeps_its_parameters_but_no_gradients(host: Host) -> None:
+    model = Tied(seed=0)
+    trainer: Any = (EpochTrainer(), {"model": model, "dataset": DATA})
+    Federation(host, [trainer], model=Tied(seed=0)).run()
+    assert_has(model.get_params(), after_a_step(1))
+    assert [each.grad for each in model.module.parameters() if each.grad is not None] == []

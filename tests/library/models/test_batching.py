@@ -12,6 +12,8 @@ import torch
 from torch import nn, optim
 
 import roleml.essentials as rml
+from roleml.core.logs import logged_warnings
+from roleml.library.models.torch import batching
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.messaging.cancellation import Cancellation
 from roleml.shared.executors import shared_pool
@@ -195,6 +197,17 @@ def test_models_that_need_their_own_computation_are_trained_alone_and_the_log_sa
     [record] = [record for record in caplog.records if record.name == "roleml.simulation"]
     assert record.levelno == logging.WARNING
     assert record.getMessage().startswith("models with a Reads are trained one after the other: ")
+
+
+def test_large_models_are_trained_alone_and_the_log_says_so(
+    pool: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    logged_warnings.clear()
+    monkeypatch.setattr(batching, "MOST_PARAMETERS", 90)  # the network has 91
+    data = [batches(client) for client in range(1, CLIENTS)]
+    assert both(pool, data)[2] == sum(map(len, data))
+    [record] = [record for record in caplog.records if record.name == "roleml.simulation"]
+    assert "for their size, that is faster" in record.getMessage()
 
 
 def test_models_that_draw_random_numbers_are_trained_alone(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from contextlib import nullcontext
 from typing import Any
 
 import torch
@@ -14,7 +13,7 @@ from torch.overrides import TorchFunctionMode
 from roleml.core.logs import warn_once
 from roleml.library.models.torch.normalisation import outputs_of
 
-__all__ = ["MeanLoss", "as_batch", "clear_gradients", "count_correct", "fitted", "loss_of"]
+__all__ = ["MeanLoss", "as_batch", "clear_gradients", "computes_ahead", "count_correct", "fitted", "loss_of"]
 
 logger = logging.getLogger("roleml.models")
 
@@ -64,7 +63,15 @@ def as_batch(
                 f"the label {y[classes != y][0].item():g}; for such labels, use a loss such as MSELoss"
             )
         y = classes
+    # a loader may fill its pinned memory again before the copy has begun; other memory is read at once
+    if computes_ahead(device) and not (x.is_pinned() or y.is_pinned()):
+        return x.to(device, non_blocking=True), y.to(device, non_blocking=True)
     return x.to(device), y.to(device)
+
+
+def computes_ahead(device: torch.device | str) -> bool:
+    """Tell whether a device has a queue of copies and computations, so that Python need not wait for them."""
+    return str(device).startswith("cuda")
 
 
 def clear_gradients(optimizer: Optimizer) -> None:
@@ -83,7 +90,9 @@ def loss_of(
     """Return the loss of a batch for training, and the labels that it is the mean of: see `outputs_of`."""
     outputs, y = outputs_of(module, x, y, before)
     labels = fitted(criterion, outputs, y)
-    with _BroadcastWatch() if _are_crossed(outputs, labels) else nullcontext():
+    if type(criterion) in OF_CLASSES or not _are_crossed(outputs, labels):
+        return criterion(outputs, labels), y
+    with _BroadcastWatch():
         return criterion(outputs, labels), y
 
 

@@ -23,17 +23,31 @@ from torch import nn
 from torch.func import functional_call, vmap
 from torch.optim import Optimizer
 
+from roleml.core.logs import warn_once
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.torch.batches import MeanLoss, as_batch, clear_gradients, loss_of
 from roleml.library.models.torch.loss_terms import backward
 from roleml.library.models.torch.normalisation import norms_of_one
 from roleml.shared.executors import shared_pool, waiting
 
-__all__ = ["Batching", "batching"]
+__all__ = ["Batching", "batching", "pays"]
 
 logger = logging.getLogger("roleml.simulation")
 
 Tensors = dict[str, torch.Tensor]
+
+#: On the CPU, stacking the parameters of a larger model takes more time than it saves.
+MOST_PARAMETERS = 1_000_000
+
+
+def pays(module: nn.Module) -> bool:
+    """Tell whether training such modules together saves time. If not, the log says so once."""
+    known = (each for each in module.parameters() if not nn.parameter.is_lazy(each))
+    if sum(each.numel() for each in known if each.is_cpu) <= MOST_PARAMETERS:
+        return True
+    name = type(module).__qualname__
+    warn_once(logger, f"models with a {name} are trained one after the other: for their size, that is faster")
+    return False
 
 
 class _WithLoss(nn.Module):

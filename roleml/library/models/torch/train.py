@@ -10,12 +10,15 @@ from torch.optim import Optimizer
 
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.mistakes import explaining
-from roleml.library.models.torch.batches import MeanLoss, as_batch, clear_gradients, loss_of
-from roleml.library.models.torch.batching import batching
+from roleml.library.models.torch.batches import MeanLoss, as_batch, clear_gradients, computes_ahead, loss_of
+from roleml.library.models.torch.batching import batching, pays
 from roleml.library.models.torch.loss_terms import backward
 from roleml.shared.executors import shared_pool
 
 __all__ = ["default_xy_train"]
+
+#: The number of steps whose batches are prepared and copied without a wait for the GPU.
+STEPS_AHEAD = 16
 
 
 def default_xy_train(
@@ -32,7 +35,7 @@ def default_xy_train(
     `outputs_of`.
     """
     with explaining(data):
-        train = batching.train if shared_pool().batch > 1 else _train
+        train = batching.train if shared_pool().batch > 1 and pays(module) else _train
         return train(module, optimizer, criterion, data, device)
 
 
@@ -44,7 +47,8 @@ def _train(
     device: torch.device | str,
 ) -> dict[str, float]:
     module.train()
-    mean, before = MeanLoss(criterion), None
+    mean, before, ahead = MeanLoss(criterion), None, computes_ahead(device)
+    unread: list[tuple[torch.Tensor, torch.Tensor]] = []
     for x, y in data:
         check_cancelled()
         if not len(y):
@@ -54,7 +58,16 @@ def _train(
         loss, labels = loss_of(module, criterion, *batch, before)
         backward(loss, optimizer)
         optimizer.step()
-        mean.add(loss.item(), labels)
+        unread.append((loss.detach() if ahead else loss, labels))
+        if not ahead or len(unread) == STEPS_AHEAD:  # reading a loss waits for the GPU
+            _read(unread, mean)
         before = batch
         del loss  # with its graph, before the next one is built
+    _read(unread, mean)
     return mean.metrics()
+
+
+def _read(losses: list[tuple[torch.Tensor, torch.Tensor]], mean: MeanLoss) -> None:
+    for loss, labels in losses:
+        mean.add(loss.item(), labels)
+    losses.clear()
