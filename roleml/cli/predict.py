@@ -86,7 +86,8 @@ def _options() -> Any:
 def _lines(predictor: Predictor, sources: list[str], proba: bool) -> Iterator[list[Any]]:
     for source in sources:
         images = _images(Path(source)) if predictor.preparation and predictor.preparation.of_files else []
-        for samples in [images[at : at + _IMAGES] for at in range(0, len(images), _IMAGES)] or [source]:
+        batches: list[Any] = [images[at : at + _IMAGES] for at in range(0, len(images), _IMAGES)]
+        for samples in batches or [source]:
             scores = predictor.scores(samples)
             for at, (found, row) in enumerate(zip(predictor.decide(scores), scores, strict=True)):
                 place = [samples[at], 1] if images else [source, at + 1]

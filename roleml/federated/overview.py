@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -16,6 +15,7 @@ from typing import Any
 from roleml.checks.files import check_config
 from roleml.core.builders.errors import ConfigError
 from roleml.federated.loading import description_in
+from roleml.library.data.data import not_warning
 from roleml.library.federated.algorithm import make_algorithm
 from roleml.library.federated.evaluation import CLIENTS, plain_name
 from roleml.library.federated.scores import SCORES
@@ -64,28 +64,17 @@ class Overview:
         name = form_of(experiment.short).name
         section = {**experiment.short[name], "seed": experiment.seed}
         with planning({name: section}, folder, marks) as self.plan:
-            self._make_model()
+            with not_warning(self.plan.data.warnings if self.plan.data else ()):
+                self._make_model()
             self._lines = list(self._understood())
         self.understood = as_table(self._lines)
         """The data, the clients, the model and the rounds, as a text."""
         self._told: list[str] = []
 
-    @contextmanager
-    def told(self) -> Iterator[None]:
-        """Do not repeat the warnings in `understood`, which was printed. The log has them as information."""
+    def told(self) -> AbstractContextManager[None]:
+        """Return a context for the run, in which the printed warnings of `understood` are not repeated."""
         self._told = [text for label, text in self._lines if label == "warning"]
-
-        def lowered(record: logging.LogRecord) -> bool:
-            if record.getMessage() in self._told:
-                record.levelno, record.levelname = logging.INFO, "INFO"
-            return True
-
-        logger = logging.getLogger("roleml.data")
-        logger.addFilter(lowered)
-        try:
-            yield
-        finally:
-            logger.removeFilter(lowered)
+        return not_warning(self._told)
 
     def trained(self, folder: Path) -> Any:
         """Return the model that a run has saved in its folder."""
@@ -256,7 +245,9 @@ class Overview:
         model = needs_model(description)
         if in_python:
             return f"later, federated.load({shown!r}{', model' if model else ''}).predict(samples)"
-        return shlex.join(["roleml", "predict", shown, "NEW_DATA", *(["--model", model] if model else [])])
+        line = shlex.join(["roleml", "predict", shown, "NEW_DATA", *(["--model", model] if model else [])])
+        home = os.path.relpath(self.plan.folder)
+        return f"PYTHONPATH={shlex.quote(home)} {line}" if model and home != os.curdir else line
 
 
 def rounds_of(outcome: Outcome) -> list[dict[str, Any]]:

@@ -157,7 +157,9 @@ def test_the_runs_of_a_shown_file_and_of_devices_predict(capsys: Any) -> None:
     Path("run/predictor.json").unlink()
     with pytest.raises(CommandError, match=r"has no predictor\.json"):
         federated.load("run")
-    save_yaml("run/config.yaml", complete(short, Path.cwd(), schema=read("t.csv").schema.to_dict()))
+    config = complete(short, Path.cwd(), schema=read("t.csv").schema.to_dict())
+    config["roles"]["north|south"] = config["roles"].pop("client.*")
+    save_yaml("run/config.yaml", config)
     assert (federated.load("run").predict_proba(ROWS) == before).all()
 
 

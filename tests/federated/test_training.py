@@ -337,10 +337,11 @@ def test_files_name_their_clients_in_the_order_of_the_list(files: list[str], nam
     assert data.columns("train", 0)["x"].min() == 0
 
 
-def test_a_warning_about_the_data_is_printed_once(capsys: Any) -> None:
+def test_a_warning_about_the_data_is_printed_once(capsys: Any, caplog: Any) -> None:
     Path("t.csv").write_text("x,who,label\n" + "1,p,a\n2,p,b\n1,q,a\n2,q,b\n" * 10 + "1,,a\n")
     assert main(["train", "t.csv", "--by", "who", "--model", "mlp", "--rounds", "1", "-o", "run"]) == 0
     assert "".join(capsys.readouterr()).count("left out") == 1
+    assert not [each for each in caplog.records if each.levelname == "WARNING"]
     assert "left out" in Path("run/outcome.json").read_text()
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import copy
 import logging
 import os
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from dataclasses import fields, replace
 from pathlib import Path
 from typing import Any
@@ -26,7 +28,7 @@ from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
 from roleml.shared.named import Named, with_objects
 
-__all__ = ["Data", "batches", "read", "shared", "table"]
+__all__ = ["Data", "batches", "not_warning", "read", "shared", "table"]
 
 logger = logging.getLogger("roleml.data")
 
@@ -216,6 +218,22 @@ def table(
 ) -> Batches:
     """Return the rows of a table in batches: see `batches`."""
     return batches(file, part, client, seed, **options)
+
+
+@contextmanager
+def not_warning(texts: Collection[str]) -> Iterator[None]:
+    """Log these warnings of data as information, since the caller shows them in its own way."""
+
+    def lowered(record: logging.LogRecord) -> bool:
+        if record.getMessage() in texts:
+            record.levelno, record.levelname = logging.INFO, "INFO"
+        return True
+
+    logger.addFilter(lowered)
+    try:
+        yield
+    finally:
+        logger.removeFilter(lowered)
 
 
 def _read(source: Any, given: dict[str, Any], *, anew: bool) -> Data:

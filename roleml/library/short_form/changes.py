@@ -7,7 +7,7 @@ from typing import Any
 
 from roleml.library.conductor.helpers import match_actors, one_by_one
 
-__all__ = ["CLIENTS", "changed", "value_at"]
+__all__ = ["changed", "value_at"]
 
 CLIENTS = "client.*"
 #: the keys of an element that say how its object is made

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.core.builders.errors import ConfigError, Problems, places_in_code
 from roleml.core.builders.value_types import without_empty
+from roleml.library.data.data import not_warning
 from roleml.library.federated.algorithm import make_algorithm
 from roleml.library.federated.evaluation import CLIENTS, plain_name
 from roleml.library.federated.scores import SCORES
@@ -48,7 +49,10 @@ def complete(config: Any, folder: Path, marks: Marks | None = None, *, schema: C
     """
     if not is_short(config):
         return config
-    with planning(config, folder, marks, schema=schema) as plan:
+    with (
+        planning(config, folder, marks, schema=schema) as plan,
+        not_warning(plan.data.warnings if plan.data else ()),  # the run has them
+    ):
         template = {
             "profiles": [{"name": "client", "count": plan.clients}, {"name": "server"}],
             "roles": table_roles(plan) if uses_columns(config) else _roles(plan),

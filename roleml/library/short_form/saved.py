@@ -20,7 +20,7 @@ from roleml.library.data.options import DataOptions
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Schema
 from roleml.library.models.files import load_params, model_file
-from roleml.library.short_form.changes import CLIENTS, value_at
+from roleml.library.short_form.changes import value_at
 from roleml.library.short_form.models import made
 from roleml.library.short_form.predictor import Predictor
 from roleml.library.short_form.tables import MODEL_FILE, forest_in
@@ -74,7 +74,8 @@ def described(config: Any, *, read: bool = True) -> Config | None:
     """
     server = value_at(config, "roles", "server", "coordinator", "impl")
     element = value_at(server, "model")
-    places = (value_at(config, "roles", CLIENTS, "trainer", "impl"), server)
+    groups = (value_at(config, "roles") or {}).values()  # on devices, the clients have their names
+    places = (*(value_at(roles, "trainer", "impl") for roles in groups), server)
     datasets = (value_at(place, "dataset") for place in places)
     dataset = next((each for each in datasets if value_at(each, "constructor") in ("data", "columns")), None)
     if dataset is None or not value_at(element, "class") or not value_at(element, "serializer_destination"):
