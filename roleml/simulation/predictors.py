@@ -29,7 +29,8 @@ def save_predictor(experiment: Experiment, folder: Path) -> None:
         with importing_from(experiment.sources):
             description = described(experiment.config)
     except (OSError, ValueError, TypeError, ImportError) as error:  # the run itself is complete
-        logger.warning("'roleml predict' cannot use this run, as its data cannot be read here: %s", error)
+        level = logging.WARNING if experiment.short else logging.INFO  # its actors may have other folders
+        logger.log(level, "'roleml predict' cannot use this run, as its data cannot be read here: %s", error)
         return
     if description is not None:
         content = {**description, "short_form": plain(experiment.short)}
