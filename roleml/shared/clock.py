@@ -25,7 +25,7 @@ class Clock:
     def __init__(self, pool: ElasticPool) -> None:
         self._pool = pool
         self._condition = threading.Condition()
-        #: due time, number and job of each entry; a cancelled one has no job, and stays until it is due
+        #: due time, number and job of each entry; a cancelled one has no job
         self._entries: list[tuple[float, int, list[Job]]] = []
         self._ids = itertools.count()
         self._thread: threading.Thread | None = None
@@ -45,12 +45,21 @@ class Clock:
     def _tick(self) -> None:
         while True:
             with self._condition:
-                while not self._entries or self._entries[0][0] > time.monotonic():
-                    wait = self._entries[0][0] - time.monotonic() if self._entries else None
-                    self._condition.wait(wait)
+                while (wait_s := self._next_wait_s()) != 0:
+                    self._condition.wait(wait_s)
                 jobs = heapq.heappop(self._entries)[2]
             for job in tuple(jobs):
                 self._pool.submit(job)
+
+    def _next_wait_s(self) -> float | None:
+        """Drop cancelled entries, for which the thread need not wake up, and return the time until the next.
+
+        The last entry stays. Otherwise, each new one would be the first, and would wake the thread.
+        """
+        entries = self._entries
+        while len(entries) > 1 and not entries[0][2]:
+            heapq.heappop(entries)
+        return max(0.0, entries[0][0] - time.monotonic()) if entries else None
 
 
 _clock = Clock(shared_pool())

@@ -28,8 +28,8 @@ logger = logging.getLogger("roleml.threads")
 Work = Callable[[], Any]
 Started = Callable[[], None]
 Job = Callable[[Started], Any]
-#: Calls a function after some seconds.
-Timer = Callable[[float, Work], object]
+#: Calls a function after some seconds. It may return a function that cancels this.
+Timer = Callable[[float, Work], Work | None]
 
 #: Time after which a running job no longer holds up those behind it.
 OVERLAP_AFTER_S = 0.01
@@ -256,7 +256,7 @@ _PUNCTUAL_S, _LONGEST_EXTENSION_S = 0.0005, 0.1
 class _Queue:
     """The jobs of one key. The executor's lock protects all fields."""
 
-    __slots__ = ("driver", "due", "extended", "jobs", "overlap_after_s", "run", "timed")
+    __slots__ = ("cancel_timer", "driver", "due", "extended", "jobs", "overlap_after_s", "run", "timed")
 
     def __init__(self, run: Callable[[Work], None], overlap_after_s: float) -> None:
         #: gives work to the pool
@@ -272,6 +272,8 @@ class _Queue:
         self.extended = False
         #: true if the timer is going to check this queue
         self.timed = False
+        #: saves the timer's work if the queue has ended before; set without the lock
+        self.cancel_timer: Work | None = None
 
 
 class OrderedExecutor:
@@ -329,7 +331,7 @@ class OrderedExecutor:
                 queue.due, queue.timed = math.inf, True
             # This wakes the timer's thread, for which a busy machine may suspend this one. That time must not
             # count, or the next job could overtake the first line of this one.
-            self._after(delay_s, partial(self._on_timer, key, queue))
+            queue.cancel_timer = self._after(delay_s, partial(self._on_timer, key, queue))
             with self._lock:
                 queue.due = time.monotonic() + delay_s
 
@@ -359,10 +361,12 @@ class OrderedExecutor:
                 return None
             if queue.due is not None:  # a job has returned before it was overtaken
                 queue.due, queue.overlap_after_s = None, self._overlap_after_s / (2 if queue.extended else 1)
-            if not queue.jobs:
-                del self._queues[key]
-                return None
-            return queue.jobs.popleft()
+            if queue.jobs:
+                return queue.jobs.popleft()
+            del self._queues[key]
+        if queue.cancel_timer is not None:
+            queue.cancel_timer()
+        return None
 
     def _on_timer(self, key: Hashable, queue: _Queue) -> None:
         with self._lock:
@@ -388,4 +392,5 @@ class OrderedExecutor:
         if left_s <= 0:
             queue.run(partial(self._drive, key, queue))
         else:
-            self._after(min(left_s, self._overlap_after_s), partial(self._on_timer, key, queue))
+            delay_s = min(left_s, self._overlap_after_s)
+            queue.cancel_timer = self._after(delay_s, partial(self._on_timer, key, queue))

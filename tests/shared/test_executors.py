@@ -479,6 +479,26 @@ def test_a_cancelled_job_does_not_run_and_can_be_cancelled_again() -> None:
     assert clock._entries == []
 
 
+def test_the_clock_drops_cancelled_jobs_before_they_are_due() -> None:
+    clock, done = Clock(AtOnce()), threading.Event()
+    cancels = [clock.after(3600 + number, done.clear) for number in range(5)]
+    for cancel in cancels[:3]:
+        cancel()
+    clock.after(0.0, done.set)
+    assert done.wait(DEADLINE_S)
+    wait_until(lambda: len(clock._entries) == 2)
+
+
+def test_a_queue_that_has_ended_cancels_its_timer() -> None:
+    submitted, cancelled = threading.Event(), threading.Event()
+    executor = OrderedExecutor(pool(), lambda *_: cancelled.set, overlap_after_s=DEADLINE_S)
+    executor.submit("key", lambda started: (submitted.wait(DEADLINE_S), started()))
+    executor.submit("key", lambda started: started())
+    assert not cancelled.is_set()
+    submitted.set()
+    assert cancelled.wait(DEADLINE_S)
+
+
 def test_a_slow_job_does_not_delay_the_clock() -> None:
     clock, hold, done = Clock(pool()), threading.Event(), threading.Event()
     clock.after(0.0, lambda: hold.wait(DEADLINE_S))
