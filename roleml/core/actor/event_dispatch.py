@@ -16,7 +16,7 @@ from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.types import Message
 from roleml.core.status import StatusControl, StatusError
-from roleml.messaging.envelope import Kind
+from roleml.messaging.envelope import Address, Kind
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.server import Request
 from roleml.shared.executors import Job, Started
@@ -56,7 +56,7 @@ class EventDispatch:
         self._held.pop(name, None)
         self._controls.pop(name, None)
 
-    def schedule(self, name: str, source: RoleInstanceID, job: Job) -> None:
+    def schedule(self, name: str, source: Address, job: Job) -> None:
         """Run a job for a role after earlier ones about the same source. It calls :meth:`run`."""
         key = ("event", name, source)
         with self.lock:

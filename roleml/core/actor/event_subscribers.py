@@ -23,7 +23,7 @@ from roleml.core.role.exceptions import (
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Args, EventSubscriptionMode, Message, Payloads, as_message
 from roleml.core.status import StatusError
-from roleml.messaging.envelope import Envelope, Kind
+from roleml.messaging.envelope import Address, Envelope, Kind
 from roleml.messaging.exceptions import CodecError, MsgConnectionError
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.server import Request
@@ -63,7 +63,6 @@ class Events:
 
     def _arrive(self, envelope: Envelope, decode: Callable[[], Any]) -> None:
         """Distribute an event of another actor. The first handler reads it, for all others of this actor."""
-        origin = ChannelID(RoleInstanceID(*envelope.source), envelope.channel)
         result: list[Message | None] = []
 
         def read() -> Message | None:
@@ -71,26 +70,35 @@ class Events:
                 try:
                     result.append(as_message(decode()))
                 except (CodecError, TypeError, ValueError) as e:
-                    logger.error("dropped an unreadable message of %s: %s", origin, e)
+                    logger.error(
+                        "dropped an unreadable message of %s/%s.%s: %s", *envelope.source, envelope.channel, e
+                    )
                     result.append(None)
             return result[0]
 
-        self.distribute(origin, envelope.sequence, read)
+        self.distribute((envelope.source, envelope.channel), envelope.sequence, read)
 
-    def distribute(self, origin: ChannelID, sequence: int, read: Callable[[], Message | None]) -> None:
+    def distribute(
+        self, origin: tuple[Address, str], sequence: int, read: Callable[[], Message | None]
+    ) -> None:
         """Let each local subscription to this channel take the event in its turn."""
         inlet = self._inlets.find(origin)
         if inlet is None:
-            logger.debug("%s has no more subscribers in this actor", origin)
+            logger.debug("%s/%s.%s has no more subscribers in this actor", *origin[0], origin[1])
             return
         for each in inlet.all():
-            job = partial(self._handle, inlet, each, partial(each.take, sequence, read))
-            self._event_dispatch.schedule(each.subscriber, origin.source, job)
+            job = partial(self._handle, inlet, each, sequence, read)
+            self._event_dispatch.schedule(each.subscriber, origin[0], job)
 
     def _handle(
-        self, inlet: Inlet, subscription: Subscription, take: Callable[[], Message | None], started: Started
+        self,
+        inlet: Inlet,
+        subscription: Subscription,
+        sequence: int,
+        read: Callable[[], Message | None],
+        started: Started,
     ) -> None:
-        message = take()
+        message = subscription.take(sequence, read)
         if message is None:
             return
         source, channel = inlet.origin

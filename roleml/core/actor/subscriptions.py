@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from roleml.core.actor.conditions import Condition, check_conditions
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import EventSubscriptionMode, Message
+from roleml.messaging.envelope import Address
 from roleml.messaging.filters import Filters, filter_of
 
 __all__ = ["ChannelID", "Inlet", "Inlets", "Subscription"]
@@ -134,7 +135,7 @@ class Inlets:
 
     def __init__(self, lock: threading.Lock) -> None:
         self._lock = lock
-        self._by_actor: dict[str, dict[ChannelID, Inlet]] = {}
+        self._by_actor: dict[str, dict[tuple[Address, str], Inlet]] = {}
         #: begins with the time, so that a restarted actor has higher numbers than before
         self._numbers = count(time.time_ns())
 
@@ -145,8 +146,8 @@ class Inlets:
         """Return the inlets for events of that actor."""
         return list(self._by_actor.get(actor, {}).values())
 
-    def find(self, origin: ChannelID) -> Inlet | None:
-        return self._by_actor.get(origin.source.actor_name, {}).get(origin)
+    def find(self, origin: tuple[Address, str]) -> Inlet | None:
+        return self._by_actor.get(origin[0][0], {}).get(origin)
 
     def add(self, new: Subscription) -> tuple[Inlet, bool]:
         """Add a subscription to its inlet. Returns that, and False if there is an equal subscription."""
