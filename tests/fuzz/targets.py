@@ -29,7 +29,8 @@ from roleml.messaging.exceptions import DecodeError, EncodeError
 from roleml.messaging.filters import filter_of, passes, stamps_of
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.chunks import Chunks, TransferError
-from roleml.messaging.rabbitmq.headers import MalformedError, Properties, envelope_of, headers_of
+from roleml.messaging.rabbitmq.headers import MalformedError, envelope_of, headers_of
+from roleml.messaging.rabbitmq.properties import Properties
 from roleml.messaging.rabbitmq.validation import Delivery, RejectedError, Validator
 from roleml.messaging.signing import Seals
 from roleml.shared.collections.frozen import OrderedFrozenSet

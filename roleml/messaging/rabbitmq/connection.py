@@ -7,7 +7,6 @@ its session each time, which then opens its channels again. Only this thread tou
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import os
 import random
@@ -23,15 +22,15 @@ from typing import Any, Protocol
 import pika
 import pika.channel
 import pika.exceptions
-from pika.adapters.select_connection import IOLoop
 
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.errors import explain
-from roleml.messaging.rabbitmq.headers import Properties
+from roleml.messaging.rabbitmq.loop import Loop
+from roleml.messaging.rabbitmq.properties import Properties
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.shared.deadline import Deadline, StopDeadline
 
-__all__ = ["STEP_TIMEOUT_S", "Connection", "Loop", "Session", "Timer", "first_host", "in_connection_thread"]
+__all__ = ["STEP_TIMEOUT_S", "Connection", "Session", "Timer", "first_host", "in_connection_thread"]
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 if logging.getLogger("pika").level == logging.NOTSET:
@@ -77,28 +76,6 @@ class Timer:
     def __init__(self, action: Callable[[], Any], due_s: float) -> None:
         self.action = action
         self.due_s = due_s
-
-
-class Loop(IOLoop):
-    """pika's loop for one connection. It can also end the connection without an answer from the broker."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._sockets: set[int] = set()
-
-    def add_handler(self, fd: int, handler: Callable[[int, int], None], events: int) -> None:
-        self._sockets.add(fd)
-        super().add_handler(fd, handler, events)
-
-    def remove_handler(self, fd: int) -> None:
-        self._sockets.discard(fd)
-        super().remove_handler(fd)
-
-    def hang_up(self) -> None:
-        """End the connection like a network failure. pika then closes it, and calls its callbacks."""
-        for fd in self._sockets:
-            with socket.fromfd(fd, socket.AF_INET, socket.SOCK_STREAM) as same, contextlib.suppress(OSError):
-                same.shutdown(socket.SHUT_RDWR)
 
 
 class Connection:
@@ -247,7 +224,8 @@ class Connection:
 
     def _drain(self) -> None:
         self._woken = False
-        posted = self._posted
+        posted, loop = self._posted, self._ioloop
+        loop.collect_writes()
         while posted:
             action, arguments = posted.popleft()
             try:
@@ -258,6 +236,7 @@ class Connection:
                 logger.debug("%s: %s", self._purpose, e)
             except Exception:
                 logger.exception("%s connection: a posted action failed", self._purpose)
+        loop.write_collected()
 
     def _run(self) -> None:
         while not self._stopping:

@@ -5,12 +5,8 @@ All header values are strings or integers; AMQP tables carry no Python floats.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Mapping
 from typing import Any
-
-import pika
-import pika.exceptions
 
 from roleml.messaging.envelope import Address, Answer, Envelope, Kind
 from roleml.messaging.filters import Stamps
@@ -19,7 +15,6 @@ from roleml.shared.printable import printable
 __all__ = [
     "PLAIN",
     "MalformedError",
-    "Properties",
     "envelope_of",
     "headers_of",
     "stamp_headers",
@@ -140,33 +135,3 @@ def _sequence(headers: Mapping[str, Any]) -> int:
     if not isinstance(value, int) or isinstance(value, bool) or value < 0:
         raise ValueError("'sequence' is not a count")
     return value
-
-
-_FLAGS, _SIZE = struct.Struct(">H"), struct.Struct(">I")
-_IGNORED = 0b11
-
-
-class Properties(pika.BasicProperties):
-    """The properties of received messages, which no sender can use against their receiver.
-
-    RabbitMQ ignores the two lowest bits of the flags, and delivers them as they were sent. To pika, one of
-    them says that more flags follow, so it would read the rest at a wrong offset. A sender could forge the
-    user whom the broker has checked, or make pika fail and end the connection again and again.
-
-    pika uses this class once `pika.spec.props` names it.
-    """
-
-    def decode(self, encoded: bytes, offset: int = 0) -> pika.BasicProperties:
-        """Leave out headers that pika cannot read: the validation rejects a message without headers."""
-        (flags,) = _FLAGS.unpack_from(encoded, offset)
-        if flags & _IGNORED:
-            encoded, offset = _FLAGS.pack(flags & ~_IGNORED) + encoded[offset + _FLAGS.size :], 0
-        try:
-            return super().decode(encoded, offset)
-        except pika.exceptions.ProtocolSyntaxError:  # such as lists in lists in lists
-            start = offset + _FLAGS.size
-            for text in (self.FLAG_CONTENT_TYPE, self.FLAG_CONTENT_ENCODING):
-                if flags & text:
-                    start += 1 + encoded[start]
-            end = start + _SIZE.size + _SIZE.unpack_from(encoded, start)[0]
-            return super().decode(encoded[:start] + _SIZE.pack(0) + encoded[end:], offset)

@@ -15,6 +15,7 @@ import pika.channel
 
 from roleml.messaging.envelope import Envelope
 from roleml.messaging.rabbitmq.connection import STEP_TIMEOUT_S, Connection, in_connection_thread
+from roleml.messaging.rabbitmq.properties import PropertiesToSend
 from roleml.messaging.rabbitmq.topology import CALL
 from roleml.shared.deadline import CHECK_S, Deadline, StopDeadline
 
@@ -193,7 +194,7 @@ class Publisher:
                 message.message_id = f"{self._boot}-{self._count}"
             self._tag += 1
             self._unconfirmed[self._tag] = message
-            properties = pika.BasicProperties(
+            properties = PropertiesToSend(
                 headers=message.headers,
                 delivery_mode=2 if message.persistent else 1,
                 expiration=message.expiration,
