@@ -115,7 +115,6 @@ class _Process:
                 self._wait_for(self._before(name))
                 actor.start()
             self._wait_for(self._configs)
-            recording.follow(self._configs)
             self._reporter.update(state="running")
             server.conduct(recording, self._configs)
 

@@ -27,6 +27,9 @@ from roleml.simulation.session import conduct, conductor_of, total
 __all__ = ["Server"]
 
 STOP_S = 15.0
+#: The recorder's time for a silent actor. On a busy machine, a shorter one loses the first metrics. A run
+#: that no longer waits for all devices takes the second time.
+RECORDER_S, HURRIED_S = 60.0, 5.0
 
 
 class Server(ExitStack):
@@ -74,6 +77,8 @@ class Server(ExitStack):
         """Execute the commands, once all actors have started."""
         roles = sum(len(config["roles"]) for config in configs.values()) - 1  # without the Conductor
         conductor = conductor_of(self._actors[CONDUCTOR])
+        timeout_s = RECORDER_S if self._assignment.waits else HURRIED_S
+        recording.follow(configs, timeout_s)
         recording.catch_up(partial(last_entries, conductor))
         try:
             outcome = conduct(self._experiment, conductor, roles)
@@ -82,7 +87,7 @@ class Server(ExitStack):
             self._cancel_tasks()
             raise
         self._save_model(configs)
-        recording.finish()
+        recording.finish(timeout_s)
         reports = [each for each in recording.actor.reports_of(configs).values() if isinstance(each, dict)]
         sent = total((each["sent"]["messages"], each["sent"]["nbytes"]) for each in reports)
         warnings = logged_warnings.texts()

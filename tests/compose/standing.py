@@ -27,6 +27,8 @@ from tests.hub.world import ADMIN, USERS, World, write
 from tests.programs import run_program
 
 IMAGE, VHOST = "roleml-scenario", "study"
+#: The scenario starts the services itself, and waits for their logs. Checks of health would only slow it.
+LEFT_OUT = ("profiles", "depends_on", "deploy", "healthcheck")
 
 
 def docker(*words: str, check: bool = True) -> str:
@@ -75,25 +77,20 @@ class Containers(World):
         given, folder = services(), str(self.folder)
 
         def like(service: str, login: str, **changes: Any) -> dict[str, Any]:
-            kept = {k: v for k, v in given[service].items() if k not in ("profiles", "depends_on", "deploy")}
+            kept = {key: value for key, value in given[service].items() if key not in LEFT_OUT}
             return kept | {"image": IMAGE, "environment": {"ROLEML_BROKER": urls[login]}, **changes}
 
         volumes = [each.replace("./", f"{ROOT}/") for each in given["broker"]["volumes"]]
-        found = {
-            "broker": given["broker"] | {"volumes": volumes, "ports": ["127.0.0.1::5672", "127.0.0.1::15672"]}
-        }
+        ports = ["127.0.0.1::5672", "127.0.0.1::15672"]
+        # On a busy machine, an equal share among all containers is too small for the broker to answer.
+        found = {"broker": given["broker"] | {"volumes": volumes, "ports": ports, "cpu_shares": 8192}}
         if urls:
             found["ui"] = like("ui", ADMIN, ports=["127.0.0.1::8000"], volumes=[])
             for name in ("hub", *DEVICES):
                 found[name] = like(
                     "hub" if name == "hub" else "device",
                     name,
-                    command=[
-                        "hub" if name == "hub" else "join",
-                        f"{name}.yaml",
-                        "--ready-file",
-                        "/tmp/ready",
-                    ],
+                    command=["hub" if name == "hub" else "join", f"{name}.yaml"],
                     user="{}:{}".format(*self._owner),
                     working_dir=folder,  # the same path as here, for the gates of the runs
                     volumes=[f"{folder}:{folder}:ro", f"{folder}/roleml-{name}:{folder}/roleml-{name}"],
