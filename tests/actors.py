@@ -22,10 +22,12 @@ DEADLINE_S = 300.0
 
 def wait_until(condition: Callable[[], Any], deadline_s: float = DEADLINE_S) -> None:
     """Wait for a condition by polling. If something signals its change, wait for that instead."""
-    end = time.monotonic() + deadline_s
+    start = time.monotonic()
     while not condition():
-        assert time.monotonic() < end, "the condition did not come true"
-        threading.Event().wait(0.002)
+        waited_s = time.monotonic() - start
+        assert waited_s < deadline_s, "the condition did not come true"
+        # A condition may ask a broker or read files. At full speed, a long wait would occupy a processor.
+        threading.Event().wait(min(0.002 + waited_s / 20, 0.05))
 
 
 def in_thread(func: Callable[..., T], *args: Any, **kwargs: Any) -> Future[T]:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import logging
 import os
 import re
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,15 @@ from hypothesis import settings
 HERE = Path(__file__).parent
 #: Folders with quick tests.
 PARTS = {"core", "library", "messaging", "shared"}
+#: Files that take minutes. If one of them began late, its worker would go on long after the others.
+LONGEST = [
+    "test_docs.py",
+    "test_readme.py",
+    "broker/test_recovery.py",
+    "cli/test_new.py",
+    "test_release.py",
+    "faults/test_cluster.py",
+]
 
 #: Packages that the extra `unit` does not install. A test that needs one has the mark `extra`, or its file
 #: imports one at the top. Where these tests are left out, no other test can import the packages.
@@ -77,7 +87,20 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Begin with tests of complete programs, which take longest, so that all workers end at the same time."""
-    items.sort(key=lambda item: item.path.relative_to(HERE).parts[0] in PARTS)
+    places = {HERE / name: place for place, name in enumerate(LONGEST)}
+    for path in {item.path for item in items} - places.keys():
+        places[path] = len(LONGEST) + (path.relative_to(HERE).parts[0] in PARTS)
+    items.sort(key=lambda item: places[item.path])
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Collect no garbage meanwhile. Imports leave little, and the search takes a quarter of the time."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
 
 
 @contextlib.contextmanager

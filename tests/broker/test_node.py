@@ -7,8 +7,6 @@ import os
 import socket
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pika
@@ -16,7 +14,7 @@ import pytest
 
 from roleml.messaging.rabbitmq.admin.sync_connection import SyncChannel
 from roleml.messaging.rabbitmq.private.server import Server
-from tests.actors import DEADLINE_S
+from tests.actors import DEADLINE_S, wait_until
 from tests.broker import client
 from tests.broker.client import channel_to
 from tests.broker.node import Node, NodeError, speaks_amqp
@@ -25,13 +23,6 @@ from tests.broker.remote import RemoteBroker, RemoteError
 pytestmark = [
     pytest.mark.broker,
 ]  # a start takes 4 s on an idle machine, 10 s on a busy one
-
-
-def until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < deadline, "it did not come true"
-        time.sleep(0.01)
 
 
 def is_alive(pid: int) -> bool:
@@ -100,10 +91,10 @@ def test_an_alarm_blocks_publishers_until_it_is_cleared(node: Node) -> None:
         node.raise_alarm("memory")
         try:
             channel.basic_publish("", "nowhere", b"")
-            until(lambda: channel.connection.blocked)
+            wait_until(lambda: channel.connection.blocked)
         finally:
             node.clear_alarms()
-        until(lambda: not channel.connection.blocked)
+        wait_until(lambda: not channel.connection.blocked)
 
 
 def test_a_blocked_connection_can_be_closed(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -123,7 +114,7 @@ def test_vhosts_are_separate(node: Node) -> None:
     with channel_to(node.url(vhost="one")) as channel, channel_to(node.url(vhost="two")) as other:
         channel.queue_declare("q", durable=True, arguments={"x-expires": 60_000, "x-rml-list": [1, "b"]})
         publish(channel, "q", b"1")
-        until(lambda: [row["messages_ready"] for row in node.list_queues("one")] == [1])
+        wait_until(lambda: [row["messages_ready"] for row in node.list_queues("one")] == [1])
         (row,) = node.list_queues("one")
         assert (row["name"], row["arguments"]["x-rml-list"]) == ("q", [1, "b"])
         assert node.list_queues("two") == []
@@ -144,7 +135,7 @@ def test_users_have_the_permissions_they_are_given(node: Node) -> None:
             channel.queue_declare("yours", exclusive=True)
         assert {row["user"] for row in node.list_connections("/")} == {"eve"}
         node.close_connections("/")
-        until(lambda: channel.connection.closed)
+        wait_until(lambda: channel.connection.closed)
         assert "a test wants it" in str(channel.connection.closed)
     node.delete_user("eve")
 
@@ -205,7 +196,7 @@ def test_a_killed_session_leaves_no_process_and_no_folder(program: str) -> None:
         assert is_alive(int(pid))
         session.kill()
     # The init process reaps orphans, perhaps late. A zombie does not count as running.
-    until(lambda: not any(is_running(int(pid)) for pid in (pid, epmd_pid)) and not Path(folder).exists())
+    wait_until(lambda: not any(is_running(int(pid)) for pid in (pid, epmd_pid)) and not Path(folder).exists())
 
 
 def is_running(pid: int) -> bool:
@@ -238,14 +229,14 @@ def test_a_broker_at_a_url_is_administered_over_http(managed_node: Node) -> None
     with channel_to(remote.url(vhost="far/away")) as channel:
         channel.queue_declare("q", durable=True)
         channel.queue_bind("q", "amq.topic", "key")
-        until(lambda: [row["name"] for row in remote.list_queues("far/away")] == ["q"])
+        wait_until(lambda: [row["name"] for row in remote.list_queues("far/away")] == ["q"])
         assert "amq.topic" in {row["name"] for row in remote.list_exchanges("far/away")}
         for broker in (remote, managed_node):
             bindings = {(row["source"], row["destination_type"]) for row in broker.list_bindings("far/away")}
             assert bindings == {("", "queue"), ("amq.topic", "queue")}
-        until(lambda: len(remote.list_connections("far/away")) == 1)
+        wait_until(lambda: len(remote.list_connections("far/away")) == 1)
         remote.close_connections("far/away")
-        until(lambda: channel.connection.closed)
+        wait_until(lambda: channel.connection.closed)
         assert "a test wants it" in str(channel.connection.closed)
     remote.delete_user("eve")
     remote.delete_vhost("far/away")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import socket
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -16,6 +15,7 @@ from roleml.cli.main import main
 from roleml.messaging.rabbitmq.private.broker import MANAGEMENT_OFFSET, PrivateBroker, is_running
 from roleml.messaging.rabbitmq.private.node import free_ports
 from roleml.messaging.rabbitmq.private.server import Server
+from tests.actors import wait_until
 from tests.broker.client import channel_to
 from tests.programs import run_program
 
@@ -83,10 +83,8 @@ def test_a_broker_starts_once_stops_and_starts_again_with_its_data(broker: Broke
 
     code, text = broker.down()
     assert (code, text) == (0, f"stopped; kept its data in {broker.folder}\n")
-    deadline = time.monotonic() + STOP_DEADLINE_S
     words = [str(broker.folder), "-port "]
-    while any(is_running(pid, word) for pid, word in zip(first["pids"], words, strict=True)):
-        assert time.monotonic() < deadline
+    wait_until(lambda: not any(map(is_running, first["pids"], words)), STOP_DEADLINE_S)
     assert PrivateBroker(broker.folder).running() is None
     assert broker.down()[1] == f"no broker runs in {broker.folder}\n"
 

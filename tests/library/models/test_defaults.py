@@ -111,5 +111,6 @@ def test_the_large_vgg_begins_to_learn_with_its_defaults() -> None:
         torch.manual_seed(0)  # for dropout
         for _ in range(4):
             model.train(data)
-    assert model.test(data)["accuracy"] == 1
-    assert model.test(data)["loss"] < 0.6
+    result = model.test(data)
+    assert result["accuracy"] == 1
+    assert result["loss"] < 0.6
