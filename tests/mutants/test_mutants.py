@@ -37,7 +37,7 @@ def test_the_tests_that_reach_a_place_run_and_those_of_its_module_first() -> Non
     survey.add("a.py::two", 2.0, map(digest, old.places))
     survey.add("a.py::one", 1.0, map(digest, old.places))
     survey.add("b.py::function", 0.5, map(digest, old.places[1:]))
-    survey.add("b.py::file", 0.1, map(digest, old.places[2:]))
+    survey.add("b.py::file", 0.4, map(digest, old.places[2:]))
     survey.add("b.py::other", 0.1, [])
     survey.add("test_deadline.py::own", 3.0, map(digest, old.places))
     assert list(chosen_tests(old, [survey], 60)) == ["test_deadline.py::own", "a.py::one", "a.py::two"]

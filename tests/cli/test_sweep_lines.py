@@ -1,0 +1,68 @@
+"""What `roleml sweep` says about its runs. They run in this process."""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from roleml.cli.main import main
+from roleml.runs.folder import CONFIG, LOG
+from roleml.simulation.sweep.plan import PlannedRun
+from tests.runs.application import write
+
+SWEEP = ["sweep", "toy.yaml", "--jobs=1", "--set=value=0.25,0.75"]
+
+
+def carried_out(runs: list[PlannedRun], *_: object) -> Iterator[tuple[PlannedRun, int]]:
+    for run in runs:
+        run.prepare()
+        code = main(["simulate", str(run.folder / CONFIG), "-q", "-o", str(run.folder)])
+        (run.folder / LOG).write_text("one\ntwo\nthree\nfour\n", encoding="utf-8")
+        yield run, code
+
+
+@pytest.fixture(autouse=True)
+def _project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each run takes a minute."""
+    write(tmp_path)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("roleml.simulation.sweep.pool.carried_out", carried_out)
+    clock = SimpleNamespace(monotonic=itertools.count(1000, 60).__next__)
+    monkeypatch.setattr("roleml.cli.sweep.command.time", clock)
+
+
+def said(capsys: pytest.CaptureFixture[str]) -> list[str]:
+    return re.findall(r"^roleml sweep: (.*(?:\n  \w+$)*)", capsys.readouterr().err, re.MULTILINE)
+
+
+def test_a_sweep_tells_its_progress_and_continues_with_new_values(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main([*SWEEP, "--set=value=0.5"]) == 0
+    assert said(capsys) == [
+        "3 runs, 1 at a time",
+        "1/3 value=0.25,seed=0; about 2 min left",
+        "2/3 value=0.75,seed=0; about 60 s left",
+        "3/3 value=0.5,seed=0",
+        "best by val_accuracy (0.75): value=0.75",
+    ]
+    with Path("toy_runs.py").open("a", encoding="utf-8") as file:
+        file.write("CHANGED = True\n")
+    assert main([*SWEEP, "--set=value=0.875"]) == 0
+    *lines, best = said(capsys)
+    assert best.startswith("best by val_accuracy (0.875): value=0.875 code=")
+    assert lines == [
+        "warning: complete runs used an earlier toy_runs.py; --again repeats them",
+        "2 of 3 runs are complete already; --again repeats them",
+        "1 run, 1 at a time",
+        "1/1 value=0.875,seed=0",
+    ]
+
+
+def test_failed_runs_are_shown_with_the_end_of_their_logs(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["sweep", "toy.yaml", "--set=note=fail"]) == 1
+    log = Path("runs", "sweep-toy", "note=fail,seed=0", LOG)
+    assert said(capsys)[1:] == [f"1/1 note=fail,seed=0 failed; see {log}\n  two\n  three\n  four"]
