@@ -18,7 +18,8 @@ PYTHON   ?= python3
 VENV     ?= .venv
 VERSIONS ?= constraints.txt
 ARGS     ?=
-TESTS    := tests/shared tests/messaging tests/core tests/library tests/runs/test_settings.py tests/simulation tests/broker
+# What `make unit` runs by default. It leaves out the folders whose tests run whole studies.
+TESTS    := tests/shared tests/messaging tests/core tests/library --ignore=tests/library/secure --ignore=tests/library/tables
 DIST     ?= dist
 # The tests of a file share their fixtures, so they run in one process. Many tests wait, so there are more processes
 # than cores. tests/conftest.py sorts the files, with long ones first.
@@ -38,12 +39,12 @@ demo: $(VENV)/.demo ## train on real digits: five clients and a server in this p
 	@$(BIN)/roleml demo $(ARGS)
 
 # Tests that need more than the extra `unit` installs have the mark `extra`: see tests/conftest.py.
-unit: $(VENV)/.unit ## the quick tests, while you write: no broker, browser or torch (two minutes)
+unit: $(VENV)/.unit ## the quick tests, while you write: no broker, browser or torch (a minute)
 	@$(BIN)/python -m pytest --numprocesses 2 --hypothesis-profile quick -m "not broker and not slow and not extra" \
 	  $(TESTS) $(ARGS)
 
 # Lint runs in parallel, and is reported after the tests. If one of them fails, the other still runs.
-test: $(VENV)/.dev broker browser ## all tests, lint and types, with the pinned versions (a quarter of an hour)
+test: $(VENV)/.dev broker browser ## all tests, lint and types, with the pinned versions (over 20 minutes on two cores)
 	@$(MAKE) --no-print-directory lint >$(VENV)/lint.log 2>&1 & \
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) $(ARGS); tests=$$?; \
 	wait $$!; lint=$$?; cat $(VENV)/lint.log; exit $$((tests + lint))
@@ -149,7 +150,7 @@ schema: $(VENV)/.dev ## write the generated pages of the manual: keys, schema, e
 	$(BIN)/python -m tests.released.stubs
 
 clean: ## delete .venv, caches and build output, but not runs/
-	rm -rf $(VENV) $(VENV)-bench .venv-unit* .venv-newest .venv-oldest build dist docs/_build docs/errors .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(VENV)-bench .venv-unit* .venv-newest .venv-oldest build dist docs/_build docs/errors .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # A stamp per set of packages: a second run finds it newer than the versions and starts at once. The build backend

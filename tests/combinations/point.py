@@ -25,7 +25,7 @@ class Weight(nn.Module):
 class Point(SimpleTorchXYModel):
     """The loss is the squared distance of the weight and the label."""
 
-    def build_model(self, lr: float = 0.05) -> Any:
+    def build_model(self, lr: float = 0.1) -> Any:
         module = Weight()
         return module, torch.optim.SGD(module.parameters(), lr=lr), nn.MSELoss()
 
@@ -34,7 +34,7 @@ class Point(SimpleTorchXYModel):
 
 
 def labels(client: int = 0, **_: Any) -> Any:
-    """Return 300 samples with the label 0, or 100 with the label 1, in five batches each."""
+    """Return 300 samples with the label 0, or 100 with the label 1, in two batches each."""
     size = (300, 100)[client]
     samples = XYDataset(np.ones((size, 1), np.float32), np.full(size, float(client), np.float32))
-    return in_batches(samples, size // 5)
+    return in_batches(samples, size // 2)
