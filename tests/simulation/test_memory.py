@@ -1,0 +1,46 @@
+"""How many workers fit into the memory of a machine or container."""
+
+from __future__ import annotations
+
+import math
+import os
+from pathlib import Path
+
+import pytest
+
+from roleml.core.builders.errors import ConfigError
+from roleml.simulation import memory
+
+
+@pytest.fixture
+def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The folder that stands for those of the system."""
+    monkeypatch.setattr(memory, "Path", lambda name: tmp_path / Path(name).name)
+    monkeypatch.setattr(memory, "_GROUP", tmp_path)
+    return tmp_path
+
+
+@pytest.mark.parametrize(("limit", "free"), [(None, 2048), ("max", 2048), ("1500", 1000), ("9000", 2048)])
+def test_a_container_has_at_most_the_rest_of_its_limit(files: Path, limit: str | None, free: int) -> None:
+    (files / "meminfo").write_text("MemTotal:  9 kB\nMemAvailable:  2 kB\n")
+    if limit is not None:
+        (files / "memory.max").write_text(f"{limit}\n")
+        (files / "memory.current").write_text("500\n")
+    assert memory.available_bytes() == free
+
+
+def test_shared_pages_are_not_the_memory_of_a_worker(files: Path) -> None:
+    (files / "statm").write_text("100 30 10 1 0 5 0\n")
+    assert memory.own_bytes() == 20 * os.sysconf("SC_PAGE_SIZE")
+
+
+@pytest.mark.usefixtures("files")
+def test_on_other_systems_there_is_no_limit() -> None:
+    assert (memory.available_bytes(), memory.own_bytes()) == (math.inf, 0)
+
+
+def test_the_running_worker_needs_no_further_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(memory, "available_bytes", lambda: 600_000_000)
+    memory.refuse_workers(4, 200_000_000)
+    with pytest.raises(ConfigError, match=r"5 workers: .* 200 MB, and 600 MB are free; use at most 4"):
+        memory.refuse_workers(5, 200_000_000)
