@@ -1,0 +1,46 @@
+"""The cards of runs and devices in `roleml ui`."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from roleml.hub.messages import DeviceView, Overview, RunView
+from roleml.hub.pages import banner, fleet
+
+HOSTS = {"a": "a", "client2": "b"}
+
+
+def test_open_runs_come_first_and_then_the_newest_ended_ones() -> None:
+    states = ["finished", "running", "failed", "queued"]
+    runs = [RunView(number, "alice", "study", state, hosts=HOSTS) for number, state in enumerate(states, 1)]
+    devices = [DeviceView("a", "busy"), DeviceView("b", "offline"), DeviceView("c", "idle")]
+    page = fleet(Overview("alice", runs, devices))
+    assert re.findall(r'class="button[^"]*" href="runs/([^"]+)"', page) == [
+        "2/stop",
+        "4/stop",
+        "3/run.zip",
+        "1/run.zip",
+    ]
+    assert "<b>2 of 3</b>devices online" in page
+    assert "None" not in page
+
+
+def test_an_empty_hub_says_how_to_begin() -> None:
+    page = fleet(Overview("alice"))
+    assert re.findall(r"None[^<]*", page) == ["None: roleml submit FILE", "None yet: roleml join"]
+    assert "Ended runs" not in page
+
+
+@pytest.mark.parametrize(("position", "widths"), [("round 3/12", ["25"]), ("round 3", []), ("", [])])
+def test_a_run_with_a_known_end_has_a_bar(position: str, widths: list[str]) -> None:
+    page = banner(RunView(1, "alice", "study", "running", position=position, hosts=HOSTS))
+    assert re.findall(r'<i style="width:(\d+)%', page) == widths
+    assert ">client2 on b</p>" in page
+
+
+def test_a_refusal_is_marked_and_escaped() -> None:
+    page = banner(RunView(1, "alice", "study", "refused", refusals={"a": "<no>"}))
+    assert '<p class="faint bad">a: &lt;no&gt;</p>' in page
+    assert "Download" not in page
