@@ -91,7 +91,7 @@ def measure(program: Program, task: Mapping[str, Any], **options: Any) -> Measur
 
 
 def compare(task: Mapping[str, Any], comparisons: tuple[Comparison, ...], turns: int) -> Iterator[Row]:
-    """Let the programs take turns, and compare their medians. Raises RuntimeError if their models differ."""
+    """Let the programs take turns, and compare their medians. A row says so if their models differ."""
     possible = [each for each in comparisons if importlib.util.find_spec(each.theirs.package)]
     for name in sorted({each.theirs.name for each in comparisons if each not in possible}):
         print(f"{name} is not installed, so there is no comparison with it")
@@ -101,7 +101,8 @@ def compare(task: Mapping[str, Any], comparisons: tuple[Comparison, ...], turns:
             own.append(measure(program, task))
     losses = [run["loss"] for own in runs.values() for run in own]
     if losses and max(losses) - min(losses) > TOLERANCE[task["model"]] * max(losses):
-        raise RuntimeError(f"the programs did not do the same work: their models have the losses {losses}")
+        name = f"{task['model']}: largest / smallest final loss; the programs did not do the same work"
+        yield Row(name, max(losses) / min(losses), "equal", holds=False)
     for ours, theirs, figure, target in possible:
         mine, other = (statistics.median(run[figure] for run in runs[each]) for each in (ours, theirs))
         title, unit = FIGURES[figure]
@@ -118,7 +119,10 @@ def many(*, quick: bool) -> Iterator[Row]:
     yield _at_most(name, short["seconds"] - short["rounds_s"], 5, comparable=False)
 
     shown = measure(ROLEML, task | {"per_round": 50, "rounds": 2 if quick else 20}, display=True)
-    name, absolute = f"{few:,} clients: progress display, % of the processor time", "{:.3f} s of {:.1f} s"
+    name, absolute = (
+        f"{few:,} clients: thread of the display, % of the processor time",
+        "{:.3f} s of {:.1f} s",
+    )
     share = 100 * shown["display_s"] / shown["cpu_s"]
     yield _at_most(name, share, 1, absolute.format(shown["display_s"], shown["cpu_s"]))
 

@@ -12,6 +12,7 @@ import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Any, NamedTuple, TextIO
 
 from roleml.core.actor.native import NATIVE_ROLE_NAME
@@ -87,7 +88,7 @@ class Progress:
     def __str__(self) -> str:
         """Return the progress in one line, as for a log."""
         last = self.steps[-1].metrics if self.steps else {}
-        busy = sum(member.busy for member in self.members)
+        busy = sum(map(attrgetter("busy"), self.members))
         parts = [
             self.position,
             *(f"{name} {value:.4g}" for name, value in list(last.items())[:MOST_METRICS]),
@@ -262,7 +263,8 @@ class Tracker:
             others = {name for role in self._roles.values() if role is not leading for name in role.sources}
             names = self._actors if leading is None else others or leading.sources
             ordered = sorted(sorted(names), key=len)  # client2 before client10
-            self._shown = {name: self._shown.get(name) or self._member(name) for name in ordered}
+            self._shown = {name: self._shown.get(name) or Member(name, False, None) for name in ordered}
+            self._changed.update(self._latest, self._busy)
             self._shown_of = shown_of
         self._shown.update({name: self._member(name) for name in self._changed if name in self._shown})
         self._changed.clear()
