@@ -1,9 +1,6 @@
 """Tasks with Celery, for comparison: its rpc backend, and a worker with 8 threads in another process.
 
-The project does not use Celery, so install it into a separate environment, or beside this one:
-
-    pip install --target /tmp/celery celery
-    PYTHONPATH=/tmp/celery python benchmarks/broker.py --only tasks
+The project does not use Celery. `make bench` installs it into a separate environment.
 """
 
 from __future__ import annotations

@@ -204,7 +204,7 @@ class Calls:
     ) -> tuple[RoleInstanceID, RoleInstanceID, str, Message]:
         """Return the source, the target, the channel and the message of a call in their standard forms."""
         instance = target if isinstance(target, RoleInstanceID) else self.resolve(target)
-        origin = self._origins.get((name, channel_name)) if isinstance(channel_name, str) else None
+        origin = self._origins.get((name, channel_name)) if type(channel_name) is str else None
         if origin is None:
             origin = self._origins[name, channel_name] = (
                 self.address(name),

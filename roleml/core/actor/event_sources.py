@@ -86,7 +86,7 @@ class EventSources:
 
     def emit(self, name: str, channel_name: str, message: Message) -> None:
         """See :meth:`roleml.core.role.channels.Event.emit`."""
-        source = self._sources.get(name, {}).get(channel_name) if isinstance(channel_name, str) else None
+        source = self._sources.get(name, {}).get(channel_name) if type(channel_name) is str else None
         if source is None:
             source = self._find(name, to_standardized_name(channel_name))
         me, channel = source.origin
