@@ -63,7 +63,10 @@ def run(arguments: argparse.Namespace) -> int:
         lines = list(_lines(predictor, arguments.sources, arguments.proba))
     except MissingCodeError as error:
         if UNSAVED in error.name:
-            raise CommandError(f"{printable(str(error))}, to federated.load in Python") from error
+            hint = (
+                ", or define it in my_app.py and add --model my_app.NAME" if error.option == "model" else ""
+            )
+            raise CommandError(f"{printable(str(error))}, to federated.load in Python{hint}") from error
         raise CommandError(
             f"the run needs the code {printable(error.name)}, which RoleML does not run unasked; if you "
             f"trust it, add --{error.option.replace('_', '-')} {printable(shlex.quote(error.name))}"

@@ -49,8 +49,9 @@ def load_definition(name: str) -> Any:
         )
     module_name, _, attribute = SHORT_NAMES.get(name, name).rpartition(".")
     if not module_name or not attribute or not all(module_name.split(".")):
+        example = name.replace(":", ".") if ":" in name else f"package.module.{attribute or 'Name'}"
         raise ValueError(
-            f"cannot import {name!r}: expected a dotted name such as 'package.module.{attribute or 'Name'}'"
+            f"cannot import {name!r}: expected a dotted name such as {example!r}"
             f"{did_you_mean(name, SHORT_NAMES, list_all_up_to=0)}"
         )
     for guard in _guards:
@@ -62,6 +63,8 @@ def load_definition(name: str) -> Any:
         hint = _hiding(module_name) or did_you_mean(
             attribute, [n for n in dir(module) if not n.startswith("__")], list_all_up_to=0
         )
+        if attribute == "py":
+            hint = f"; name a class, function or object in that file, as in '{module_name}.Name'"
         raise AttributeError(
             f"cannot import {name!r}: module {module_name!r} has no attribute {attribute!r}{hint}",
             name=attribute,

@@ -88,6 +88,12 @@ def test_a_pipeline_keeps_its_scales() -> None:
     assert (loaded.predict_proba(ROWS) == run.predict_proba(ROWS)).all()
 
 
+def test_the_command_says_how_to_name_a_model_that_was_an_object(capsys: Any) -> None:
+    train(make_pipeline(StandardScaler(), LogisticRegression()), rounds=1)
+    assert main(["predict", "run", "new.csv"]) == 2
+    assert "define it in my_app.py and add --model my_app.NAME" in capsys.readouterr().err
+
+
 def test_samples_of_another_kind_are_refused() -> None:
     with pytest.raises(ValueError, match="the model needs the columns age, sex"):
         train().predict(np.zeros((1, 3)))

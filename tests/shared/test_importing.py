@@ -70,6 +70,13 @@ def test_a_name_without_module_is_a_value_error(name: str) -> None:
         load_definition(name)
 
 
+def test_the_errors_for_a_file_and_for_a_colon_show_the_right_form() -> None:
+    with pytest.raises(AttributeError, match=r"in that file, as in 'collections\.Name'"):
+        load_definition("collections.py")
+    with pytest.raises(ValueError, match=r"such as 'collections\.OrderedDict'"):
+        load_definition("collections:OrderedDict")
+
+
 def test_the_error_for_a_missing_module_suggests_a_similar_one() -> None:
     with pytest.raises(
         ModuleNotFoundError, match=r"no module 'roleml.shared.importin'; did you mean 'importing'\?"

@@ -122,7 +122,7 @@ def new_images(given: Any, options: ReadOptions, others: Collection[str]) -> Arr
     files = list(map(Path, every))
     if files[0].is_dir():
         inner = [each for each in files[0].iterdir() if not each.name.startswith(".")]
-        if inner and all(map(is_image, inner)):
+        if any(map(is_image, inner)) and not any(f.is_dir() or f.suffix.lower() in others for f in inner):
             raise ValueError(f"{files[0]} is a folder; pass its files, as in sorted(glob('{files[0]}/*'))")
         return None
     if files[0].suffix.lower() in others:

@@ -237,8 +237,10 @@ def test_new_images_are_files_or_those_of_pillow(tmp_path: Path) -> None:
     for given in (file, str(file), [file], tmp_path.glob("cat/0.*"), Image.fromarray(GREY)):
         np.testing.assert_allclose(data.encode(given), [[GREY / 255] * 3], atol=1e-6)
     assert len(data.encode(tmp_path)) == 20
+    (tmp_path / "dog" / "Thumbs.db").touch()
     for given, message in (
         (file.parent, "pass its files"),
+        (tmp_path / "dog", "pass its files"),
         (tmp_path.glob("*.jpg"), "is empty"),
         (np.zeros((4, 4, 3), np.uint8), r"not \(images, channels"),
     ):
