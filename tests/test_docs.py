@@ -314,7 +314,7 @@ def is_there(dotted: str) -> bool:
 
 OF_SCIKIT_LEARN = {
     *"Binarizer FunctionTransformer MinMaxScaler Normalizer PCA PolynomialFeatures RBFSampler".split(),
-    *("SimpleImputer", "StandardScaler"),
+    *("ColumnTransformer", "OneHotEncoder", "SimpleImputer", "StandardScaler"),
 }
 
 
