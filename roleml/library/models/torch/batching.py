@@ -42,7 +42,7 @@ MOST_PARAMETERS = 1_000_000
 
 def pays(module: nn.Module) -> bool:
     """Tell whether training such modules together saves time. If not, the log says so once."""
-    known = (each for each in module.parameters() if not nn.parameter.is_lazy(each))
+    known = (each for each in module.parameters() if not isinstance(each, nn.UninitializedParameter))
     if sum(each.numel() for each in known if each.is_cpu) <= MOST_PARAMETERS:
         return True
     name = type(module).__qualname__
