@@ -29,7 +29,7 @@ def load(
 ) -> Predictor:
     """Return the model of a finished run, which prepares new samples as the training did.
 
-    The training data are not needed. Nothing is unpickled, and no code runs that only the folder names.
+    The training data are not needed. The run is not unpickled, and no code runs that only it names.
 
     Args:
         run: the folder of the run, its id, or `last`.

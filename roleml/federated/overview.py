@@ -55,6 +55,8 @@ class Overview:
         self._options: Mapping[str, Any] = self._coordinator.get("options", {})
         self.before: dict[str, Any] = {}
         """The metrics of a pretrained model on the test part, before the training."""
+        self.partial = False
+        """True if the clients keep a part of the model."""
         findings = check_config(experiment.config, marks, folder, short=experiment.short).findings
         if findings.errors:
             raise ConfigError(*findings.errors)
@@ -85,6 +87,7 @@ class Overview:
         element, output = self._coordinator["impl"]["model"], self._output
         self.model = made(element)
         """A model like that of the server."""
+        self.partial = make_algorithm(self._options.get("algorithm")).partial
         start, data = self.plan.options.start_from, self.plan.data
         if start is not None:
             file = model_file(self.plan.located(start))
@@ -101,13 +104,17 @@ class Overview:
         algorithm, data = make_algorithm(self._options.get("algorithm")), self.plan.data
         algorithm.entries = Entries.of(self.model)
         algorithm.travelling(self.model.get_params())
-        metric = self._options.get("metric")
+        metric, scores = self._options.get("metric"), self._options.get("scores") or ()
         if metric is not None and data is not None and not self._changed:
-            known = [*self.model.test(list(islice(data.batches("validation"), 1))), *SCORES]
-            if (name := plain_name(metric).partition(".")[0]) in known:
+            own = self.model.test(list(islice(data.batches("validation"), 1)))
+            evaluate, known = self.plan.options.evaluate, [*own, *SCORES]
+            for name in sorted(own.keys() & scores) if evaluate else ():
+                raise ValueError(f"'scores' has {name}, which 'evaluate' returns too; remove one of them")
+            if (name := plain_name(metric).partition(".")[0]) in ([*own, *scores] if evaluate else known):
                 return
-            if self.plan.options.metric is None and self.plan.options.evaluate:
-                raise ValueError(f"'evaluate' returns no {name}; name one of its results as 'metric'")
+            if evaluate:
+                other = f", or add 'scores: [{name}]'" if name in SCORES else ""
+                raise ValueError(f"'evaluate' returns no {name}; name one of its results as 'metric'{other}")
             if self.plan.options.metric is None:
                 raise ValueError(f"the model's outputs give no {name} with this loss; add 'metric: loss'")
             raise ValueError(f"'metric' is {metric}, which is not measured{did_you_mean(name, known)}")
@@ -153,8 +160,14 @@ class Overview:
                 "note",
                 "without noise: the validation and test parts, and the scales and categories of the data",
             )
-        elif options.epsilon and plan.clients < 100:
-            yield "note", "the noise hides a whole client; with fewer than 100 of them, models learn little"
+        elif options.epsilon:
+            if plan.data is not None:
+                yield "note", "without noise: the server's tests, and the scales and categories of the data"
+            if plan.clients < 100:
+                yield (
+                    "note",
+                    "the noise hides a whole client; with fewer than 100 of them, models learn little",
+                )
 
     def _of_model(self) -> Iterator[str]:
         options, params = self.plan.options, self.model.get_params()
@@ -225,7 +238,9 @@ class Overview:
         yield "report", os.path.join(folder, PAGE)
         saved = str(self._coordinator["impl"]["model"].get("serializer_destination"))
         yield "model", (saved := saved.replace("$run", folder))
-        if (line := self._prediction(outcome.run.folder, folder, command is None)) is not None:
+        if self.partial:
+            yield "note", "this model cannot predict, since the clients keep a part of it"
+        elif (line := self._prediction(outcome.run.folder, folder, command is None)) is not None:
             yield "predict", line
         more: dict[str, Any] = {"resume": True, "rounds": 2 * self._options["rounds"]}
         if not self._resumable:

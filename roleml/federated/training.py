@@ -45,7 +45,8 @@ class Trained(Predictor):
         self.data = overview.plan.data
         """The data, with their `schema`. `data.encode` converts new samples for the model."""
         self._summary, model = overview.summary(outcome), overview.trained(self.folder)
-        super().__init__(model, None if self.data is None else self.data.preparation)
+        preparation = None if self.data is None else self.data.preparation
+        super().__init__(model, preparation, partial=overview.partial)
 
     def __fspath__(self) -> str:
         return str(self.folder)

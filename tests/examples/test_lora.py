@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import json
 import re
 from pathlib import Path
 from typing import Any
@@ -122,6 +123,19 @@ def test_a_saved_classifier_of_texts_predicts_from_a_table(capsys: Any) -> None:
     capsys.readouterr()
     assert main(["predict", "last", "t.csv"]) == 0
     assert capsys.readouterr().out.splitlines()[1] == f"t.csv,1,{run.predict(TEXTS)[0]}"
+
+
+def test_the_folder_of_a_run_cannot_bring_code_with_a_pretrained_model(monkeypatch: Any) -> None:
+    monkeypatch.setattr("builtins.input", lambda *_: pytest.fail("transformers has offered to run code"))
+    code = {"AutoConfig": "own.Config", "AutoModelForSequenceClassification": "own.Model"}
+    Path("encoder/config.json").write_text(json.dumps({"model_type": "own", "auto_map": code}))
+    arguments = {"name": "encoder", "task": "classification", "outputs": 2}
+    schema = {"task": "classification", "classes": ["a", "b"]}
+    description = {"format": 1, "options": {}, "schema": schema, "of_files": False}
+    saved = {"class": "pretrained", "arguments": arguments}
+    Path("predictor.json").write_text(json.dumps({**description, "model": saved}))
+    with pytest.raises(ValueError, match="contains custom code"):
+        federated.load(".")
 
 
 @pytest.mark.parametrize("kind", ["ViT", "ResNet"])

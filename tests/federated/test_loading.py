@@ -19,6 +19,7 @@ from sklearn.preprocessing import StandardScaler
 from roleml import federated
 from roleml.cli.main import main
 from roleml.library.data.data import read
+from roleml.library.models.sklearn import MLPClassifierModel
 from roleml.library.short_form.expansion import complete
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import save_yaml
@@ -63,7 +64,7 @@ def test_a_moved_run_predicts_as_before_without_its_data(model: Any, capsys: Any
     shutil.move("run", "moved")
     loaded = federated.load("moved")
     assert loaded.classes == ["ill", "well"]
-    for samples in ("new.csv", ROWS, np.array([[80, "m"], [20, "m"]], object)):
+    for samples in ("new.csv", ROWS, [[80, "m"], [20, "m"]], np.array([[80, "m"], [20, "m"]], object)):
         assert loaded.predict(samples) == ["ill", "well"]
         assert (loaded.predict_proba(samples) == before).all()
     lines = predicted("predict moved new.csv --proba", capsys)
@@ -86,6 +87,45 @@ def test_a_pipeline_keeps_its_scales() -> None:
         federated.load("run")
     loaded = federated.load("run", make_pipeline(StandardScaler(), LogisticRegression()))
     assert (loaded.predict_proba(ROWS) == run.predict_proba(ROWS)).all()
+    for other in (LogisticRegression(), make_pipeline(StandardScaler(with_std=False), LogisticRegression())):
+        with pytest.raises(ValueError, match="other outputs than the trained one"):
+            federated.load("run", other)
+
+
+def test_a_class_with_the_methods_of_a_model_gets_objects_and_imports_no_name_of_the_folder() -> None:
+    class Own(MLPClassifierModel):
+        def __init__(self, n_features: int, n_classes: int, width: Any, plugin: Any = None) -> None:
+            super().__init__(n_features, n_classes, hidden=[width()])
+
+    arguments = {"width": lambda: 5}
+    train(Own, model_args=arguments, output="first", rounds=1)
+    run = train(Own, model_args=arguments, start_from="first", rounds=1)
+    assert run.model.get_params()["bias_0"].shape == (5,)
+    with pytest.raises(ValueError, match="a Python object, width"):
+        federated.load("run", Own)
+    assert (federated.load("run", Own, model_args=arguments).scores(ROWS) == run.scores(ROWS)).all()
+    for name in ("run-1.code.f", ["runs.2.é.f"], {"run.code.f": 1}):
+        edit(plugin=name)
+        with pytest.raises(ValueError, match="runs no code that only a folder names"):
+            federated.load("run", Own, model_args=arguments)
+
+
+def test_an_output_that_is_no_number_is_not_the_first_class() -> None:
+    class Failing:
+        def scores(self, x: Any) -> Any:
+            return np.where(x > 0, np.nan, 0.5)
+
+    with pytest.raises(ValueError, match="output for sample 1 is NaN"):
+        federated.Predictor(Failing(), read((X, X[:, 0] > 0)).preparation).predict(
+            np.array([[0.0, 0], [1, 1]])
+        )
+
+
+@pytest.mark.parametrize("model", ["mlp", "trees"])
+def test_a_line_that_gets_no_prediction_is_named(model: str, caplog: Any) -> None:
+    Path(file := f"{model}.csv").write_text("sex,age\nm,80\nf,20\nTotal,100\n")
+    assert len(train(model, rounds=1).predict(file)) == 2
+    assert [each for each in caplog.records if each.levelname == "WARNING" and file in each.getMessage()]
 
 
 def test_the_command_says_how_to_name_a_model_that_was_an_object(capsys: Any) -> None:
@@ -191,6 +231,7 @@ def test_a_torch_module_predicts_image_files_with_the_scales_and_transforms_of_i
 
 @pytest.mark.extra
 def test_another_module_than_that_of_the_run_is_refused() -> None:
+    import torch
     from torch import nn
 
     def network(activation: Any = nn.ReLU) -> nn.Sequential:
@@ -208,6 +249,33 @@ def test_another_module_than_that_of_the_run_is_refused() -> None:
         federated.load("run", network)
     loaded = federated.load("run", network, model_args={"activation": nn.Tanh})
     assert (loaded.predict_proba(ROWS) == run.predict_proba(ROWS)).all()
+    with pytest.raises(ValueError, match="other outputs"):
+        federated.load("run", network, model_args={"activation": nn.ReLU})
+    with torch.random.fork_rng():
+        torch.manual_seed(0)
+        other_frozen = network(nn.Tanh)
+    with pytest.raises(ValueError, match="other outputs"):
+        federated.load("run", other_frozen)
+
+
+@pytest.mark.extra
+def test_a_regression_that_continues_an_earlier_result_keeps_its_scale() -> None:
+    from torch import nn
+
+    first = train(nn.Linear(2, 1), (X, 1000 + 100 * X[:, 0]), rounds=1)
+    run = train(first.model, (X, 1200 + 50 * X[:, 0]), rounds=1)
+    assert federated.load("run", nn.Linear(2, 1)).predict(X) == run.predict(X)
+
+
+@pytest.mark.extra
+def test_the_server_model_of_fedbn_does_not_predict_with_its_untrained_layers() -> None:
+    from torch import nn
+
+    run = train(model := nn.Sequential(nn.BatchNorm1d(3), nn.Linear(3, 2)), algorithm="fedbn", rounds=1)
+    assert "cannot predict" in str(run)
+    for each in (run, federated.load("run", model)):
+        with pytest.raises(ValueError, match="clients have kept a part"):
+            each.predict(ROWS)
 
 
 @pytest.mark.extra

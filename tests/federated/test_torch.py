@@ -287,6 +287,13 @@ def test_the_test_function_of_a_flower_app_gives_the_usual_results() -> None:
         assert own[f"{name}loss"] == pytest.approx(2 * usual[f"{name}loss"])
 
 
+def test_the_test_function_is_not_called_for_a_client_without_samples() -> None:
+    from roleml.library.models.torch.wrapped import ModuleModel
+
+    model = ModuleModel(module=nn.Linear(4, 3), shape=[4], outputs=3, evaluate=lambda _, b: (1 / len(b), 0))
+    assert model.test([]) == {}
+
+
 def test_a_comparison_shows_default_learning_rates(capsys: Any) -> None:
     for options in ({}, {"lr": 0.3}, {"optimizer": "adam"}):
         federated.train(nn.LazyLinear(10), "digits", clients=2, rounds=1, quiet=True, **options)

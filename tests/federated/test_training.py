@@ -199,6 +199,11 @@ def test_data_that_were_changed_in_place_are_read_again() -> None:
         ({"model": make_pipeline(StandardScaler(), SVC())}, "SVC cannot go on training"),
         ({"model": SGDClassifier, "evaluate": lambda *_: 0.5}, "return numbers by name"),
         ({"model": SGDClassifier, "evaluate": lambda *_: {"f2": 0.5}}, "'evaluate' returns no accuracy"),
+        (
+            {"model": SGDClassifier, "evaluate": lambda *_: {"f2": 0.5}, "metric": "f1"},
+            r"or add 'scores: \[f1\]'",
+        ),
+        ({"model": SGDClassifier, "evaluate": lambda *_: {"f1": 0.5}, "scores": ["f1"]}, "returns too"),
         ({"evaluate": len}, "'evaluate' has no effect"),
         ({"model": SGDRegressor}, "not for the task classification"),
         ({"model": SGDClassifier, "lr": 0.1}, "'lr' has no effect"),
@@ -317,6 +322,21 @@ def test_a_function_of_ones_own_tests_an_estimator() -> None:
         train(LogisticRegression, data),
     )
     assert own.result["test_error"] == pytest.approx(1 - usual.result["test_accuracy"])
+
+
+def test_no_score_replaces_a_result_of_the_test_function() -> None:
+    result = train(SGDClassifier, evaluate=lambda *_: {"f1": 0.125}, metric="f1", rounds=1).result
+    assert (result["test_f1"], result["clients.test_f1"]) == (0.125, 0.125)
+
+
+def test_lr_reaches_a_function_that_makes_an_estimator() -> None:
+    assert train(lambda lr=0.5: SGDClassifier(eta0=lr), lr=0.25, rounds=1).model.eta0 == 0.25
+
+
+def test_epsilon_says_that_it_does_not_cover_the_scales(capsys: Any) -> None:
+    model = make_pipeline(StandardScaler(), SGDClassifier())
+    federated.train(model, (X, Y), clients=2, rounds=1, epsilon=8)
+    assert "without noise: the server's tests, and the scales" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

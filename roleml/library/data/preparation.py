@@ -63,7 +63,9 @@ class Preparation:
         if source.noun != "rows" and self.schema.inputs and self.schema.shape:
             raise ValueError(f"the model was trained on a table; pass rows with {self._columns}")
         take = self.encoder(source)
-        for warning in getattr(take, "warnings", []):
+        grids = source.table.grids if isinstance(source, TableSource) else []
+        guesses = [note for grid in grids for note in grid.notes]  # such as lines that get no prediction
+        for warning in (*guesses, *getattr(take, "warnings", [])):
             warn_once(logger, warning)
         x = take(np.arange(len(source.parts)))
         if self.of_files and (x.ndim != 4 or x.shape[1] != (1 if options.grey else 3)):

@@ -11,6 +11,7 @@ import numpy as np
 
 from roleml.library.models.arrays import as_array, as_like, is_numeric, named
 from roleml.shared.importing import as_definition
+from roleml.shared.named import with_objects
 
 __all__ = ["load_params", "model_file", "restoring"]
 
@@ -52,12 +53,16 @@ def load_params(model: Any, file: str | os.PathLike[str], *, complete: bool = Fa
         model.set_params(list(saved.values()) if isinstance(params, list | tuple) else saved["params"])
 
 
-def restoring(model: Any, file: str) -> Callable[..., Any]:
-    """Return a constructor of a model that begins with saved parameters."""
+def restoring(model: Any, file: str | None = None, *, objects: bool = False) -> Callable[..., Any]:
+    """Return a constructor of a model that begins with the parameters in a file, if there is one.
+
+    With `objects`, the model gets the object of each `Named` among its arguments.
+    """
 
     def construct(**arguments: Any) -> Any:
-        made = as_definition(model)(**arguments)
-        load_params(made, file)
+        made = as_definition(model)(**(with_objects(arguments) if objects else arguments))
+        if file is not None:
+            load_params(made, file)
         return made
 
     return construct

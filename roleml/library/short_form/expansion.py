@@ -19,7 +19,7 @@ from roleml.library.federated.scores import SCORES
 from roleml.library.models.files import model_file
 from roleml.library.short_form.changes import changed
 from roleml.library.short_form.methods import Method, method_of, record_options, steps_of, takes_optimizer
-from roleml.library.short_form.models import model_of
+from roleml.library.short_form.models import constructed, model_of
 from roleml.library.short_form.options import STUDY, form_of, is_short
 from roleml.library.short_form.plan import Plan
 from roleml.library.short_form.tables import table_roles, uses_columns
@@ -36,7 +36,6 @@ Config = dict[str, Any]
 #: the extras with the packages that a user's model usually imports
 _EXTRAS = {"torch": "torch", "safetensors": "torch", "torchvision": "vision", "sklearn": "digits"}
 _WRITE_NPZ = "roleml.library.recorder.model_file.write_npz"
-_RESTORING = "roleml.library.models.files.restoring"
 
 
 def complete(config: Any, folder: Path, marks: Marks | None = None, *, schema: Config | None = None) -> Any:
@@ -178,9 +177,10 @@ def _choice(plan: Plan, method: Method, updates: Pipeline, model: type) -> Confi
         metric = None
     elif at_clients and may_ask:
         metric = f"{CLIENTS}{str(metric).removeprefix(CLIENTS)}"
-    usual = {"regression": ["mae", "rmse", "r2"], "multilabel": ["f1"]} if hasattr(model, "scores") else {}
+    may_add = hasattr(model, "scores") and not options.evaluate  # a score would replace its result
+    usual = {"regression": ["mae", "rmse", "r2"], "multilabel": ["f1"]} if may_add else {}
     scores = list(usual.get(plan.schema.task, []) if options.scores is None else options.scores)
-    if metric and plain_name(metric) in set(SCORES) - set(scores) and hasattr(model, "scores"):
+    if metric and plain_name(metric) in set(SCORES) - set(scores) and may_add:
         scores.append(plain_name(metric))
     return {
         "metric": metric,
@@ -196,8 +196,7 @@ def _saved(plan: Plan, model: Config) -> Config:
     is_torch = hasattr(as_definition(model["class"]), "build_model")
     writer, suffix = ("safetensors", "safetensors") if is_torch else (_WRITE_NPZ, "npz")
     if plan.options.start_from is not None:
-        options = {"model": model["class"], "file": str(model_file(plan.located(plan.options.start_from)))}
-        model = {**model, "constructor": {"type": _RESTORING, "options": options}}
+        model = constructed(model, file=str(model_file(plan.located(plan.options.start_from))))
     return {**model, "serializer": writer, "serializer_destination": f"$run/model.{suffix}"}
 
 

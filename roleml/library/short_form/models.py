@@ -15,16 +15,18 @@ from roleml.library.data.data import Data
 from roleml.library.data.schema import moments
 from roleml.library.data.sources import blocks
 from roleml.library.models.bases import TrainableModel
+from roleml.library.short_form.changes import value_at
 from roleml.library.short_form.plan import Plan
 from roleml.names import SHORT_NAMES
 from roleml.shared.importing import as_definition
 from roleml.shared.named import Named, with_objects
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["made", "model_of"]
+__all__ = ["constructed", "made", "model_of"]
 
 Config = dict[str, Any]
 
+_RESTORING = "roleml.library.models.files.restoring"
 #: options that are passed to a torch model under their own names
 _OF_TORCH = ("loss", "optimizer", "lr", "fit", "evaluate", "device")
 #: losses of differences, which work on standardised numbers too
@@ -80,8 +82,19 @@ def model_of(plan: Plan) -> Config:
 def made(element: Mapping[str, Any]) -> Any:
     """Make the object of an element, without a change to the random generators."""
     make = as_definition(element.get("class") or element["constructor"])
+    arguments = element.get("constructor_args") or {}
     with rng_state.seeded("model"):
-        return make(**(element.get("constructor_args") or {}))
+        return make(**(with_objects(arguments) if _options_of(element).get("objects") else arguments))
+
+
+def constructed(element: Config, **options: Any) -> Config:
+    """Return a model's element with further options of `restoring` as its constructor."""
+    options = {"model": element["class"], **_options_of(element), **options}
+    return {**element, "constructor": {"type": _RESTORING, "options": options}}
+
+
+def _options_of(element: Mapping[str, Any]) -> Config:
+    return dict(value_at(element, "constructor", "options") or {})
 
 
 def _module(plan: Plan, example: Any, more: Config) -> Config:
@@ -94,14 +107,18 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
 
 
 def _estimator(plan: Plan, example: Any, more: Config) -> Config:
-    plan.refuse(set(_OF_TORCH) - {"fit", "evaluate"}, "on an estimator, which has its own arguments")
+    passed, make = _passed(plan), as_definition(plan.options.model)
+    if "lr" in passed and callable(make) and "lr" in inspect.signature(make).parameters:
+        more = {"arguments": {**more.get("arguments", {}), "lr": passed.pop("lr")}}
+    unused = (plan.given.keys() & {"loss", "optimizer", "device"}) | (passed.keys() & {"lr"})
+    plan.refuse(unused, "on an estimator, which has its own arguments")
     _refuse_texts(plan)
     arguments = {"estimator": plan.options.model, **more, "features": math.prod(plan.schema.shape)}
     if plan.schema.task == "classification":
         arguments["classes"] = list(plan.schema.classes)
     if _is(example, "sklearn.pipeline", "Pipeline"):
         arguments |= _of_pipeline(plan, example)
-    return {"class": "estimator", "constructor_args": arguments | _task(plan) | _scale(plan) | _passed(plan)}
+    return {"class": "estimator", "constructor_args": arguments | _task(plan) | _scale(plan) | passed}
 
 
 def _of_pipeline(plan: Plan, pipeline: Any) -> Config:
@@ -158,7 +175,9 @@ def _own(plan: Plan, cls: type) -> Config:
                 f"'model' is {name}, which predicts one class, and the task is {plan.schema.task}; try "
                 "MLPRegressor or MLPClassifier of sklearn.neural_network"
             )
-    return {"class": name, "constructor_args": _arguments(plan, cls) | _passed(plan)}
+    arguments = _arguments(plan, cls) | _passed(plan)
+    element = {"class": name, "constructor_args": arguments}
+    return element if with_objects(arguments) is arguments else constructed(element, objects=True)
 
 
 def _arguments(plan: Plan, make: Any) -> Config:

@@ -16,10 +16,13 @@ __all__ = ["Predictor"]
 
 
 class Predictor:
-    """The model of a run, with the preparation of its data. Trees prepare their rows themselves."""
+    """The model of a run, with the preparation of its data. Trees prepare their rows themselves.
 
-    def __init__(self, model: Any, preparation: Preparation | None) -> None:
-        self._model, self.preparation = model, preparation
+    A `partial` model, as that of FedBN, does not predict: only the clients have trained some of its layers.
+    """
+
+    def __init__(self, model: Any, preparation: Preparation | None, *, partial: bool = False) -> None:
+        self._model, self.preparation, self._partial = model, preparation, partial
 
     @cached_property
     def model(self) -> Any:
@@ -53,7 +56,14 @@ class Predictor:
     def scores(self, samples: Any) -> Array:
         """Return the probabilities of the classes, or the predicted numbers."""
         if isinstance(self._model, Forest):
+            if isinstance(samples, list) and samples and isinstance(samples[0], list):
+                samples = np.array(samples, object)
             return (self._model.predict_proba if self.classes else self._model.predict)(samples)
+        if self._partial:
+            raise ValueError(
+                "the clients have kept a part of this model, so the server's copy of that part is untrained; "
+                "for a model that predicts, train with another algorithm, such as fedavg"
+            )
         preparation = self.preparation
         if preparation is None or preparation.schema.task == "text" or not hasattr(self._model, "scores"):
             raise TypeError("this run predicts neither classes nor numbers; use its 'model'")
@@ -63,6 +73,8 @@ class Predictor:
         scores = np.concatenate(
             [as_array(self._model.scores(x[start : start + step])) for start in range(0, len(x), step)]
         )
+        for at in np.flatnonzero(np.isnan(scores).reshape(len(x), -1).any(axis=1)):  # else the first class
+            raise ValueError(f"the model's output for sample {at} is NaN; check its values and their unit")
         if schema.task == "classification" and scores.size == len(x) and len(schema.classes) == 2:
             return np.column_stack([1 - scores.ravel(), scores.ravel()])  # one output, for the second class
         return scores.reshape(len(x), -1) if schema.task == "multilabel" else scores

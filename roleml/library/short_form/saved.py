@@ -11,7 +11,7 @@ import json
 import os
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -19,8 +19,10 @@ from roleml.library.data.data import Data, shared
 from roleml.library.data.options import DataOptions
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Schema
+from roleml.library.federated.algorithm import ALGORITHMS, make_algorithm
 from roleml.library.models.files import load_params, model_file
 from roleml.library.short_form.changes import value_at
+from roleml.library.short_form.fingerprint import fingerprint, matches
 from roleml.library.short_form.models import made
 from roleml.library.short_form.predictor import Predictor
 from roleml.library.short_form.tables import MODEL_FILE, forest_in
@@ -28,7 +30,7 @@ from roleml.shared.importing import as_definition
 from roleml.shared.named import UNSAVED, Named, as_named, as_plain, with_objects
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["NEW_DATA", "MissingCodeError", "described", "needs_model", "predictor_of"]
+__all__ = ["NEW_DATA", "MissingCodeError", "described", "fingerprint_of", "needs_model", "predictor_of"]
 
 Config = dict[str, Any]
 
@@ -46,6 +48,8 @@ _WRAPPERS = {
 _READY = ("mlp", "lenet5", "trees")
 _OF_TRAINING = ("fit", "evaluate", "device", "num_threads")
 _ESTIMATOR = re.compile(r"(sklearn\.(?:linear_model|neural_network))\.(?:\w+\.)?([A-Z]\w+)")
+#: Python also imports folders and files with names such as `run-1`
+_IMPORTABLE = re.compile(r"[^/]+\.[^\W\d]\w*(#\w+)?")
 #: the losses that change the meaning of a module's outputs, by the names that a run may have for them
 _LOSSES = {
     "BCELoss": "torch.nn.BCELoss",
@@ -84,6 +88,9 @@ def described(config: Any, *, read: bool = True) -> Config | None:
     found = {"format": FORMAT, "model": _described_model(element)}
     if element["class"] == "trees":
         return {**found, "options": _data_options(given)}
+    algorithm = value_at(config, "roles", "server", "coordinator", "options", "algorithm")
+    if read or (value_at(algorithm, "type") or algorithm) in tuple(ALGORITHMS):  # no import for a folder
+        found["partial"] = make_algorithm(algorithm).partial
     if given.get("schema"):
         schema, side = Schema.of(given["schema"]), given.get("size", DataOptions.size)
         of_files = len(schema.shape) == 3 and (bool(given.get("transforms")) or schema.shape[1] == side)
@@ -96,6 +103,29 @@ def described(config: Any, *, read: bool = True) -> Config | None:
     else:
         return None
     return {**found, "options": _data_options(given), "schema": schema.to_dict(), "of_files": of_files}
+
+
+def fingerprint_of(config: Any, description: Mapping[str, Any], folder: Path) -> list[float] | None:
+    """Return the fingerprint of a run's model, if a caller has to build it again.
+
+    Raises:
+        Exception: the model cannot be made here, or refuses made-up samples.
+    """
+    if not needs_model(description) or description["model"]["class"] == "pretrained":
+        return None
+    model = made(value_at(config, "roles", "server", "coordinator", "impl", "model"))
+    load_params(model, model_file(folder))
+    preparation = _preparation(description, {"transforms": None})
+    return fingerprint(model, preparation, whole=_takes_whole_numbers(description))
+
+
+def _preparation(description: Mapping[str, Any], options: Mapping[str, Any]) -> Preparation:
+    reading = DataOptions(**(_data_options(description["options"]) | dict(options)))
+    return Preparation(Schema.of(description["schema"]), reading, description["of_files"])
+
+
+def _takes_whole_numbers(description: Mapping[str, Any]) -> bool:
+    return bool(description["model"]["arguments"].get("dtype") == "int64")
 
 
 def _data_options(given: Mapping[str, Any]) -> Config:
@@ -117,7 +147,11 @@ def _described_model(element: Mapping[str, Any]) -> Config:
     if getattr(with_objects(arguments.get("loss")), "log_input", True) is False:
         arguments["loss"] = "mse"  # the outputs are the numbers themselves
     if _is_module(given):
+        from roleml.library.models.torch.wrapped import Rescaled  # needs torch
+
         found["frozen"] = _frozen(given)
+        if isinstance(given, Rescaled):  # the result of an earlier run keeps that run's scale
+            arguments["scale"] = [given.mean.tolist(), given.deviation.tolist()]
     elif key == "estimator" and not isinstance(given, type) and hasattr(given, "get_params"):
         found["unfitted"] = not hasattr(given[-1] if hasattr(given, "steps") else given, "n_features_in_")
         if not found["unfitted"]:  # it has learnt the real numbers
@@ -166,18 +200,24 @@ def predictor_of(
         raise TypeError(f"new samples have no option {name!r}{did_you_mean(name, NEW_DATA)}")
     if model is None and (needed := needs_model(description)):
         raise MissingCodeError("model", needed)
-    saved = {key: each for key, each in description["options"].items() if key in _OF_DATA}
+    saved = _data_options(description["options"])
     if description["model"]["class"] == "trees":
         return Predictor(forest_in(folder / MODEL_FILE, saved | options), None)
     if "transforms" not in options:
         _refuse_transforms(saved.get("transforms"))
-    schema, reading = Schema.of(description["schema"]), DataOptions(**(saved | options))
+    preparation = _preparation(description, options)
     found = made(_element(description["model"], model, model_args or {}))
     load_params(found, model_file(folder), complete=True)
     frozen = description["model"].get("frozen")
     if frozen is not None and frozen != _frozen(model if _is_module(model) else found.module):
         raise ValueError("the model's frozen weights, which a run does not save, are not those of the run")
-    return Predictor(found, Preparation(schema, reading, description["of_files"]))
+    outputs, whole = description.get("fingerprint"), _takes_whole_numbers(description)
+    if outputs is not None and not matches(outputs, found, preparation, whole=whole):
+        raise ValueError(
+            "with the run's weights, this model has other outputs than the trained one; pass the model with "
+            "the layers, steps and arguments that it had in the training"
+        )
+    return Predictor(found, preparation, partial=bool(description.get("partial")))
 
 
 def _element(saved: Mapping[str, Any], model: Any, model_args: Mapping[str, Any]) -> Config:
@@ -186,8 +226,10 @@ def _element(saved: Mapping[str, Any], model: Any, model_args: Mapping[str, Any]
     if cls not in _WRAPPERS:
         own = {key: each for key, each in arguments.items() if key not in _OF_TRAINING}
         for name in own.keys() - model_args.keys():  # the class might import it
-            if found := re.search(r'"([A-Za-z_]\w*(\.[A-Za-z_]\w*)+)"', json.dumps(own[name])):
-                raise MissingCodeError("model_args", f"{{{name}: {found[1]}}}")
+            for text in filter(_IMPORTABLE.fullmatch, _texts(own[name])):
+                raise MissingCodeError(
+                    "model_args", UNSAVED + name if UNSAVED in text else f"{{{name}: {text}}}"
+                )
         return {"class": cls if model is None else model, "constructor_args": _completed(own, model_args)}
     key, needed = _WRAPPERS[cls]
     arguments = {name: each for name, each in arguments.items() if name in needed.split()}
@@ -199,6 +241,8 @@ def _element(saved: Mapping[str, Any], model: Any, model_args: Mapping[str, Any]
         return {"class": cls, "constructor_args": arguments | dict(model_args)}
     if model is None:
         model = _estimator_class(saved["arguments"][key])
+    elif _is_module(model):
+        arguments.pop("arguments", None)
     elif saved.get("unfitted"):
         arguments.pop("arguments", None)
         if not callable(given := as_definition(model)) and hasattr(
@@ -209,6 +253,15 @@ def _element(saved: Mapping[str, Any], model: Any, model_args: Mapping[str, Any]
         arguments["loss"] = _LOSSES.get(str(arguments["loss"]).partition("#")[0].rpartition(".")[2], "mse")
     arguments["arguments"] = _completed(arguments.get("arguments") or {}, model_args)
     return {"class": cls, "constructor_args": {**arguments, key: model}}
+
+
+def _texts(value: Any) -> Iterator[str]:
+    """Yield the strings in a value, also those that are keys."""
+    if isinstance(value, Mapping | list):
+        for each in (*value, *value.values()) if isinstance(value, Mapping) else value:
+            yield from _texts(each)
+    elif isinstance(value, str):
+        yield value
 
 
 def _completed(saved: Mapping[str, Any], given: Mapping[str, Any]) -> Config:

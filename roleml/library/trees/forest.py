@@ -114,6 +114,8 @@ class Forest:
             warn_once(logger, f"the rows lack the column {name!r}, whose values count as missing")
         source = read(rows, types={names[name]: inputs[name] for name in names}, **options).source
         assert isinstance(source, TableSource)
+        for note in (note for grid in source.table.grids for note in grid.notes):  # lines may be left out
+            warn_once(logger, note)
         columns = {name: source.table.values(own) for name, own in names.items()}
         for name in columns.keys() & self.problem.categories.keys():  # the training has joined spellings, too
             words, known = source.table.columns[names[name]].categories, self.problem.categories[name]

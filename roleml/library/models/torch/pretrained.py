@@ -29,6 +29,8 @@ from roleml.shared.named import Named
 __all__ = ["PretrainedModel"]
 
 LOSSES: dict[str, type[nn.Module]] = {"regression": nn.MSELoss, "multilabel": nn.BCEWithLogitsLoss}
+#: Otherwise transformers offers to run the code in a model's folder, which a stranger's run may have named.
+_NO_CODE: dict[str, Any] = {"trust_remote_code": False}
 
 
 @dataclass
@@ -234,9 +236,11 @@ def _load(name: str | None, given: Any, task: str, outputs: int, dtype: str) -> 
             if task != "text":
                 cls = transformers.AutoModelForSequenceClassification
                 head = {"num_labels": outputs, "ignore_mismatched_sizes": True}
-            module, found = cls.from_pretrained(name, dtype=dtype, output_loading_info=True, **head)
+            module, found = cls.from_pretrained(
+                name, dtype=dtype, output_loading_info=True, **head, **_NO_CODE
+            )
             new = sorted({key.rpartition(".")[0] for key in found["missing_keys"]})
-        tokenizer: Any = transformers.AutoTokenizer.from_pretrained(name, padding_side="right")
+        tokenizer: Any = transformers.AutoTokenizer.from_pretrained(name, padding_side="right", **_NO_CODE)
     except OSError as error:
         raise ValueError(f"cannot load {name!r} from a folder or from Hugging Face: {error}") from error
     if task == "text" and type(module.config) in transformers.MODEL_FOR_MASKED_LM_MAPPING:
@@ -255,11 +259,10 @@ def _load(name: str | None, given: Any, task: str, outputs: int, dtype: str) -> 
 def _load_for_images(name: str | None, _: Any, task: str, outputs: int, dtype: str) -> _Base:
     cls: Any = transformers.AutoModelForImageClassification
     processors: Any = transformers.AutoImageProcessor
+    head = {"num_labels": outputs, "ignore_mismatched_sizes": True}
     try:
-        module, found = cls.from_pretrained(
-            name, dtype=dtype, output_loading_info=True, num_labels=outputs, ignore_mismatched_sizes=True
-        )
-        processor = processors.from_pretrained(name)
+        module, found = cls.from_pretrained(name, dtype=dtype, output_loading_info=True, **head, **_NO_CODE)
+        processor = processors.from_pretrained(name, **_NO_CODE)
     except OSError as error:
         raise ValueError(f"cannot load {name!r} from a folder or from Hugging Face: {error}") from error
     except ValueError as error:

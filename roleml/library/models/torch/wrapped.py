@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import inspect
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -131,6 +131,8 @@ class ModuleModel(SimpleTorchXYModel):
     def test(self, data: Iterable[Any]) -> dict[str, float]:
         if self._evaluate is None:
             return super().test(data)
+        if isinstance(data, Sized) and not len(data):
+            return {}
         with torch.no_grad():
             result = self._evaluate(self.module.eval(), TensorBatches(data, self.device))
         return as_metrics(result, self._task)
