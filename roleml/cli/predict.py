@@ -44,6 +44,7 @@ def register(commands: Any) -> None:
     add("sources", metavar="DATA", nargs="+", help="tables, image files, or folders of images")
     add("--model", help="your own model, as in the training, such as my_app.CNN")
     add("--proba", action="store_true", help="add a column with the probability of each class")
+    add("--id", metavar="COLUMN", help="column of the tables to print instead of the number of the row")
     parser.set_defaults(run=run)
     parser.later = lambda own: add_flags(
         own.add_argument_group("options that replace those of the run"), _options()
@@ -60,7 +61,7 @@ def run(arguments: argparse.Namespace) -> int:
         predictor = load(arguments.folder, arguments.model, **given_flags(arguments, _options()))
         if arguments.proba and not predictor.classes:
             raise CommandError("--proba needs a run with classes")
-        lines = list(_lines(predictor, arguments.sources, arguments.proba))
+        lines = list(_lines(predictor, arguments.sources, arguments.proba, arguments.id))
     except MissingCodeError as error:
         if UNSAVED in error.name:
             hint = (
@@ -74,7 +75,8 @@ def run(arguments: argparse.Namespace) -> int:
     except (OSError, ValueError, TypeError, ImportError, AttributeError, RuntimeError) as error:
         raise CommandError(str(error), of=error) from error
     writer = csv.writer(sys.stdout, lineterminator="\n")
-    writer.writerow(["file", "row", "prediction", *(predictor.classes if arguments.proba else ())])
+    classes = predictor.classes if arguments.proba else ()
+    writer.writerow(["file", arguments.id or "row", "prediction", *classes])
     writer.writerows(lines)
     return 0
 
@@ -86,14 +88,17 @@ def _options() -> Any:
     return {name: TRAINING.fields[name] for name in (*NEW_DATA, "model_args")}
 
 
-def _lines(predictor: Predictor, sources: list[str], proba: bool) -> Iterator[list[Any]]:
+def _lines(predictor: Predictor, sources: list[str], proba: bool, column: str | None) -> Iterator[list[Any]]:
     for source in sources:
         images = _images(Path(source)) if predictor.preparation and predictor.preparation.of_files else []
+        if column and (images or not Path(source).is_file()):
+            raise CommandError(f"--id names a column, but {source} is not the file of a table")
         batches: list[Any] = [images[at : at + _IMAGES] for at in range(0, len(images), _IMAGES)]
         for samples in batches or [source]:
             scores = predictor.scores(samples)
-            for at, (found, row) in enumerate(zip(predictor.decide(scores), scores, strict=True)):
-                place = [samples[at], 1] if images else [source, at + 1]
+            ids = predictor.cells(source, column) if column else range(1, len(scores) + 1)
+            for at, (own, found, row) in enumerate(zip(ids, predictor.decide(scores), scores, strict=True)):
+                place = [samples[at], 1] if images else [source, own]
                 shares = [f"{each:.6g}" for each in row.ravel()] if proba else []
                 yield [*place, "|".join(map(str, found)) if isinstance(found, list) else found, *shares]
 

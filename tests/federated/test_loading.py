@@ -72,6 +72,17 @@ def test_a_moved_run_predicts_as_before_without_its_data(model: Any, capsys: Any
     assert [float(each["well"]) for each in lines] == pytest.approx(before[:, 1], rel=1e-5)
 
 
+@pytest.mark.parametrize("model", ["mlp", "trees"])
+def test_predictions_have_the_identifiers_of_their_rows_as_written(model: str, capsys: Any) -> None:
+    train(model)
+    Path("new.csv").write_text("Patient No;age;sex\n007;80;m\n\n1.10;20;m\n;85;f\n")
+    lines = predicted("predict run new.csv --id patient_no", capsys)
+    found = [(each["patient_no"], each["prediction"]) for each in lines]
+    assert found == [("007", "ill"), ("1.10", "well"), ("", "ill")]
+    assert main(["predict", "run", "new.csv", "--id", "name"]) == 2
+    assert "new.csv has no column 'name'" in capsys.readouterr().err
+
+
 def test_a_regression_keeps_its_unit_even_if_the_given_model_is_fitted_by_now() -> None:
     model = MLPRegressor(hidden_layer_sizes=(4,), learning_rate_init=0.05)
     run = train(model, (X, 1000 + 100 * X[:, 0]), epochs=5)

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import os
 from functools import cached_property
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+from roleml.library.data.options import ReadOptions
 from roleml.library.data.preparation import Preparation
-from roleml.library.data.sources import Array
+from roleml.library.data.sources import Array, key_of, some
+from roleml.library.data.tables.formats import as_cell, grid_of
 from roleml.library.models.arrays import as_array, as_labels
 from roleml.library.trees.forest import Forest
+from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["Predictor"]
 
@@ -78,6 +83,21 @@ class Predictor:
         if schema.task == "classification" and scores.size == len(x) and len(schema.classes) == 2:
             return np.column_stack([1 - scores.ravel(), scores.ravel()])  # one output, for the second class
         return scores.reshape(len(x), -1) if schema.task == "multilabel" else scores
+
+    def cells(self, file: str | os.PathLike[str], column: str) -> list[str]:
+        """Return a column of a table as it is written, with a cell for each row that gets a prediction.
+
+        Raises:
+            ValueError: the table lacks the column.
+        """
+        options = self.preparation.options if self.preparation else ReadOptions(**self._model.reading)
+        grid = grid_of(Path(file), options)
+        places = {key_of(name): at for at, name in enumerate(grid.names)}
+        if key_of(column) not in places:
+            hint = did_you_mean(column, grid.names) or f"; it has {some(grid.names)}"
+            raise ValueError(f"{grid.name} has no column {column!r}{hint}")
+        at = grid.names.index(column) if column in grid.names else places[key_of(column)]
+        return [as_cell(cell) for _, columns in grid.chunks() for cell in columns[at]]
 
     def decide(self, scores: Array) -> list[Any]:
         """Return the predictions for the result of `scores`."""
