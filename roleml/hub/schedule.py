@@ -208,7 +208,7 @@ class Schedule:
         willing = [name for name in self._candidates(ticket) if name not in ticket.refusals]
         hosts = _placed(ticket.actors, [name for name in willing if self._works(name)])
         if len(hosts) < ticket.needed:
-            return f"it needs {counted(ticket.needed, 'device')}, and has {len(hosts)}"
+            return f"it needs {counted(ticket.needed, 'device')}, and has {len(hosts)}{self._unfit(ticket)}"
         ahead = not reserved.isdisjoint(hosts.values())
         reserved.update(hosts.values())
         if self.undecided(ticket):
@@ -225,6 +225,14 @@ class Schedule:
         ticket.state, ticket.hosts, ticket.began = "running", hosts, now
         ticket.token = _new_token()  # all devices that were asked know the old one
         return ""
+
+    def _unfit(self, ticket: Ticket) -> str:
+        """Name the run's wishes, if they exclude devices."""
+        if all(name == HUB or self._fits(name, ticket) for name in self.members):
+            return ""
+        wish = ticket.fleet
+        names = [] if wish.devices == FleetOptions.devices else [f"a name that matches '{wish.devices}'"]
+        return " with " + " and ".join([*names, *(f"the label {each}" for each in wish.labels)])
 
     def _has_room(self, name: str, ticket: Ticket) -> bool:
         others = [each for each in self.open if each.hosts and name in (HUB, *each.hosts.values())]

@@ -34,7 +34,13 @@ def for_devices(
         options, section, fleet = plan.options, dict(plan.given), dict(document.get("fleet") or {})
         plan.refuse({"start_from"}, "on standing devices, which do not have that folder")
         needs_schema = options.data is not None and not uses_columns(document)
-        schema = options.schema or (plan.schema.to_dict() if needs_schema else {})
+        try:
+            schema = options.schema or (plan.schema.to_dict() if needs_schema else {})
+        except FileNotFoundError as error:
+            raise FileNotFoundError(
+                f"{error}. If only the devices have the data, add 'schema: !include schema.json'; "
+                "a device makes that file with: roleml data ITS_DATA --json"
+            ) from error
         script = plan.located(options.script)
     if options.data is not None:
         fleet["data"] = _name(fleet.get("data") or options.data)

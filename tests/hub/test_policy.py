@@ -130,6 +130,13 @@ def test_short_forms_of_the_library_need_no_signature(tmp_path: Path, short: Any
 
 
 @pytest.mark.extra
+def test_a_submitter_without_data_learns_of_the_schema(tmp_path: Path) -> None:
+    short = {"model": "sklearn.linear_model.SGDClassifier", "data": "patients"}
+    with pytest.raises(ConfigError, match=r"no folder or file .*patients.* add 'schema: !include"):
+        read_submission(write(tmp_path / "a.yaml", {"federated": short}))
+
+
+@pytest.mark.extra
 def test_a_signature_is_valid_for_one_owner_and_one_content(tmp_path: Path) -> None:
     trusts = {user: public_key(tmp_path, user) for user in ("alice", "bob")}
     content = with_element(constructor="mine.data")

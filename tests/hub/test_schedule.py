@@ -73,6 +73,21 @@ def test_a_run_gets_the_devices_that_it_asks_for(fleet: Fleet, clients: int, wis
     assert ticket.hosts == hosts
 
 
+@pytest.mark.parametrize(
+    ("wish", "reason"),
+    [
+        ({"at_least": 4}, "4 devices, and has 3"),
+        ({"at_least": 4, "devices": "lab.*"}, "4 devices, and has 3"),
+        ({"devices": "lab1,lab2"}, "1 device, and has 0 with a name that matches 'lab1,lab2'"),
+        ({"labels": ["gpu", "eu"]}, "1 device, and has 0 with the label gpu and the label eu"),
+    ],
+)
+def test_a_queued_run_names_the_wishes_that_exclude_devices(fleet: Fleet, wish: Any, reason: str) -> None:
+    ticket = fleet.add(**wish)
+    fleet.after()
+    assert ticket.reason == f"it needs {reason}"
+
+
 def test_a_device_that_was_only_asked_does_not_know_the_secret_of_the_run(fleet: Fleet) -> None:
     ticket = fleet.add(1)
     fleet.check_in("lab10", CheckIn(), 0.0)

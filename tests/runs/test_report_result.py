@@ -65,6 +65,15 @@ def test_the_test_comes_before_the_validation_and_has_its_classes(tmp_path: Path
         assert words(tmp_path).endswith("The latest round: 3 on the server's validation data 0.6 val_f1")
 
 
+def test_trees_are_measured_at_the_clients(tmp_path: Path) -> None:
+    tested = Entry(103.0, at("s/coordinator"), 1, {"test_f1": 0.7, "chosen_step": 1})
+    settings = {"roles": {"s": {"coordinator": {"class": "tree-server"}}}}
+    recorded(tmp_path, round_of(1, val_f1=0.9), tested, settings=settings)
+    assert words(tmp_path).endswith(
+        "on the clients' test data 0.7 test_f1 on the clients' validation data 0.9 val_f1"
+    )
+
+
 def test_nothing_is_claimed_about_the_data_or_round_of_an_own_algorithm(tmp_path: Path) -> None:
     entries = [Entry(101.0, at("s/boss"), 4, values) for values in ({"<b>": 0.5}, {"loss": 2.0})]
     recorded(tmp_path, *entries, result={"round": 2, "best": 0.75})

@@ -78,8 +78,11 @@ def result_of(run: Run) -> Result:
 def _by_data(run: Run, values: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
     captions = {start: text + _dataset(run, element) for start, (text, element) in _DATA.items()}
     roles = _at(run.description and run.description.settings, "roles")
-    if any(_at(each, run.digest.role).get("class") == "script-coordinator" for each in roles.values()):
+    classes = [_at(each, run.digest.role).get("class") for each in roles.values()]
+    if "script-coordinator" in classes:
         captions["clients."] = "as the scripts have reported"
+    if "tree-server" in classes:  # it has no data
+        captions |= {start: captions["clients." + start] for start in ("test_", "val_", "")}
     groups: dict[str, dict[str, Any]] = {caption: {} for caption in (*captions.values(), "privacy")}
     for name, value in values.items():
         if name not in (*OF_THE_WORK, CHOSEN_STEP) and (start := _START.match(name)):
