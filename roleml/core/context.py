@@ -11,8 +11,8 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from contextlib import contextmanager
-from contextvars import ContextVar
+from contextlib import AbstractContextManager
+from contextvars import ContextVar, Token
 from typing import Any, Literal, NamedTuple, TypedDict
 
 from roleml.messaging.codec import register_named_tuple
@@ -463,14 +463,9 @@ class Context(NamedTuple):
                 f"template {text!r}: {e}; write $name or ${{name}}, and $$ for a dollar sign"
             ) from None
 
-    @contextmanager
-    def activate(self) -> Iterator[Context]:
+    def activate(self) -> AbstractContextManager[Context]:
         """Make this the active context in a block, and in threads that copy its context variables."""
-        token = ambient_context.set(self)
-        try:
-            yield self
-        finally:
-            ambient_context.reset(token)
+        return _Activation(self)
 
     @staticmethod
     def active_context() -> Context:
@@ -499,3 +494,16 @@ class Context(NamedTuple):
     def is_activated(self) -> bool:
         """True within a block of `activate`."""
         return ambient_context.get() is self
+
+
+class _Activation(AbstractContextManager[Context]):
+    # Unlike a generator, this can be entered again, and stays in effect if nobody keeps it.
+    def __init__(self, context: Context) -> None:
+        self._context = context
+
+    def __enter__(self) -> Context:
+        self._token: Token[Context | None] = ambient_context.set(self._context)
+        return self._context
+
+    def __exit__(self, *_: object) -> None:
+        ambient_context.reset(self._token)

@@ -482,6 +482,17 @@ def test_the_active_context_is_that_of_the_current_code_or_the_latest(tmp_path: 
     assert Context.active_context() is second
 
 
+def test_an_activation_can_be_used_again_and_need_not_be_kept(tmp_path: Path) -> None:
+    context = Context.build(ActorProfile("first"), workdir=tmp_path)
+    activation = context.activate()
+    for _ in range(2):
+        with activation:
+            assert context.is_activated
+    variables = contextvars.copy_context()
+    variables.run(lambda: context.activate().__enter__())
+    assert variables.run(lambda: context.is_activated)
+
+
 def test_a_thread_sees_the_context_only_in_a_copy_of_the_variables(tmp_path: Path) -> None:
     first = Context.build(ActorProfile("first"), workdir=tmp_path)
     second = Context.build(ActorProfile("second"), workdir=tmp_path)
