@@ -15,18 +15,21 @@ __all__ = ["TaskLimit", "are_short"]
 INTERVAL_S = 0.1
 #: Tasks are short if at least this many end in an interval, and each needs less than this processor time.
 SEVERAL, SHORT_S = 4, 0.015
+#: Below this share of a processor, tasks sleep or wait. They would take longer one after the other.
+BUSY = 1 / 3
 
 
-def are_short(ended: int, processor_s: float) -> bool:
+def are_short(ended: int, processor_s: float, interval_s: float) -> bool:
     """Tell whether the tasks of an interval were short, from their number and the time of the process."""
-    return ended >= SEVERAL and processor_s < ended * SHORT_S
+    return ended >= SEVERAL and BUSY * interval_s <= processor_s < ended * SHORT_S
 
 
 class TaskLimit:
     """Lets long tasks use all cores, and runs short ones one after the other.
 
     Short tasks consist of Python and small operations. Side by side, they would hand over Python's lock at
-    each operation of torch, which takes longer than the operation.
+    each operation of torch, which takes longer than the operation. A limit that the pool has raised stays,
+    because such tasks wait for each other.
 
     Args:
         ended: returns the number of tasks that have ended so far.
@@ -36,25 +39,24 @@ class TaskLimit:
         self._ended = ended
         self._lock = threading.Lock()
         self._cores: int | None = None  # only between `begin` and `end`
-        self._short = False
 
     def begin(self, cores: int) -> None:
         """Limit the tasks of this process."""
         self._cores = shared_pool().limit = cores
         if cores > 1:
-            self._choose(self._ended(), time.process_time())
+            self._choose(self._ended(), time.process_time(), time.monotonic())
 
     def end(self) -> None:
         """Remove the limit."""
         with self._lock:
             self._cores = shared_pool().limit = None
 
-    def _choose(self, ended_before: int, before_s: float) -> None:
-        ended, now_s = self._ended(), time.process_time()
-        short = are_short(ended - ended_before, now_s - before_s)
+    def _choose(self, ended_before: int, used_before_s: float, before_s: float) -> None:
+        ended, used_s, now_s = self._ended(), time.process_time(), time.monotonic()
+        short, pool = are_short(ended - ended_before, used_s - used_before_s, now_s - before_s), shared_pool()
         with self._lock:
-            if self._cores is None:
+            if self._cores is None or pool.limit is None or pool.limit > self._cores:
                 return
-            if short != self._short:  # otherwise, keep a limit that the pool has raised
-                self._short, shared_pool().limit = short, 1 if short else self._cores
-        shared_clock().after(INTERVAL_S, lambda: self._choose(ended, now_s))
+            if pool.limit != (limit := 1 if short else self._cores):
+                pool.limit = limit
+        shared_clock().after(INTERVAL_S, lambda: self._choose(ended, used_s, now_s))
