@@ -220,7 +220,7 @@ class EpochTrainer(SummingTrainer):
                     f"in 'return local.weights(), None'; it returned {type(returned).__name__}"
                 )
             trained, told = returned
-            if self.replaced_params and hasattr(model, "drop_gradients"):
+            if self.replaced_params and self._may_drop_gradients(model):
                 model.drop_gradients()  # they belong to parameters that the server replaces
             self.require(
                 told is None or not self.private,
@@ -249,6 +249,12 @@ class EpochTrainer(SummingTrainer):
                 **self._schema_digest(),
             }
             return answer if told is None else {**answer, "state": told}
+
+    def _may_drop_gradients(self, model: Any) -> bool:
+        """Tell whether only the library's code trains. Other code may read gradients, or add to them."""
+        methods = (getattr(type(model), name, None) for name in ("train", "drop_gradients"))
+        code = (type(self), type(self._algorithm), *methods)
+        return all(str(getattr(each, "__module__", "")).startswith("roleml.") for each in code)
 
     def _schema_digest(self) -> dict[str, str]:
         """Return the digest of the data's classes and columns, which all clients must have in common."""

@@ -17,6 +17,7 @@ from roleml.library.federated.aggregator import CollectiveAggregator
 from roleml.library.mergers.server import FedAvgM
 from roleml.library.mergers.torch import TorchStateDictAverager
 from roleml.library.models.torch.classification import SimpleTorchXYModel
+from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.messaging.codec import Codec
 from roleml.shared.collections.merger import ListValueMerger
@@ -265,3 +266,28 @@ def test_an_idle_client_keeps_its_parameters_but_no_gradients(host: Host) -> Non
     Federation(host, [trainer], model=Tied(seed=0)).run()
     assert_has(model.get_params(), after_a_step(1))
     assert [each.grad for each in model.module.parameters() if each.grad is not None] == []
+
+
+def test_code_of_ones_own_keeps_the_gradients_of_a_round(host: Host) -> None:
+    """It may read them later, or add those of the next round."""
+
+    def accumulate(module: Any, batches: Any) -> dict[str, float]:
+        for x, _ in batches:
+            module(x).sum().backward()
+        return {}
+
+    class Accumulating(Tied):
+        def train(self, data: Any, **options: Any) -> dict[str, float]:
+            return accumulate(self.module, data)
+
+    class Trainer(EpochTrainer):
+        pass
+
+    fitted = ModuleModel(module=Tied(seed=0).module, shape=[2], outputs=2, fit=accumulate)
+    models = [Tied(seed=0), Accumulating(seed=0), fitted]
+    roles = [Trainer(), EpochTrainer(), EpochTrainer()]
+    trainers: Any = [
+        (role, {"model": model, "dataset": DATA}) for role, model in zip(roles, models, strict=True)
+    ]
+    Federation(host, trainers, model=Tied(seed=0)).run()
+    assert [next(model.module.parameters()).grad is not None for model in models] == [True] * 3

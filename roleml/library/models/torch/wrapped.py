@@ -114,6 +114,10 @@ class ModuleModel(SimpleTorchXYModel):
         self._evaluate: Callable[..., Any] | None = as_definition(evaluate)
         return made, make_optimizer(made, optimizer, optimizer_args, lr), criterion
 
+    def drop_gradients(self) -> None:
+        if self._fit is None:  # such a function may add the gradients of the next round
+            super().drop_gradients()
+
     def train(self, data: Iterable[Any], **options: Any) -> dict[str, float]:
         if self._fit is None:
             return super().train(data, **options)
