@@ -1,6 +1,6 @@
 """The properties of a message as bytes, and back. Pure: no sockets.
 
-pika does this for any properties, and it takes a seventh of the time of a call. This file does it for the
+pika does this for any properties, which is a large part of the work of a call. This file does it for the
 usual ones: headers that are strings or small counts, a delivery mode, perhaps an expiration, a message id and
 a user. The bytes are the same (AMQP 0-9-1, 4.2.5 and 4.2.6.1). All other properties are left to pika.
 """
