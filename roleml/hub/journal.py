@@ -3,51 +3,75 @@
 from __future__ import annotations
 
 import logging
-from collections import deque
+import threading
+from collections import Counter, deque
+from contextlib import suppress
 from typing import Any
 
+from roleml.core.actor.actor import Actor
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Service
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.metrics import METRICS
+from roleml.core.role.types import Message
 from roleml.library.recorder.entries import Entry
-from roleml.messaging.codec import Body, Codec
-from roleml.messaging.envelope import Envelope
 
-__all__ = ["JOURNAL", "Journal", "last_entries"]
+__all__ = ["add_journal", "last_entries"]
 
 logger = logging.getLogger("roleml.hub")
 
 JOURNAL = "hub-journal"
 MOST_ENTRIES = 1000
+#: The time for an entry to reach the journal, after a report has counted it.
+ARRIVAL_S = 5.0
 
 
 class Journal(Role):
-    """The role that remembers the last metrics of the other roles of its actor."""
+    """The role that remembers the last metrics of the other roles of its actor.
+
+    It listens at the actor, which sends no events to the broker while its recorder is offline.
+    """
 
     def __init__(self) -> None:
         super().__init__()
-        self._events: deque[tuple[Envelope, Body]] = deque(maxlen=MOST_ENTRIES)
-
-    def add(self, envelope: Envelope, body: Body) -> None:
-        """Take an event that the actor publishes."""
-        if envelope.channel == METRICS:
-            self._events.append((envelope, body.snapshot()))
+        self._arrived = threading.Condition()
+        self._numbers: Counter[str] = Counter()
+        self._entries: deque[tuple[int, Entry]] = deque(maxlen=MOST_ENTRIES)
 
     def state_dict(self) -> None:
         """Save nothing: the numbers of events begin again in each process."""
 
     def load_state_dict(self, state_dict: None) -> None: ...
 
+    def add(self, role: str, channel: str, message: Message) -> None:
+        """Take an event that a role has emitted."""
+        if channel != METRICS:
+            return
+        with self._arrived:
+            self._numbers[role] += 1
+            self._arrived.notify_all()
+            with suppress(TypeError, ValueError, KeyError):  # the recorder reports invalid metrics
+                entry = Entry.of_event(RoleInstanceID(self.profile.name, role), message.args).portable()
+                self._entries.append((self._numbers[role], entry))
+
     @Service(expand=True)
-    def last(self, _: RoleInstanceID, role: str, count: int) -> list[Any]:
+    def last(self, _: RoleInstanceID, role: str, count: int) -> list[dict[str, Any]]:
         """Return the arguments of the remembered events among the first ``count`` of a role."""
-        return [
-            Codec().decode(body)[0]
-            for envelope, body in self._events.copy()
-            if envelope.source[1] == role and envelope.sequence <= count
-        ]
+        with self._arrived:
+            if not self._arrived.wait_for(lambda: self._numbers[role] >= count, ARRIVAL_S):
+                return []
+            return [
+                {"time": entry.time, "step": entry.step, "values": entry.values}
+                for number, entry in self._entries
+                if entry.source.instance_name == role and number <= count
+            ]
+
+
+def add_journal(actor: Actor) -> None:
+    """Add a `Journal` for the roles of an actor that has not started."""
+    actor.add_role(JOURNAL, journal := Journal())
+    actor.when_emitted(journal.add)
 
 
 def last_entries(asker: Role, source: RoleInstanceID, count: int) -> list[Entry]:

@@ -47,8 +47,6 @@ class Network:
     ) -> None:
         self._broker, self._assignment = broker, assignment
         self.on_declared = on_declared
-        #: called with each event of this process
-        self.on_published: Callable[[Envelope, Body], object] = lambda *_: None
         self.suffix = f"-{self._secret('')[:24]}"
         self._sessions: dict[str, str] = {}
         #: the name in the run for each name at the broker
@@ -117,7 +115,6 @@ class _RunTransport(Transport):
         self._inner.offer(endpoint, channel + self._network.suffix)
 
     def publish(self, envelope: Envelope, body: Body, stamps: Stamps | None = None) -> None:
-        self._network.on_published(envelope, body)
         channel = envelope.channel + self._network.suffix
         self._inner.publish(
             envelope._replace(source=self._outer(envelope.source), channel=channel), body, stamps

@@ -24,7 +24,7 @@ from roleml.core.builders.actor import ActorBuilder
 from roleml.core.context import Context
 from roleml.hosting.foreground import FAILED, NO_BROKER, describe
 from roleml.hub.activity import Reporter
-from roleml.hub.journal import JOURNAL, Journal
+from roleml.hub.journal import add_journal
 from roleml.hub.messages import HUB, parsed
 from roleml.hub.network import Network
 from roleml.hub.parts import BROKER, DECLARED, END, JOB, SUBMISSION, Job
@@ -91,8 +91,7 @@ class _Process:
         """Serve until a signal."""
         self._build()
         ((name, actor),) = self._actors.items()
-        actor.add_role(JOURNAL, journal := Journal())
-        self._network.on_published = journal.add
+        add_journal(actor)
         first = {CONDUCTOR, *(self._study.experiment(self._hosts).run_spec().get("deployment_order") or ())}
         try:
             self._wait_for([each for each in self._before(name) if each in first])

@@ -79,7 +79,7 @@ class Server(ExitStack):
         conductor = conductor_of(self._actors[CONDUCTOR])
         timeout_s = RECORDER_S if self._assignment.waits else HURRIED_S
         recording.follow(configs, timeout_s)
-        recording.catch_up(partial(last_entries, conductor))
+        recording.catch_up(self._assignment.hosts, partial(last_entries, conductor))
         try:
             outcome = conduct(self._experiment, conductor, roles)
         except KeyboardInterrupt:

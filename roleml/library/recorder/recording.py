@@ -8,7 +8,7 @@ import os
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -34,6 +34,8 @@ logger = logging.getLogger("roleml.recorder")
 ROLE = "recorder"
 #: The time without any new entry after which the remaining ones count as missing.
 LAST_ENTRIES_S = 5.0
+#: The time without any new subscription after which the remaining ones are late.
+PROMPT_S = 1.0
 POLL_S, LONGEST_POLL_S = 0.01, 0.5
 
 
@@ -70,10 +72,9 @@ class Recording:
         self._lock = threading.RLock()  # held while actors are asked for reports
         self._begun = False
         self._from_start = from_start
-        #: the last reports of an earlier recording in the folder, and the sources that have logged since,
-        #: each with the number of all its entries until then
+        #: the last reports of an earlier recording in the folder, and the sources that have logged since
         self._earlier: dict[str, Any] = {}
-        self._between: dict[RoleInstanceID, int] = {}
+        self._between: set[RoleInstanceID] = set()
         self._names: set[str] = set()
         self._silent: set[str] = set()
         self._counts: dict[RoleInstanceID, _Count] = {}
@@ -118,30 +119,37 @@ class Recording:
         with self._lock:
             self._names.update(actors)
             new = self._look(actors, timeout_s)
-        _wait_for_none(lambda: self._not_subscribed(new), timeout_s)
+        self._await_subscriptions(new, timeout_s)
         if not self._begun:
             self._begun = True
             self._record.begin(len(actors), self._survey)
 
-    def catch_up(self, last_entries: Callable[[RoleInstanceID, int], Sequence[Entry]]) -> None:
-        """After :meth:`follow`, add the entries from between an earlier recording and this one.
+    def catch_up(
+        self, actors: Container[str], last_entries: Callable[[RoleInstanceID, int], Sequence[Entry]]
+    ) -> None:
+        """After the first :meth:`follow`, add the earlier entries of these actors that the record lacks.
 
         ``last_entries(source, count)`` returns the end of the first ``count`` entries of the source's
-        process. Unless these reach back to the record, or to the beginning, the gap remains.
+        process. Unless these reach back to the record, or to the beginning, a gap remains.
         """
-        if self.folder is None or not self._between:
+        if self.folder is None:
             return
+        # The reports of an earlier recording may be lost, or count entries that it did not write.
+        with self._lock:
+            before = {source: each.before for source, each in self._counts.items() if each.before}
         file = self.folder / RECORD
         known = {(each.source, each.time) for each in RecordReader(file).new()} if file.exists() else set()
-        for source, count in list(self._between.items()):
-            entries = last_entries(source, count)
+        for source, count in before.items():
+            entries = last_entries(source, count) if source.actor_name in actors else ()
             missed = [each for each in entries if (source, each.time) not in known]
             for entry in missed:
                 self._record.add(entry)
             with self._lock:
                 self._counts[source].due += len(missed)
                 if len(entries) == count or len(missed) < len(entries):
-                    del self._between[source]
+                    self._between.discard(source)
+                elif missed:
+                    self._between.add(source)
 
     def finish(self, timeout_s: float = 5.0) -> None:
         """Wait for all metrics that were logged until now, and write the report of each actor.
@@ -182,9 +190,9 @@ class Recording:
                     continue
                 if source not in self._counts:
                     early = emitted if self._begun or self._from_start else 0
-                    self._counts[source] = _Count(report["pid"], emitted, early)
+                    self._counts[source] = _Count(report["pid"], emitted, early, emitted - early)
                     if not early and self._has_logged_since_earlier(source, report["pid"], emitted):
-                        self._between[source] = emitted
+                        self._between.add(source)
                     self._record.tracker.expect(source)
                     recorded.append(source)
                 self._counts[source].update(report["pid"], emitted)
@@ -201,8 +209,18 @@ class Recording:
         role = report["roles"].get(source.instance_name) if report.get("pid") == pid else None
         return emitted > (role["events"].get(METRICS, 0) if role else 0)
 
-    def _not_subscribed(self, sources: Collection[RoleInstanceID]) -> int:
-        return len(set(map(str, sources)) - {each["source"] for each in self.actor.report()["subscriptions"]})
+    def _await_subscriptions(self, sources: Collection[RoleInstanceID], timeout_s: float) -> None:
+        """Wait for the subscriptions to these sources. If they are late, wait only for actors that answer."""
+        _wait_for_none(lambda: len(self._not_subscribed(sources)), min(timeout_s, PROMPT_S))
+        if late := self._not_subscribed(sources):
+            with self._lock:
+                online = self._ask({each.actor_name for each in late}, timeout_s)
+            awaited = [each for each in late if each.actor_name in online]
+            _wait_for_none(lambda: len(self._not_subscribed(awaited)), timeout_s)
+
+    def _not_subscribed(self, sources: Collection[RoleInstanceID]) -> list[RoleInstanceID]:
+        subscribed = {each["source"] for each in self.actor.report()["subscriptions"]}
+        return [each for each in sources if str(each) not in subscribed]
 
     def _ask(self, actors: Collection[str], timeout_s: float) -> dict[str, Any]:
         """Return the reports of the actors. Wait as long as answers arrive."""
@@ -229,6 +247,8 @@ class _Count:
     emitted: int
     #: during the recording, but before the source was found
     early: int
+    #: before the recording
+    before: int
     #: since the source was found
     due: int = 0
 

@@ -6,6 +6,7 @@ import csv
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,7 +16,7 @@ from roleml.library.recorder import recording as module
 from roleml.library.recorder.entries import RECORD, Entry, RecordReader, read_record
 from roleml.library.recorder.record import Record, gaps_of
 from roleml.library.recorder.recording import Recording, recorded
-from tests.actors import DEADLINE_S, Actors, at
+from tests.actors import DEADLINE_S, Actors, at, in_thread
 
 
 class Learner(rml.Role):
@@ -88,7 +89,7 @@ def test_a_recording_catches_up_on_entries_that_reach_back_to_its_record(
         everything.finish()
     with Recording(actors.broker, tmp_path) as recording:
         recording.follow(["a"])
-        recording.catch_up(lambda source, count: logged[count - 1 - kept :])
+        recording.catch_up(["a"], lambda source, count: logged[count - 1 - kept :])
         role.metrics.log(4, loss=1.0)
         recording.finish()
     assert [entry.step for entry in read_record(tmp_path / RECORD)] == steps
@@ -181,3 +182,53 @@ def test_a_spreadsheet_takes_names_for_text(tmp_path: Path) -> None:
 def test_a_metric_may_have_the_name_of_a_key_of_its_line() -> None:
     entry = Entry(1.0, at("a/b"), 2, {"time": 0.5, "step": 7, "source": "web", "loss": 3.0})
     assert Entry.of_json(entry.to_json()) == entry
+
+
+#: Longer than any test waits for a result.
+FOREVER_S = 100 * DEADLINE_S
+
+
+def test_following_waits_for_a_slow_subscription(
+    actors: Actors, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    actors.start("a", {"learner": (role := Learner())})
+    with Recording(actors.broker, tmp_path) as recording:
+        relationships, clock, later = recording.actor.ctx.relationships, [0.0], []
+        add = relationships.add_to_relationship
+
+        def sleep(seconds: float) -> None:  # the subscription begins after half a minute of this clock
+            clock[0] = min(clock[0] + seconds, 30)
+            while clock[0] == 30 and later:
+                add(*later.pop())
+
+        monkeypatch.setattr(relationships, "add_to_relationship", lambda *args: later.append(args))
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: clock[0], sleep=sleep))
+        recording.follow(["a"], 60)
+        monkeypatch.undo()
+        role.metrics.log(1, loss=1.0)
+        recording.finish()
+    assert (len(read_record(tmp_path / RECORD)), gaps_of(tmp_path)) == (1, [])
+
+
+@pytest.mark.parametrize("leaves", ["before its report", "before the subscription", "before the end"])
+def test_a_recording_does_not_wait_for_an_actor_that_is_gone(
+    actors: Actors, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, leaves: str
+) -> None:
+    monkeypatch.setattr(module, "PROMPT_S", 0.01)
+    actor = actors.start("a", {"learner": Learner()})
+    with Recording(actors.broker, tmp_path) as recording:
+        ask = recording.actor.reports_of
+
+        def ask_and_leave(names: list[str], timeout_s: float) -> Any:
+            reports = ask(names, timeout_s)
+            actor.stop()
+            return reports
+
+        if leaves == "before its report":
+            actor.stop()
+        elif leaves == "before the subscription":
+            monkeypatch.setattr(recording.actor, "reports_of", ask_and_leave)
+        in_thread(recording.follow, ["a"], FOREVER_S).result(DEADLINE_S)
+        actor.stop()
+        in_thread(recording.finish, FOREVER_S).result(DEADLINE_S)
+    assert gaps_of(tmp_path) == []
