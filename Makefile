@@ -102,8 +102,8 @@ faults: $(VENV)/.dev broker ## test faults of processes, the broker and the netw
 soak: $(VENV)/.dev broker ## an hour of calls, events and restarts into tests/faults/RESULTS.md, or ARGS="--minutes 5"
 	@MALLOC_MMAP_THRESHOLD_=131072 $(BIN)/python -m tests.faults.soak --page tests/faults/RESULTS.md $(ARGS)
 
-compose: $(VENV)/.dev ## ten standing devices, five runs and their faults in Docker; ARGS="--pictures FOLDER" saves the pages
-	$(BIN)/python -m tests.compose.standing $(ARGS)
+compose: $(VENV)/.dev ## ten standing devices, five runs and their faults in Docker
+	$(BIN)/python -m tests.compose.standing
 
 fuzz: $(VENV)/.dev $(VENV)/.fuzz ## coverage-guided fuzzing of all decoders (three minutes, or ARGS="--seconds 60 header")
 	$(BIN)/python -m tests.fuzz.run $(ARGS)

@@ -6,8 +6,6 @@ The project has its own name and free ports, and is removed at the end.
 
 from __future__ import annotations
 
-import argparse
-import contextlib
 import os
 import secrets
 import signal
@@ -17,10 +15,8 @@ import tempfile
 import time
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 from roleml.messaging.rabbitmq.admin.passwords import read_passwords
-from tests.browser import DESKTOP, PHONE, Browser
 from tests.compose.stack import ROOT, services
 from tests.hub.scenario import CUT, DEVICES, five_runs
 from tests.hub.world import ADMIN, USERS, World, write
@@ -85,7 +81,6 @@ class Containers(World):
         # On a busy machine, an equal share among all containers is too small for the broker to answer.
         found = {"broker": given["broker"] | {"volumes": volumes, "ports": ports, "cpu_shares": 8192}}
         if urls:
-            found["ui"] = like("ui", ADMIN, ports=["127.0.0.1::8000"], volumes=[])
             for name in ("hub", *DEVICES):
                 found[name] = like(
                     "hub" if name == "hub" else "device",
@@ -132,13 +127,6 @@ class Containers(World):
             "exec", "broker", "rabbitmqctl", "-q", "list_queues", "-p", VHOST, "name"
         ).split()
 
-    def pages(self) -> str:
-        """Start `roleml ui` for the admin, and return its address."""
-        self._compose("up", "--detach", "ui")
-        self.until(lambda: "http://" in self.log("ui"))
-        printed = next(word for word in self.log("ui").split() if word.startswith("http://"))
-        return f"http://{self._address('ui', 8000)}{urlsplit(printed).path}"
-
     def _compose(self, *words: str) -> str:
         return docker("compose", "--file", str(self.folder / "compose.yaml"), *words)
 
@@ -149,33 +137,16 @@ class Containers(World):
         return docker("port", self._container(name), str(port)).strip()
 
 
-def take_pictures(browser: Browser, site: str, folder: Path, step: int) -> None:
-    """Save the fleet and run 3, as wide as a desktop and a phone. No page may scroll sideways."""
-    for name, path in (("fleet", ""), ("run", "runs/3/")):
-        for size in (DESKTOP, PHONE):
-            browser.resize(size)
-            browser.open(site + path)
-            browser.picture(folder / f"{step}-{name}-{size[0]}.png", whole=True)
-            assert browser.run("document.documentElement.scrollWidth") <= size[0], (name, size)
-
-
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--pictures", type=Path, metavar="FOLDER", help="save the pages here; needs chromium")
-    pictures = parser.parse_args().pictures
-    with contextlib.ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="roleml-"))).resolve()
-        world = stack.enter_context(Containers(folder))
+    with (
+        tempfile.TemporaryDirectory(prefix="roleml-") as folder,
+        Containers(Path(folder).resolve()) as world,
+    ):
         print("building the image, and starting the broker", file=sys.stderr)
         world.build()
-        if pictures:
-            pictures.mkdir(parents=True, exist_ok=True)
-            site, browser = world.pages(), stack.enter_context(Browser(folder / "browser"))
         began_s = time.monotonic()
-        for step, text in enumerate(five_runs(world, world, world.queues), 1):
+        for text in five_runs(world, world, world.queues):
             print(f"{time.monotonic() - began_s:4.0f} s  {text}", flush=True)
-            if pictures and step in (5, 8):
-                take_pictures(browser, site, pictures, step)
 
 
 if __name__ == "__main__":

@@ -26,6 +26,11 @@ class Line(Protocol):
     def mend(self) -> None: ...
 
 
+def _with_queues(queues: list[str]) -> list[str]:
+    """Return the machine of each queue that belongs to a run."""
+    return [found[1] for each in queues if (found := re.match(r"q\.(hub|lab\d)\.@[0-9a-f]{8}\.", each))]
+
+
 def five_runs(world: World, line: Line, queues: Callable[[], list[str]]) -> Iterator[str]:
     """Yield each step when it is done. Raises AssertionError unless the runs end as they do alone.
 
@@ -52,6 +57,9 @@ def five_runs(world: World, line: Line, queues: Callable[[], list[str]]) -> Iter
     assert "run 5 goes on; to stop it: roleml stop 5" in submitter.text
     for file in (stopped, killed, cut, forgot):
         world.seen(number[file], at_gate, owners[file])
+    assert all(world.processes(name, 1) for name in ("hub", *DEVICES[:3]))  # later, these must be gone
+    assert set(_with_queues(queues())) == {"hub", *DEVICES}, queues()
+    assert len(list(folder.glob("roleml-*/parts/*"))) == 4 + len(DEVICES)
     yield "four runs train, and the submitter of a fifth has left"
 
     # These trainings ignore all requests to stop.
@@ -85,15 +93,17 @@ def five_runs(world: World, line: Line, queues: Callable[[], list[str]]) -> Iter
     results = {file: world.result(number[file], owners[file]) for file in (killed, cut, forgot, queued)}
     assert world.ended(number[stopped]).state == "stopped"
     world.until(lambda: not list(folder.glob("roleml-*/parts/*")))
-    left = [each for each in queues() if re.match(r"q\.(hub|lab\d)\.@[0-9a-f]{8}\.", each)]
-    assert not left, left
+    assert not _with_queues(queues()), queues()
     yield "all runs have ended, and have left no queues"
 
     for file in (killed, cut, queued):
         assert weights_in(results[file] / "model.npz") == alone(file)[0], file.name
-    logged = {(each.source.actor_name, each.step) for each in read_record(results[killed] / RECORD)}
-    assert {(f"client{n}", step) for n in (1, 2) for step in range(1, 7)} <= logged, logged
-    assert not gaps_of(results[killed]), gaps_of(results[killed])
+    for file, clients in ((killed, 2), (queued, 4)):
+        entries = read_record(results[file] / RECORD)
+        logged = {(each.source.actor_name, each.step) for each in entries}
+        assert {(f"client{n + 1}", step + 1) for n in range(clients) for step in range(6)} <= logged, logged
+        assert len({(each.source, each.time) for each in entries}) == len(entries), "an entry is there twice"
+        assert not gaps_of(results[file]), gaps_of(results[file])
     (weights, loss), reached = alone(forgot), Run.read(results[forgot]).result["loss"]
     assert weights_in(results[forgot] / "model.npz") != weights
     assert reached == pytest.approx(loss, rel=0.05), (reached, loss)
