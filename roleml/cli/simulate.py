@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from roleml.cli.command import at_least, setting
 from roleml.cli.launch import add_checkpoints, broker_url, checkpoints_of, chosen_broker
 from roleml.cli.watching import add_recording, add_tracking, announce, watching, write_report
-from roleml.hosting.foreground import ending, tell
+from roleml.hosting.foreground import NO_BROKER, ending, tell
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.usage import CommandError
 
@@ -140,6 +140,7 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
     from roleml.simulation.launching import begin, launch
 
     folder = overview = None
+    broker, hint = _broker(arguments.broker)
     with StopSignals() as signals:
         try:
             overview = _introduce(experiment, arguments)
@@ -155,7 +156,7 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
                 outcome = launch(
                     experiment if arguments.verbose else experiment.quieter(),
                     own,
-                    broker=chosen_broker(arguments.broker, ""),
+                    broker=broker,
                     processes=arguments.processes,
                     on_progress=on_progress,
                     say=_say,
@@ -169,6 +170,8 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
             return interruption.exit_code
         except Exception as error:  # noqa: BLE001  # the program ends here; a traceback is in the log
             code = tell(f"roleml {arguments.command}", error)
+            if hint and code == NO_BROKER:
+                _say(hint)
             with suppress(OSError):  # such as the full disk that has ended the run
                 write_report(folder)
             return code
@@ -181,6 +184,21 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
         else:
             print(f"{Path(arguments.config)}: {outcome.summary()}")
     return 0
+
+
+def _broker(given: str | None) -> tuple[str, str]:
+    """Return the broker, and a hint for its errors if the environment has chosen it, perhaps for a hub."""
+    broker = chosen_broker(given, "")
+    if given or not broker:
+        return broker, ""
+    hint = (
+        "  ROLEML_BROKER has chosen this broker. Unset it to run on this machine alone. "
+        "If it is your login at a hub, use 'roleml submit'"
+    )
+    try:
+        return broker_url(broker), hint
+    except argparse.ArgumentTypeError as error:
+        raise CommandError(f"{error}\n{hint}") from error
 
 
 def _introduce(experiment: Experiment, arguments: argparse.Namespace) -> Overview | None:

@@ -1,0 +1,39 @@
+"""A login at a hub in ROLEML_BROKER is no broker for simulations."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import NoReturn
+
+import pytest
+
+from roleml.cli.main import main
+from roleml.messaging.exceptions import MsgConnectionError
+
+URL, HINT = "amqp://alice@broker.invalid/study", "ROLEML_BROKER has chosen this broker"
+
+
+@pytest.mark.parametrize(
+    ("exported", "words", "code", "has_hint"),
+    [(URL, [], 3, True), (f"{URL}?password_file=users", [], 2, True), (URL, ["--broker", URL], 3, False)],
+)
+def test_a_simulation_says_that_the_environment_has_chosen_its_broker(
+    exported: str,
+    words: list[str],
+    code: int,
+    has_hint: bool,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    def refuse(*_: object, broker: str, **__: object) -> NoReturn:
+        raise MsgConnectionError(f"cannot connect to {broker}: the user name or the password is wrong")
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("ROLEML_BROKER", exported)
+    monkeypatch.setattr("roleml.simulation.launching.launch", refuse)
+    Path("users").write_text("study.alice:a\nstudy.bob:b\n")
+    Path("a.yaml").write_text("profiles: [{name: a}]\nroles: {a: {selector: random-selector}}")
+    assert main(["simulate", "a.yaml", *words]) == code
+    told = capsys.readouterr().err
+    assert ("password" in told, HINT in told) == (True, has_hint)
