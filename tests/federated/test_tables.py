@@ -14,6 +14,7 @@ from roleml import federated
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.federated.training import experiment_of
+from roleml.runs.run import Run
 from tests.library.tables.clinics import patients
 from tests.programs import ROOT
 
@@ -74,10 +75,17 @@ def test_a_sweep_changes_the_options_of_trees() -> None:
 
 
 @pytest.mark.slow
-def test_a_sweep_of_studies_names_their_pages(capsys: Any) -> None:
+def test_a_sweep_of_studies_names_their_pages(capsys: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     Path("study.yaml").write_text(f"statistics: {{data: {CLINICS}, columns: [age]}}")
     assert main(["sweep", "study.yaml", "--set", "min_count=9", "-o", "out"]) == 0
-    assert "fewer than 9 rows" in Path(capsys.readouterr().out.strip()).read_text(encoding="utf-8")
+    page = Path(capsys.readouterr().out.strip())
+    assert "fewer than 9 rows" in page.read_text(encoding="utf-8")
+
+    monkeypatch.setattr("roleml.runs.run._LONGEST_RESULT", 10)  # as for a study with many columns
+    Run.read(page.parent).save()
+    assert Run.read(page.parent).result is None
+    assert main(["sweep", "study.yaml", "--set", "min_count=9", "-o", "out"]) == 0
+    assert capsys.readouterr().out == f"{page}\n"
 
 
 @pytest.mark.extra

@@ -106,7 +106,6 @@ def register(commands: Any) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Carry out the runs that are not complete, compare all, and return the exit code."""
     require_plots()
-    from roleml.runs.run import Run
     from roleml.runs.statistics.result import Statistics
     from roleml.simulation.sweep.options import read_sweep
     from roleml.simulation.sweep.plan import columns_of
@@ -133,7 +132,7 @@ def run(arguments: argparse.Namespace) -> int:
             return interruption.exit_code
     if any(each.done for each in runs):
         folders = [each.folder for each in runs if holds_run(each.folder)]  # the table names failed ones
-        studies = (Statistics.of(Run.read(folder).result, folder) for folder in folders)
+        studies = map(Statistics.read, folders)
         if pages := [str(each.page) for each in studies if each]:  # they have no metrics to compare
             print(*pages, sep="\n")
         elif best := best_of(show(folders, arguments, columns_of(runs)), options.metric):

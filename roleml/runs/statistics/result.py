@@ -10,6 +10,7 @@ from html import escape
 from pathlib import Path
 from typing import Any
 
+from roleml.runs.folder import OUTCOME
 from roleml.runs.statistics.page import page
 from roleml.runs.statistics.text import cells, findings, labels, notes, shown
 from roleml.shared.printable import printable
@@ -36,6 +37,13 @@ class Statistics:
             case {"statistics": {"format": 1, "min_count": _, "columns": _} as study}:
                 return Statistics(study, folder)
         return None
+
+    @staticmethod
+    def read(folder: Path) -> Statistics | None:
+        """Return the statistics of a finished run, or None. `run.json` leaves those of a large study out."""
+        if not (folder / OUTCOME).exists():
+            return None
+        return Statistics.of(json.loads((folder / OUTCOME).read_bytes()).get("result"), folder)
 
     @property
     def page(self) -> Path:
