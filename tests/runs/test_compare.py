@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import re
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,7 @@ from roleml.runs.compare.comparison import Comparison, Group, Value, compare
 from roleml.runs.compare.differences import differences
 from roleml.runs.compare.runs import Curves, find_runs, read_run
 from roleml.runs.compare.table import Table, to_latex, to_text
+from roleml.runs.run import Run
 from roleml.shared.yaml_files import save_yaml
 
 
@@ -121,6 +123,19 @@ def test_a_run_that_only_its_clients_test_has_their_numbers_in_its_row(tmp_path:
         f"the row of {devices} has clients.test_accuracy, which its clients measured"
     ]
     assert compare([read_run(devices)]).metrics == ["clients.test_accuracy", "clients.val_loss"]
+
+
+@pytest.mark.parametrize("second", ["north", "south"])
+def test_a_mean_of_runs_on_different_devices_has_a_warning(tmp_path: Path, second: str) -> None:
+    runs = []
+    for seed, device in enumerate(["north", second]):
+        described = Run(
+            tmp_path, id=f"r{seed}", state="complete", details={"hub": {"devices": {device: device}}}
+        )
+        folder = record(tmp_path / str(seed), {"accuracy": [seed]}, config(0.1, seed))
+        runs.append(replace(read_run(folder), run=described))
+    warning = "the runs r0, r1 are in one mean, but had different devices"
+    assert compare(runs).warnings == ([] if second == "north" else [warning])
 
 
 def test_runs_without_a_configuration_have_the_names_of_their_folders(tmp_path: Path) -> None:

@@ -176,6 +176,9 @@ def _with_common_names(runs: Sequence[RecordedRun]) -> tuple[list[RecordedRun], 
 
 def _warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:
     """Yield a line if the deviation of a group is not that of its seeds."""
+    described = [each.run for each in group.runs if each.run is not None]
+    if len({identity(run.details.get("hub", {}).get("devices")) for run in described}) > 1:
+        yield f"the runs {', '.join(run.id for run in described)} are in one mean, but had different devices"
     by_seed: dict[str, list[str]] = {}
     for each in group.runs:
         if each.run is not None and each.run.seed is not None:
