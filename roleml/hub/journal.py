@@ -17,7 +17,7 @@ from roleml.core.role.metrics import METRICS
 from roleml.core.role.types import Message
 from roleml.library.recorder.entries import Entry
 
-__all__ = ["add_journal", "last_entries"]
+__all__ = ["Journal", "add_journal", "last_entries"]
 
 logger = logging.getLogger("roleml.hub")
 
