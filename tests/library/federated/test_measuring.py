@@ -9,7 +9,7 @@ import pytest
 from sklearn import metrics
 
 from roleml.library.data.data import read
-from roleml.library.federated.scores import Tally
+from roleml.library.federated.scores import Tally, check_scores
 from roleml.library.models.sklearn import MLPClassifierModel
 from roleml.library.trainers.epoch import EpochTrainer
 
@@ -130,3 +130,9 @@ def test_malformed_counts_are_refused(rows: Any) -> None:
     with pytest.raises(ValueError, match="no valid counts"):
         tally.add({"classes": np.array([[2, 1.0]]), "pairs": np.array(rows)})
     assert tally.scores() == {}
+
+
+def test_scores_of_classes_and_of_numbers_do_not_go_together() -> None:
+    check_scores(["mae", "r2"])
+    with pytest.raises(ValueError, match="for classes and for a regression; keep one kind"):
+        check_scores(["mae", "auc"])

@@ -223,3 +223,9 @@ def test_entries_keep_their_shape(step: str, shape: tuple[int, ...]) -> None:
     assert (arrived["scale"].shape, arrived["scale"].dtype) == (shape, np.float32)
     np.testing.assert_allclose(arrived["scale"], known["scale"] * 3, rtol=0.2)
     assert (arrived["on"].dtype, arrived["on"].shape) == (np.bool_, ())
+
+
+def test_a_clipped_update_stays_just_below_the_norm() -> None:
+    steps = ["delta", {"clip": {"norm": 2.0}}]
+    arrived, _ = send(Pipeline(steps), Pipeline(steps), model(2), model(1, 0.0))
+    assert 1.99 < np.linalg.norm(row(arrived).astype(np.float64)) < 2.0

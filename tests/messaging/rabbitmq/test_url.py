@@ -172,3 +172,11 @@ def test_a_password_with_several_special_characters_is_not_shown(rest: str) -> N
 
 def test_a_vhost_may_have_an_at_sign() -> None:
     assert BrokerURL.parse("amqp://u:p@h/team@lab").vhost == "team@lab"
+
+
+@pytest.mark.parametrize(
+    ("url", "end"), [("http://h", ", not http://"), ("secret", ""), ("u:secret@h://", "")]
+)
+def test_only_a_real_scheme_is_repeated_in_its_refusal(url: str, end: str) -> None:
+    with pytest.raises(ValueError, match=f"starts with amqp:// or amqps://{end}$"):
+        BrokerURL.parse(url, "a")
