@@ -30,7 +30,7 @@ from roleml.messaging.rabbitmq.properties import Properties
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.shared.deadline import Deadline, StopDeadline
 
-__all__ = ["STEP_TIMEOUT_S", "Connection", "Session", "Timer", "first_host", "in_connection_thread"]
+__all__ = ["STEP_TIMEOUT_S", "Connection", "Loop", "Session", "Timer", "first_host", "in_connection_thread"]
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 if logging.getLogger("pika").level == logging.NOTSET:

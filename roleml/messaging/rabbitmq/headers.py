@@ -10,11 +10,13 @@ from typing import Any
 
 from roleml.messaging.envelope import Address, Answer, Envelope, Kind
 from roleml.messaging.filters import Stamps
+from roleml.messaging.rabbitmq.properties import Properties
 from roleml.shared.printable import printable
 
 __all__ = [
     "PLAIN",
     "MalformedError",
+    "Properties",
     "envelope_of",
     "headers_of",
     "stamp_headers",
