@@ -20,6 +20,7 @@ from roleml.core.status import Status, StatusControl
 from roleml.hosting.foreground import RunFailedError
 from roleml.hosting.processes import EndedTooEarlyError
 from roleml.library.conductor.deployment import AbsentError, DeploymentError
+from roleml.library.short_form.saved import FORMAT, predictor_of
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.settings import SettingError
@@ -32,6 +33,7 @@ from tests.library.secure import sums
 
 __all__ = ["APPLICATION", "CHECKED", "PROVOKED"]
 
+OWN_MODEL = {"class": "torch-module", "arguments": {"module": "my_app.CNN"}}
 
 APPLICATION = """
 import roleml.essentials as rml
@@ -262,6 +264,7 @@ PROVOKED: dict[str, Callable[[Path], Any]] = {
     "RML-R016": with_pair(cancelled),
     "RML-R020": lambda _: sums.Sum(5).run({"mask": 3}),
     "RML-R021": lambda _: sums.Sum(3).swap("client1/trainer").run(),
+    "RML-R022": lambda folder: predictor_of(folder, {"format": FORMAT, "model": OWN_MODEL}),
     "RML-C001": configured("name: my client"),
     "RML-C002": configured("roles: {}"),
     "RML-C003": configured("naem: client1\nname: client1"),

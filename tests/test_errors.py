@@ -46,6 +46,7 @@ RML-R015 CheckpointError
 RML-R016 TaskCancelledError
 RML-R020 TooFewClientsError
 RML-R021 ForgeryError
+RML-R022 MissingCodeError
 RML-C001 ConfigError
 RML-C002 MissingKeyError
 RML-C003 UnknownKeyError

@@ -26,6 +26,7 @@ from roleml.library.short_form.fingerprint import fingerprint, matches
 from roleml.library.short_form.models import made
 from roleml.library.short_form.predictor import Predictor
 from roleml.library.short_form.tables import MODEL_FILE, forest_in
+from roleml.shared.errors import RoleMLError
 from roleml.shared.importing import as_definition
 from roleml.shared.named import UNSAVED, Named, as_named, as_plain, with_objects
 from roleml.shared.suggestions import did_you_mean
@@ -58,8 +59,10 @@ _LOSSES = {
 }
 
 
-class MissingCodeError(ValueError):
+class MissingCodeError(RoleMLError, ValueError):
     """A run needs code that the caller has not passed as `option`. The run calls this code `name`."""
+
+    code = "RML-R022"
 
     def __init__(self, option: str, name: str) -> None:
         self.option, self.name = option, name
