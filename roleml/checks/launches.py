@@ -110,7 +110,7 @@ def _require_mapping(value: Any, marks: Marks, path: KeyPath = ()) -> None:
 
 
 def choose(launches: Sequence[Launch], name: str | None, path: object) -> Launch:
-    """Return the actor with this name, or the only one. Raises CommandError if there is none."""
+    """Return the actor with this name, or the only one. Otherwise, raises CommandError."""
     names = [launch.name for launch in launches]
     if name is not None:
         for launch in launches:

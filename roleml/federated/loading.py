@@ -51,7 +51,7 @@ def load(
 
 
 def description_in(folder: Path) -> dict[str, Any]:
-    """Return the description of a run's model and data. Raises CommandError if there is none."""
+    """Return the description of a run's model and data. Raises CommandError if the run lacks it."""
     if (file := folder / PREDICTOR).exists():
         try:
             description = dict(json.loads(file.read_bytes()))

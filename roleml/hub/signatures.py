@@ -26,7 +26,7 @@ def require_cryptography() -> None:
 
 
 def public_key(folder: Path, user: str) -> str:
-    """Return the public key of a user, after making the private one if there is none.
+    """Return the public key of a user, after making the private one if it does not exist.
 
     Raises:
         CommandError: the name or the file is wrong, or the key is that of a client of secure sums.

@@ -23,7 +23,7 @@ NODE = Finding("ok", "node", "it is healthy")
 
 @dataclass
 class Broker:
-    """What the doctor finds over AMQP, in the management API, and in the reports of the actors."""
+    """The findings of the doctor over AMQP, in the management API, and in the reports of the actors."""
 
     probed: list[Finding] = field(default_factory=list)
     managed: Finding = NODE

@@ -1,4 +1,4 @@
-"""What `roleml sweep` says about its runs. They run in this process."""
+"""The output of `roleml sweep` about its runs. They run in this process."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A login at a hub in ROLEML_BROKER is no broker for simulations."""
+"""A login at a hub in ROLEML_BROKER is not a broker for simulations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the process of a run concludes from the reports of its actors."""
+"""The conclusions of a run's process from the reports of its actors."""
 
 from __future__ import annotations
 

@@ -37,7 +37,7 @@ def digest(text: str) -> str:
 
 @dataclass
 class Survey:
-    """What the passing tests of one file reach."""
+    """The places that the passing tests of one file reach."""
 
     #: the digest of that file
     source: str
@@ -47,7 +47,7 @@ class Survey:
 
     @classmethod
     def load(cls, folder: Path, file: Path) -> Survey | None:
-        """Return the survey of a file of tests, unless there is none or the file has changed."""
+        """Return the survey of a file of tests, unless it is missing or the file has changed."""
         kept = _path(folder, file)
         survey = cls(**json.loads(kept.read_bytes())) if kept.exists() else None
         return survey if survey and survey.source == digest(file.read_text(encoding="utf-8")) else None

@@ -1,4 +1,4 @@
-"""What the doctor concludes from the pages of the management API."""
+"""The conclusions of the doctor from the pages of the management API."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where an installed RabbitMQ is, and how its programs are called."""
+"""The folder of an installed RabbitMQ, and the commands for its programs."""
 
 from __future__ import annotations
 
