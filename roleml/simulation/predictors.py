@@ -6,8 +6,8 @@ import json
 import logging
 from pathlib import Path
 
+from roleml.library.short_form.changes import value_at
 from roleml.runs.folder import PREDICTOR, replace_text
-from roleml.runs.settings import settings
 from roleml.runs.values import plain
 from roleml.shared.importing import importing_from
 from roleml.simulation.experiment import Experiment
@@ -26,7 +26,7 @@ _OF_MODELS = (
 
 def save_predictor(experiment: Experiment, folder: Path) -> None:
     """Describe the model and the data of a run that has the roles of the short form, and the form itself."""
-    if not any(each.path == _MODEL for each in settings(experiment.config)):
+    if value_at(experiment.config, *_MODEL) is None:
         return
     from roleml.library.short_form.saved import described, fingerprint_of  # needs NumPy
 

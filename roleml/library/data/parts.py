@@ -55,9 +55,9 @@ class Parts:
             if owners is None or options.by is False
             else in_natural_order(set(owners[parts >= 0]) - {None})
         )
-        #: True if the data say whose each sample is
         places = {name: at for at, name in enumerate(order)}
         names.sort(key=lambda name: places.get(name, len(places)))
+        #: True if the data say whose each sample is
         self.natural = bool(names) and options.ways in ([], ["by"])
         if options.ways and not self.natural and not count:
             raise ValueError(f"{options.ways[0]!r} divides the samples among clients; add 'clients'")

@@ -65,10 +65,8 @@ class Clients:
         deadline = Deadline()
         while True:
             arrivals, clients = self.arrivals, self.all()
-            there, wanted = (
-                len(clients) - len(clients & self.away()),
-                len(clients) if number is None else number,
-            )
+            there = len(clients) - len(clients & self.away())
+            wanted = len(clients) if number is None else number
             if there >= wanted or (number is None and time.monotonic() > self._joined_s + START_S):
                 return
             deadline.report(logger, "waiting for clients: %d of %d are online", there, wanted)

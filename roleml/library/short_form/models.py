@@ -22,7 +22,7 @@ from roleml.shared.importing import as_definition
 from roleml.shared.named import Named, with_objects
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["constructed", "made", "model_of"]
+__all__ = ["constructed", "is_a", "made", "model_of"]
 
 Config = dict[str, Any]
 
@@ -62,16 +62,16 @@ def model_of(plan: Plan) -> Config:
     if _has_texts(plan) and not hasattr(given, "get_params"):
         return _pretrained(plan, module=name)
     arguments: Config = {}
-    if callable(given) and not _is(given, "torch.nn", "Module"):
+    if callable(given) and not is_a(given, "torch.nn", "Module"):
         arguments = _arguments(plan, given)
         example = made({"class": given, "constructor_args": with_objects(arguments)})
     else:
         plan.refuse({"model_args"}, "on a model that is already made")
         example = given
     more = {"arguments": arguments} if arguments else {}
-    if _is(example, "torch.nn", "Module"):
+    if is_a(example, "torch.nn", "Module"):
         return _module(plan, example, more)
-    if _is(example, "sklearn.base", "BaseEstimator"):
+    if is_a(example, "sklearn.base", "BaseEstimator"):
         return _estimator(plan, example, more)
     raise TypeError(
         f"'model' is a {type(example).__qualname__}; use a torch module, an estimator, or a class "
@@ -116,7 +116,7 @@ def _estimator(plan: Plan, example: Any, more: Config) -> Config:
     arguments = {"estimator": plan.options.model, **more, "features": math.prod(plan.schema.shape)}
     if plan.schema.task == "classification":
         arguments["classes"] = list(plan.schema.classes)
-    if _is(example, "sklearn.pipeline", "Pipeline"):
+    if is_a(example, "sklearn.pipeline", "Pipeline"):
         arguments |= _of_pipeline(plan, example)
     return {"class": "estimator", "constructor_args": arguments | _task(plan) | _scale(plan) | passed}
 
@@ -229,5 +229,5 @@ def _refuse_texts(plan: Plan) -> None:
         )
 
 
-def _is(value: Any, module: str, cls: str) -> bool:
+def is_a(value: Any, module: str, cls: str) -> bool:
     return module in sys.modules and isinstance(value, getattr(sys.modules[module], cls))

@@ -77,9 +77,9 @@ class Plan:
             "source": self.options.data,
             **{key: self.given[key] for key in DATA_KEYS if key in self.given},
         }
-        if self.is_study and not isinstance(with_objects(self.options.data), Data):
-            found = {**found, "target": found.get("target", False), "test": 0, "validation": 0}
         if not isinstance(with_objects(self.options.data), Data):
+            if self.is_study:
+                found = {**found, "target": found.get("target", False), "test": 0, "validation": 0}
             found = self._for_model() | found
         if self._schema is not None:
             return {

@@ -23,9 +23,9 @@ from roleml.library.federated.algorithm import ALGORITHMS, make_algorithm
 from roleml.library.models.files import load_params, model_file
 from roleml.library.short_form.changes import value_at
 from roleml.library.short_form.fingerprint import fingerprint, matches
-from roleml.library.short_form.models import made
+from roleml.library.short_form.models import is_a, made
 from roleml.library.short_form.predictor import Predictor
-from roleml.library.short_form.tables import MODEL_FILE, forest_in
+from roleml.library.short_form.tables import MODEL_FILE, OF_FILES, forest_in
 from roleml.shared.errors import RoleMLError
 from roleml.shared.importing import as_definition
 from roleml.shared.named import UNSAVED, Named, as_named, as_plain, with_objects
@@ -36,7 +36,7 @@ __all__ = ["NEW_DATA", "MissingCodeError", "described", "fingerprint_of", "needs
 Config = dict[str, Any]
 
 FORMAT = 1
-NEW_DATA = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet", "rename", "transforms")
+NEW_DATA = (*OF_FILES, "transforms")
 """The options of data that may be different for new samples."""
 _OF_DATA = (*NEW_DATA, *"columns text files size grey pixel_range normalize batch_size".split())
 #: RoleML's classes around a user's model: the argument with that model, and the others that predictions need
@@ -291,7 +291,7 @@ def _refuse_transforms(saved: Any) -> None:
 
 
 def _is_module(value: Any) -> bool:
-    return "torch.nn" in sys.modules and isinstance(value, sys.modules["torch.nn"].Module)
+    return is_a(value, "torch.nn", "Module")
 
 
 def _frozen(module: Any) -> str:

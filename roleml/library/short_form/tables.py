@@ -22,7 +22,7 @@ from roleml.library.trees.server import TreeServer
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
-__all__ = ["MODEL_FILE", "TREES", "forest_in", "table_roles", "uses_columns"]
+__all__ = ["MODEL_FILE", "OF_FILES", "TREES", "forest_in", "table_roles", "uses_columns"]
 
 Config = dict[str, Any]
 
@@ -33,7 +33,8 @@ _OF_NETWORKS = {
     *"epochs loss optimizer fit evaluate script script_args per_round start_from device normalize".split(),
     *(each.name for each in fields(BatchOptions)),
 }
-_OF_FILES = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet", "rename")
+#: the options of data that say how a table is written
+OF_FILES = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet", "rename")
 #: parameters of XGBoost's estimators that are options of the server
 _RENAMED = {"n_estimators": "rounds", "early_stopping_rounds": "patience", "random_state": "seed"}
 #: parameters that do not change the trees; and values of others that these trees always have
@@ -55,7 +56,7 @@ def uses_columns(config: Mapping[str, Any]) -> bool:
 def forest_in(file: Path, options: Mapping[str, Any]) -> Forest:
     """Return saved trees, which read new rows with these options of data."""
     forest = Forest.load(file)
-    forest.reading = {key: options[key] for key in _OF_FILES if key in options}
+    forest.reading = {key: options[key] for key in OF_FILES if key in options}
     return forest
 
 

@@ -17,6 +17,7 @@ from roleml.library.data.sources import extra, key_of
 from roleml.library.data.tables.formats import as_rows
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import positions
+from roleml.library.models.arrays import as_labels
 from roleml.library.tables.integers import Array
 from roleml.library.tables.search import Columns
 from roleml.library.trees.export import from_xgboost, to_xgboost
@@ -52,8 +53,8 @@ class Forest:
         scores = self._scores(rows)
         if not self.classes:
             return scores
-        whole = all(each.removeprefix("-").isdecimal() and str(int(each)) == each for each in self.classes)
-        return np.asarray(np.array(self.classes).astype(int if whole else object)[scores.argmax(axis=1)])
+        labels = as_labels(self.classes)[scores.argmax(axis=1)]
+        return np.asarray(labels, object if labels.dtype.kind == "U" else None)
 
     def predict_proba(self, rows: Any) -> Array:
         """Return the probability of each class for each row. Raises ValueError for a regression."""

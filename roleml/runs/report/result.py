@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK
+from roleml.library.short_form.changes import value_at
 from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Run
 
@@ -102,6 +103,5 @@ def _dataset(run: Run, element: str) -> str:
 
 
 def _at(settings: Any, *keys: str) -> Mapping[str, Any]:
-    for key in keys:
-        settings = settings.get(key) if isinstance(settings, Mapping) else None
-    return settings if isinstance(settings, Mapping) else {}
+    found = value_at(settings, *keys)
+    return found if isinstance(found, Mapping) else {}
