@@ -130,7 +130,7 @@ def test_an_impossible_time_is_treated_like_any_other_header(bob: Bob, mallory: 
     assert bob.role.callers.get(timeout=DEADLINE_S) == "mallory/boss"
 
 
-@pytest.mark.parametrize("crashes", ["x", -1, [1], 2.5, True])
+@pytest.mark.parametrize("crashes", ["x", -1, [1], 2.5, True, 2**63 - 1])
 def test_a_task_with_an_invalid_number_of_crashes_is_rejected_and_not_delivered_again(
     place: Provisioned, actors: Actors, bob: Bob, mallory: Member, crashes: object
 ) -> None:

@@ -11,7 +11,9 @@ A task stays in its queue, delivered but not acknowledged, until the broker has 
                            the death in its header ``crashes``, and runs the copy.
     the third one dies     The task goes to the dead-letter queue, and its caller gets an error.
 
-The `Ledger` of `redeliveries` tells these cases apart. All but `give_back` runs in the consuming thread.
+A copy is behind the tasks that were sent later. So its header ``requeued`` counts how often this happened,
+and the `Backlog` of the next process restores the order. The `Ledger` of `redeliveries` tells the cases
+apart. All but `give_back` runs in the consuming thread.
 """
 
 from __future__ import annotations
@@ -41,6 +43,9 @@ __all__ = ["ArrivingTasks", "Backlog"]
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
+#: The limit for a count in a header. AMQP could not carry the successor of the largest one.
+MOST_COUNT = 2**62
+
 
 class ArrivingTasks:
     """The tasks and cancellations from the queues of one actor. Consumer tags identify the queues."""
@@ -66,16 +71,21 @@ class ArrivingTasks:
 
     def take(self, task: Incoming, acks: Acks, method: Any) -> None:
         """Handle the delivery of a task."""
-        envelope, headers, tags = task.envelope, task.headers, [method.delivery_tag]
         acks.hold(method.delivery_tag)
-        crashes = _crashes_in(headers)
         # Only the first channel has messages from an earlier process. Later ones follow a lost connection.
         from_earlier = method.redelivered and acks.first
+        if from_earlier:
+            task = _counted(task, "requeued")
+        envelope, headers, tags = task.envelope, task.headers, [method.delivery_tag]
+        crashes, requeued = _count_in(headers, "crashes"), _count_in(headers, "requeued")
         decision = self._ledger.decide(task.request, redelivered=from_earlier, crashes=crashes)
+        backlog = self._backlogs.get(method.consumer_tag)
         if decision is Decision.COUNT:
-            # The copy is appended to the queue, after other tasks. Its chunks remain in their place.
-            copy = task._replace(headers={**headers, "crashes": crashes + 1})
-            self._outbound.requeue(copy, partial(self._connection.post, acks.release, tags))
+            # The copy is appended to the queue. Its chunks remain in their place.
+            release = partial(self._connection.post, acks.release, tags)
+            self._outbound.requeue(_counted(task, "crashes"), release)
+            if backlog is not None:
+                backlog.expect_copy()
             return
         complete = task
         if has_transfer(headers) and not is_kept(headers):
@@ -92,9 +102,8 @@ class ArrivingTasks:
             self._dead_letter(complete, crashes, partial(self._connection.post, acks.release, tags))
         else:
             self._ledger.hold(task.request, Held(task, acks, tags))
-            backlog = self._backlogs.get(method.consumer_tag)
             if decision is Decision.RUN and backlog is not None:
-                backlog.tasks.append(complete)
+                backlog.add(complete, requeued)
             elif decision is Decision.RUN:
                 self._handover.deliver(complete)
 
@@ -116,7 +125,7 @@ class ArrivingTasks:
         """
         for held in self._ledger.give_up():
             release = partial(self._connection.post, held.acks.release, held.tags[:1])
-            self._outbound.requeue(held.message, release)
+            self._outbound.requeue(_counted(held.message, "requeued"), release)
 
     def _dead_letter(self, task: Incoming, crashes: int, release: Callable[[], object]) -> None:
         """Move a task that kills its actor to the dead-letter queue, and report this to its caller."""
@@ -178,15 +187,20 @@ class ArrivingTasks:
 
     def _let_go(self, consumer_tag: str) -> None:
         backlog = self._backlogs.pop(consumer_tag)
-        for task in backlog.tasks:
+        for task in backlog.in_order():
             self._handover.deliver(task)
 
 
-def _crashes_in(headers: Mapping[str, Any]) -> int:
-    crashes = headers.get("crashes", 0)
-    if type(crashes) is not int or crashes < 0:
-        raise MalformedError("'crashes' is not a count")
-    return crashes
+def _count_in(headers: Mapping[str, Any], name: str) -> int:
+    count = headers.get(name, 0)
+    if type(count) is not int or not 0 <= count < MOST_COUNT:
+        raise MalformedError(f"{name!r} is not a count")
+    return count
+
+
+def _counted(task: Incoming, name: str) -> Incoming:
+    """Return the task with one more in a header."""
+    return task._replace(headers={**task.headers, name: _count_in(task.headers, name) + 1})
 
 
 #: The longest pause within a backlog. After that, its tasks are delivered. Slow lines cause pauses.
@@ -204,7 +218,8 @@ class Backlog:
         self._complete = complete
         self._missing = 0
         self._is_open = False
-        self.tasks: list[Incoming] = []
+        #: how often each task was requeued, and the task
+        self._tasks: list[tuple[int, Incoming]] = []
 
     def expect(self, number: int, *, is_open: bool) -> None:
         """Wait for this number of messages."""
@@ -212,6 +227,17 @@ class Backlog:
         if number:
             self._connection.after(BACKLOG_STALLED_S, partial(self._look, number))
         self._end_if_complete()
+
+    def expect_copy(self) -> None:
+        """Wait for one more message: the copy that replaces the task which is arriving."""
+        self._missing += 1
+
+    def add(self, task: Incoming, requeued: int) -> None:
+        self._tasks.append((requeued, task))
+
+    def in_order(self) -> list[Incoming]:
+        """Return the tasks as they were sent: the most often requeued are the oldest."""
+        return [task for _, task in sorted(self._tasks, key=lambda each: -each[0])]
 
     def open(self) -> None:
         self._is_open = True
@@ -224,8 +250,8 @@ class Backlog:
 
     def cancel(self, cancellation: Envelope) -> list[Envelope]:
         """Remove a cancelled task. Return its other calls with the same key, which are removed, too."""
-        same = [task.envelope for task in self.tasks if _is_same_task(task.envelope, cancellation)]
-        self.tasks = [each for each in self.tasks if each.envelope not in same]
+        same = [task.envelope for _, task in self._tasks if _is_same_task(task.envelope, cancellation)]
+        self._tasks = [each for each in self._tasks if each[1].envelope not in same]
         return [task for task in same if task.id != cancellation.id]
 
     def _look(self, missing: int) -> None:

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+from hypothesis import example, given
+from hypothesis import strategies as st
+
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Envelope, Failure, Kind
 from tests.messaging.rabbitmq.place import Place
@@ -89,3 +94,56 @@ def test_a_task_in_transit_while_the_channel_was_closed_does_not_count_as_a_cras
     place.acks.first = True
     place.receive(task._replace(id="2"), redelivered=True)
     assert [message.headers["crashes"] for message in place.sent] == [1]
+
+
+#: the id of a task in a queue, and the arguments of its delivery
+Stored = tuple[str, dict[str, Any]]
+
+
+def consume(queue: list[Stored], number: int) -> Place:
+    """Start a process that receives up to `number` messages, and append its copies to the queue."""
+    place = Place("b")
+    place.inbound.tasks.expect("c", len(queue), is_open=True)
+    for _ in range(number):
+        if queue:
+            task_id, more = queue.pop(0)
+            place.receive(Envelope(Kind.TASK, task_id, ("a", "x"), ("b", "role"), "work"), **more)
+            store_copies(place, queue)
+    return place
+
+
+def store_copies(place: Place, queue: list[Stored]) -> None:
+    queue += [(copy.headers["id"], dict(copy.headers)) for copy in place.sent]
+    place.sent.clear()
+
+
+@given(st.lists(st.tuples(st.integers(0, 3), st.integers(0, 8)), max_size=6), st.integers(0, 4))
+@example([(3, 1)], 0)
+def test_tasks_start_in_the_order_sent_however_many_of_them_each_process_gave_back(
+    lives: list[tuple[int, int]], at_a_death: int
+) -> None:
+    """Before each process, some tasks are sent. It receives some, and stops. The last one is killed."""
+    queue: list[Stored] = []
+    sent: list[str] = []
+    for new, received in lives:
+        ids = [str(len(sent) + each) for each in range(new)]
+        sent += ids
+        queue += [(task_id, {}) for task_id in ids]
+        place = consume(queue, received)
+        place.inbound.tasks.give_back()
+        store_copies(place, queue)
+    queue[:at_a_death] = [(task_id, more | {"redelivered": True}) for task_id, more in queue[:at_a_death]]
+    assert tasks(consume(queue, 2 * len(queue))) == sent
+
+
+def test_a_task_that_made_progress_before_a_death_stays_ahead_of_the_copies_of_later_ones() -> None:
+    place = Place("b")
+    place.ledger.survive([("a", "1")])
+    place.inbound.tasks.expect("c", 3, is_open=True)
+    task = Envelope(Kind.TASK, "1", ("a", "x"), ("b", "role"), "work")
+    place.receive(task, redelivered=True)
+    place.receive(task._replace(id="2"), redelivered=True)
+    place.receive(task._replace(id="3"))
+    assert tasks(place) == []
+    place.receive(task._replace(id="2"), **place.sent[0].headers)
+    assert tasks(place) == ["1", "2", "3"]
