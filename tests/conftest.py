@@ -37,7 +37,7 @@ IMPORTS_EXTRA = re.compile(rf"^(import|from) ({'|'.join(EXTRA)})\b", re.MULTILIN
 # Failed assertions in these modules also show their values.
 pytest.register_assert_rewrite("tests.messaging", "tests.broker", "tests.faults", "tests.core")
 
-pytest_plugins = ["tests.broker.fixtures"]
+pytest_plugins = ["tests.broker.fixtures", "tests.warm.fixtures"]
 
 os.environ.setdefault("MPLBACKEND", "Agg")
 # Several tests run at the same time. With more threads, torch wastes most of the processor's time on waiting.

@@ -121,6 +121,7 @@ def program_of(page: Path) -> str:
 
 
 @pytest.mark.parametrize("page", WITH_CODE, ids=lambda page: page.name)
+@pytest.mark.usefixtures("warm_starts")
 def test_the_python_of_a_page_runs_from_top_to_bottom(page: Path, tmp_path: Path) -> None:
     prepare(tmp_path, page)
     (tmp_path / "page.py").write_text(program_of(page), encoding="utf-8")
@@ -129,6 +130,7 @@ def test_the_python_of_a_page_runs_from_top_to_bottom(page: Path, tmp_path: Path
 
 
 @pytest.mark.parametrize("page", WITH_COMMANDS, ids=lambda page: page.name)
+@pytest.mark.usefixtures("warm_starts")
 def test_the_commands_of_a_page_run_from_top_to_bottom(page: Path, tmp_path: Path) -> None:
     prepare(tmp_path, page)
     if page.name == "coming-from-flower.md":  # the reader's script: the page without its call of `train`
@@ -349,6 +351,7 @@ def test_a_complete_federated_run_has_fifteen_lines() -> None:
     assert len(lines) <= 15
 
 
+@pytest.mark.usefixtures("warm_starts")
 def test_the_guide_to_own_data_trains_on_images_in_a_folder(tmp_path: Path) -> None:
     page, application = DOCS / "own-data.md", tmp_path / "my-app"
     create("torch", application)

@@ -1,0 +1,175 @@
+"""A process that imports the large packages once, and forks a Python program for each stand-in that asks.
+
+It imports nothing of RoleML, and ends when its input closes. The argument is the descriptor of its socket.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import fcntl
+import gc
+import importlib
+import importlib.util
+import io
+import marshal
+import os
+import runpy
+import select
+import signal
+import socket
+import sys
+import threading
+import types
+import warnings
+from typing import Any
+
+PACKAGES = [
+    "numpy",
+    "matplotlib.figure",
+    "sklearn.datasets",
+    "sklearn.linear_model",
+    "sklearn.neural_network",
+    "torch",
+]
+MOST_DESCRIPTORS = 200
+
+
+def import_packages() -> None:
+    gc.disable()
+    for name in PACKAGES:
+        if importlib.util.find_spec(name.partition(".")[0]):
+            importlib.import_module(name)
+    if torch := sys.modules.get("torch"):
+        torch.optim.SGD([torch.zeros(1)])  # the first optimiser imports as much again
+    gc.freeze()
+    gc.enable()
+
+
+def accept(listener: socket.socket) -> socket.socket:
+    """Return the connection of each stand-in, in a new process."""
+    while True:
+        ready = select.select([listener, sys.stdin], [], [])[0]
+        with contextlib.suppress(ChildProcessError):  # this way, `time` also counts the programs
+            while os.waitpid(-1, os.WNOHANG)[0]:
+                pass
+        if sys.stdin in ready:
+            os._exit(0)
+        connection, _ = listener.accept()
+        if not os.fork():
+            listener.close()
+            return connection
+        connection.close()
+
+
+def fork_program(connection: socket.socket) -> dict[str, Any]:
+    """Return the request in the process of the program. This process stays to watch it."""
+    size, descriptors, _, _ = socket.recv_fds(connection, 4, MOST_DESCRIPTORS)
+    if not size:  # the stand-in was killed
+        os._exit(0)
+    request: dict[str, Any] = marshal.loads(connection.recv(int.from_bytes(size, "big"), socket.MSG_WAITALL))
+    for number in request["ignored"]:
+        signal.signal(number, signal.SIG_IGN)
+    if pid := os.fork():
+        for each in descriptors:
+            os.close(each)
+        watch(pid, connection)
+    connection.close()
+    os.setsid()
+    renumber(descriptors, request["descriptors"])
+    return request
+
+
+def watch(pid: int, connection: socket.socket) -> None:
+    """Pass signals from the stand-in to the program, and the exit code back. Never returns."""
+
+    def pass_signals() -> None:
+        with contextlib.suppress(ConnectionError, ProcessLookupError):
+            while number := connection.recv(1):
+                os.kill(pid, number[0])
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)  # like the stand-in
+
+    threading.Thread(target=pass_signals, daemon=True).start()
+    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    with contextlib.suppress(ConnectionError):
+        connection.sendall(str(code).encode())
+    os._exit(0)
+
+
+def renumber(descriptors: list[int], numbers: list[int]) -> None:
+    aside = [fcntl.fcntl(each, fcntl.F_DUPFD, max(*descriptors, *numbers) + 1) for each in descriptors]
+    for each in descriptors:
+        os.close(each)
+    for each, number in zip(aside, numbers, strict=True):
+        os.dup2(each, number)
+        os.close(each)
+
+
+def stream(number: int, errors: str) -> io.TextIOWrapper:
+    direct = bool(number and os.environ.get("PYTHONUNBUFFERED"))
+    file = open(number, "wb" if number else "rb", buffering=0 if direct else -1, closefd=False)  # noqa: SIM115
+    lines = number == 2 or file.isatty()
+    return io.TextIOWrapper(file, "utf-8", errors, line_buffering=lines, write_through=direct)
+
+
+def settle(request: dict[str, Any]) -> None:
+    """Do what the start of Python does with the folder and the environment."""
+    os.chdir(request["folder"])
+    os.umask(request["umask"])
+    os.environ.clear()
+    os.environ.update(request["environment"])
+    sys.executable = request["executable"]
+    sys.path[:0] = [os.path.abspath(each) for each in os.getenv("PYTHONPATH", "").split(os.pathsep) if each]
+    sys.stdin = sys.__stdin__ = stream(0, "surrogateescape")
+    sys.stdout = sys.__stdout__ = stream(1, "surrogateescape")
+    sys.stderr = sys.__stderr__ = stream(2, "backslashreplace")
+    if os.environ.get("PYTHONWARNINGS"):
+        warnings.simplefilter("error")
+    if spawn := sys.modules.get("multiprocessing.spawn"):
+        spawn.set_executable(sys.executable)
+    if numpy := sys.modules.get("numpy"):
+        numpy.random.seed()
+    if torch := sys.modules.get("torch"):
+        torch.default_generator.seed()
+
+
+def run(first: str, *rest: str) -> None:
+    if first == "-m":
+        sys.argv, sys.path = [*rest], [os.getcwd(), *sys.path]
+        runpy.run_module(rest[0], run_name="__main__", alter_sys=True)
+    elif first == "-c":
+        sys.argv, sys.path = [first, *rest[1:]], ["", *sys.path]
+        main = sys.modules["__main__"] = types.ModuleType("__main__")
+        exec(rest[0], vars(main))
+    else:
+        sys.argv, sys.path = [first, *rest], [os.path.dirname(os.path.realpath(first)), *sys.path]
+        runpy.run_path(os.path.abspath(first), run_name="__main__")
+
+
+def end(codes: list[int]) -> None:
+    """End after the threads and `atexit`. Python would take a second to free what the server has imported."""
+    if codes:  # otherwise, there was an exception
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os._exit(*codes)
+
+
+def main() -> None:
+    del sys.path[0]
+    codes: list[int] = []
+    atexit.register(end, codes)  # the first one is called last
+    import_packages()
+    request = fork_program(accept(socket.socket(fileno=int(sys.argv[1]))))
+    settle(request)
+    try:
+        run(*request["arguments"])
+    except SystemExit as wish:
+        if wish.code is None or isinstance(wish.code, int):
+            codes.append(wish.code or 0)
+        raise
+    codes.append(0)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,66 @@
+"""A program with a warm start behaves like any other."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.programs import Program
+
+DESCRIBE = """
+import atexit, os, signal, sys, threading, warnings
+
+print(sys.argv, sys.path, __name__, os.getcwd(), os.environ["WORD"], oct(os.umask(0)), input(), "é")
+print(sorted(os.listdir("/dev/fd")), signal.getsignal(signal.SIGINT), "roleml" in sys.modules)
+try:
+    warnings.warn("careful")
+except UserWarning as error:
+    print(error, file=sys.stderr)
+atexit.register(print, "at the exit")
+threading.Timer(0.01, print, ["in a thread"]).start()
+sys.exit(3)
+"""
+WAIT = "import threading; print('waiting', flush=True); threading.Event().wait()"
+
+
+@pytest.mark.parametrize("arguments", [["-m", "describe"], ["-c", DESCRIBE], ["-u", "{}/describe.py"]])
+def test_a_program_sees_the_same_as_after_a_real_start(
+    arguments: list[str], warm_python: str, tmp_path: Path
+) -> None:
+    (tmp_path / "describe.py").write_text(DESCRIBE, encoding="utf-8")
+    environment = {**os.environ, "WORD": "one", "PYTHONPATH": "more", "PYTHONWARNINGS": "error"}
+    real, warm = (
+        subprocess.run(
+            [python, *(each.format(tmp_path) for each in arguments), "two words"],
+            input=b"a line\n",
+            capture_output=True,
+            cwd=tmp_path,
+            env=environment,
+            umask=0o027,
+            check=False,
+        )
+        for python in (sys.executable, warm_python)
+    )
+    assert (real.returncode, real.stderr) == (3, b"careful\n")
+    assert (warm.returncode, warm.stdout, warm.stderr) == (real.returncode, real.stdout, real.stderr)
+
+
+@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+def test_a_signal_ends_the_program(number: signal.Signals, tmp_path: Path) -> None:
+    (tmp_path / "waiting.py").write_text(WAIT, encoding="utf-8")
+    with Program(tmp_path, "waiting") as program:
+        program.line_with("waiting")
+        os.kill(program.pid, number)
+        assert program.end() == -number
+
+
+def test_programs_draw_different_numbers(warm_python: str) -> None:
+    draw = "import random, numpy; print(random.random(), numpy.random.random())"
+    drawn = [subprocess.check_output([warm_python, "-c", draw]).split() for _ in range(2)]
+    assert len({*drawn[0], *drawn[1]}) == 4
