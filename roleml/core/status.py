@@ -213,7 +213,7 @@ class StatusControl(Executions):
         # The mutex of the executions also guards the next two values.
         self._status = Status.DECLARING
         self._offloaded_to: ActorProfile | None = None
-        self._callbacks: list[tuple[Status, StatusCallback]] = []
+        self._callbacks: list[tuple[int, StatusCallback]] = []  # comparing flags takes long
         self._listeners: list[StatusListener] = []
 
     def __repr__(self) -> str:
@@ -262,7 +262,7 @@ class StatusControl(Executions):
 
     def add_callback(self, status: Status, func: StatusCallback) -> None:
         """Call `func(old_status)` on entering `status`."""
-        self._callbacks.append((status, func))
+        self._callbacks.append((status.value, func))
 
     def add_listener(self, func: StatusListener) -> None:
         """Call `func(name, current, old)` on every change."""
@@ -470,8 +470,9 @@ class StatusControl(Executions):
         if old is status and status not in ENTERED_AGAIN:
             return
         refusal: StatusTransferCallbackError | None = None
-        for wanted, callback in tuple(self._callbacks):
-            error = _attempt(callback, old) if status in wanted else None
+        value = status.value
+        for callback in [callback for wanted, callback in self._callbacks if wanted & value]:
+            error = _attempt(callback, old)
             if error is None:
                 continue
             if status in CALLBACKS_MAY_REFUSE and not tolerant:

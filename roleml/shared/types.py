@@ -32,12 +32,13 @@ def is_instance(value: Any, expected: Any) -> bool:
     """
     if expected is Any or expected is object:
         return True
-    if isinstance(expected, tuple) or get_origin(expected) in _UNIONS:
+    origin = get_origin(expected)
+    if isinstance(expected, tuple) or origin in _UNIONS:
         members = expected if isinstance(expected, tuple) else get_args(expected)
         return any(is_instance(value, member) for member in members)
     if expected is None:
         return value is None
-    cls, kind = _runtime_class(expected), cast(Any, type(value))  # for mypy, some types cannot be hashed
+    cls, kind = origin or expected, cast(Any, type(value))  # for mypy, some types cannot be hashed
     try:
         return _has_only_instances(kind, cls) or isinstance(value, cls)
     except TypeError:

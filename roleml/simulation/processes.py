@@ -16,6 +16,7 @@ from roleml.core.actor import rng_state
 from roleml.core.actor.actor import Actor
 from roleml.core.actor.reports import Report
 from roleml.core.builders.actor import ActorBuilder
+from roleml.core.builders.value_types import without_empty
 from roleml.core.context import ActorProfile, Contacts, Context, Relationships, RoleInstanceID, as_instance
 from roleml.core.role.metrics import METRICS
 from roleml.core.role.types import Message, as_message
@@ -219,11 +220,17 @@ class _Builder(ActorBuilder):
 
 
 class _LateBuilder(_Builder):
-    """A builder that leaves the folder, the log and the random numbers of this process as they are."""
+    """A builder that leaves the folder, the log and the random numbers of this process as they are.
+
+    The first actor of its kind was built from a configuration of the same form, so that is not checked again.
+    """
 
     def __init__(self, url: str, like: Context) -> None:
         super().__init__(url)
         self._ctx = like
+
+    def load_config(self, config: Mapping[str, Any], marks: object = None) -> None:
+        self._load_config(without_empty(config))
 
     def build(self) -> Actor:
         assert self.profile is not None
