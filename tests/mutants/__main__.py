@@ -35,11 +35,8 @@ def copy_of_project() -> Iterator[Path]:
         yield Path(shutil.copytree(ROOT, Path(folder, "project"), ignore=ignored)).resolve()
 
 
-def surveys_of(paths: list[Path], possible: list[Mutant], workers: int) -> list[Survey]:
-    """Return the surveys of the tests in these files and folders, and make those that are missing."""
-    files = [
-        file for path in paths for file in (sorted(path.rglob("test_*.py")) if path.is_dir() else [path])
-    ]
+def surveys_of(files: list[Path], possible: list[Mutant], workers: int) -> list[Survey]:
+    """Return the surveys of these files of tests, and make those that are missing."""
     if missing := [file for file in files if not Survey.load(SURVEYS, file)]:
         SURVEYS.mkdir(exist_ok=True)
         with copy_of_project() as copy:
@@ -60,6 +57,7 @@ def parser() -> argparse.ArgumentParser:
     add("--tests", nargs="+", type=Path, default=[Path("tests")], help="files or folders of tests")
     add("--seconds", type=float, default=60, help="time for the tests of a change (default: %(default)s)")
     add("--workers", type=int, default=4, help="processes for the first run (default: %(default)s)")
+    add("--surveyed", action="store_true", help="no first run: only use tests that an earlier one has seen")
     add("--unreached", action="store_true", help="only list the places that no test reaches")
     return parser
 
@@ -69,7 +67,12 @@ def main() -> int:
     possible = [each for each in everywhere if any(each.file.is_relative_to(path) for path in options.paths)]
     if not possible:
         parser().error("there is nothing to change; name files or folders in roleml/")
-    surveys = surveys_of(options.tests, everywhere, options.workers)
+    files = [file for path in options.tests for file in sorted(path.rglob("test_*.py")) or [path]]
+    if options.surveyed:
+        surveys = [survey for file in files if (survey := Survey.load(SURVEYS, file, outdated=True))]
+    else:
+        surveys = surveys_of(files, everywhere, options.workers)
+    print(f"the tests of {len(surveys)} of {len(files)} files take part", file=sys.stderr)
 
     def is_reached(mutant: Mutant) -> bool:
         place = mutant.places[0]

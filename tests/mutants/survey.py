@@ -46,11 +46,12 @@ class Survey:
     places: dict[str, int] = field(default_factory=dict)
 
     @classmethod
-    def load(cls, folder: Path, file: Path) -> Survey | None:
-        """Return the survey of a file of tests, unless it is missing or the file has changed."""
+    def load(cls, folder: Path, file: Path, *, outdated: bool = False) -> Survey | None:
+        """Return the survey of a file of tests. If the file has changed, it needs `outdated`."""
         kept = _path(folder, file)
         survey = cls(**json.loads(kept.read_bytes())) if kept.exists() else None
-        return survey if survey and survey.source == digest(file.read_text(encoding="utf-8")) else None
+        is_current = survey and survey.source == digest(file.read_text(encoding="utf-8"))
+        return survey if is_current or outdated else None
 
     def save(self, folder: Path, file: Path) -> None:
         _path(folder, file).write_text(json.dumps(asdict(self)), encoding="utf-8")

@@ -54,3 +54,4 @@ def test_a_survey_is_kept_until_its_tests_change(tmp_path: Path) -> None:
     assert Survey.load(tmp_path, file) == survey
     file.write_text("new", encoding="utf-8")
     assert Survey.load(tmp_path, file) is None
+    assert Survey.load(tmp_path, file, outdated=True) == survey
