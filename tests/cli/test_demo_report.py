@@ -3,6 +3,9 @@ from __future__ import annotations
 import csv
 from pathlib import Path
 
+import pytest
+from matplotlib.figure import Figure
+
 from roleml.cli.demo.plot import plot_metrics
 from roleml.cli.demo.report import RoundRecord, write_csv
 
@@ -25,3 +28,21 @@ def test_a_plot_can_have_a_single_round(tmp_path: Path) -> None:
     for records in (RECORDS, RECORDS[:1]):
         plot_metrics(tmp_path / "metrics.png", records, "a subtitle")
         assert (tmp_path / "metrics.png").read_bytes().startswith(b"\x89PNG")
+
+
+def test_the_plot_has_both_curves_with_their_last_values(monkeypatch: pytest.MonkeyPatch) -> None:
+    saved: list[Figure] = []
+    monkeypatch.setattr(Figure, "savefig", lambda figure, _: saved.append(figure))
+    records = [RoundRecord(n, n / 4, 2 / n, (), 0) for n in (1, 2)]
+    plot_metrics(Path("plot.png"), records, "five clients")
+    (figure,) = saved
+    assert [
+        (axes.get_title("left"), axes.get_xlabel(), list(axes.lines[0].get_ydata()), axes.texts[0].get_text())
+        for axes in figure.axes
+    ] == [("test accuracy", "round", [0.25, 0.5], "0.5000"), ("test loss", "round", [2, 1], "1.0000")]
+    assert [axes.get_ylim() for axes in figure.axes] == [(0.2, 1), (0, 2.1)]
+    assert all(tick % 1 == 0 for tick in figure.axes[0].get_xticks())
+    assert [each.get_text() for each in figure.texts] == [
+        "Federated averaging on handwritten digits",
+        "five clients",
+    ]

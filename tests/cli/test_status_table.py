@@ -6,30 +6,9 @@ from typing import Any
 
 import pytest
 
-import roleml
-from roleml.cli.status.table import lines
+from roleml.cli.status.table import lines, remarks
 from roleml.runs.survey import Backlog, Sight, Survey
-from roleml.shared.build import build_id
-
-ROLE = {
-    "class": "my.Trainer", "status": "READY", "executing": 0, "handled": 48, "failures": 0,
-    "durations": {}, "services": [], "tasks": [], "events": {},
-}  # fmt: skip
-
-
-def online(name: str, *roles: str, **told: Any) -> Sight:
-    """Return an online actor with roles that have handled calls."""
-    report = {
-        "actor": name, "up_s": 125.0, "roles": {role: dict(ROLE) for role in ("actor", *roles)},
-        "sent": {"messages": 9, "nbytes": 469_800}, "waiting_for": [], "arriving": [], "rejected": {},
-        "last_failure": None, "version": roleml.__version__, "build": build_id(),
-    }  # fmt: skip
-    return Sight(name, "online", report | told, {role: Backlog() for role in roles})
-
-
-def surveyed(*sights: Sight, at_s: float = 0.0, **more: Any) -> Survey:
-    return Survey({sight.name: sight for sight in sights}, None, at_s, **more)
-
+from tests.cli.surveys import ROLE, online, surveyed
 
 DEMO = [
     *(online(f"client{number}", "trainer") for number in range(1, 6)),
@@ -102,3 +81,66 @@ def test_a_restart_between_two_surveys_gives_no_rate() -> None:
     _, first, second, *_ = lines(surveyed(restarted, running, at_s=2.0), before)
     assert first.split() == "a/trainer READY 1 s 0 0 2 0 469.8 kB".split()
     assert second.split() == "b/trainer READY 2 min 0 0 54 0 3.0 469.8 kB".split()
+
+
+def test_a_table_has_backlogs_rates_and_roles_that_are_missing() -> None:
+    before, now = online("a", "r"), online("a", "r", "new")
+    now.report["roles"]["r"] |= {"handled": 53, "executing": 2, "failures": 1}
+    now.backlogs |= {"r": Backlog(1, 2), "gone": Backlog(None, 0), "actor": Backlog()}
+    survey = surveyed(now, Sight("b", "offline"), at_s=3)
+    assert lines(survey, surveyed(before, at_s=1)) == [
+        "ROLE    STATUS      UP  WAITING  RUNNING  HANDLED  FAILED  RATE/s      SENT",
+        "a/r     READY    2 min        3        2       53       1     2.5  469.8 kB",
+        "a/new   READY                 0        0       48       0",
+        "a/gone  missing               ?",
+        "b       offline",
+        "",
+        "1 of 2 actors online",
+    ]
+    assert lines(surveyed()) == ["0 of 0 actors online"]
+
+
+@pytest.mark.parametrize(
+    ("width", "name", "columns"), [(80, 20, 8), (79, 20, 7), (45, 20, 4), (44, 19, 4), (10, 12, 4)]
+)
+def test_a_table_loses_columns_and_then_letters_only_when_it_does_not_fit(
+    width: int, name: int, columns: int
+) -> None:
+    heading, row, *_ = lines(surveyed(online("a" * 18, "r")), width=width)
+    assert (len(heading.split()), len(row.split()[0]), "…" in row) == (columns, name, name < 20)
+
+
+def test_remarks_say_what_waits_for_an_absent_actor() -> None:
+    sights = [
+        Sight("a", "offline", None, {"r": Backlog(5, 2)}, gone_s=9),
+        Sight("b", "silent", None, {"r": Backlog(0, None)}, dead_lettered=1, gone_s=9),
+        Sight("c", "connected", None, {"r": Backlog(0, 2)}, dead_lettered=None),
+    ]
+    assert remarks(Survey({each.name: each for each in sights}, "no plugin", 0, ["memory", "disk"])) == [
+        "1 of 3 actors connected",
+        "backlogs are not shown: no plugin",
+        "! the broker is short of memory and disk: until it has more, no actor can send or reply",
+        "! a went offline 9 s ago",
+        "! 2 tasks wait for a, which is offline",
+        "! tasks may wait for b, which is silent: the broker has not counted them; `roleml doctor` says why",
+        "! 1 tasks of b were dead-lettered: each killed it three times",
+        "! b is connected, but does not reply: is its process stopped, or out of memory?",
+    ]
+
+
+@pytest.mark.parametrize("more", [0, 2])
+def test_three_long_calls_of_each_kind_are_listed_and_the_others_counted(more: int) -> None:
+    calls = [waits_for("b/r.t", accepted=each)["waiting_for"][0] for each in (False, True)] * (3 + more)
+    arriving = [{"source": "b/", "nbytes": 5, "total": 9}, {"source": "b/r", "nbytes": 5, "total": 0}]
+    caller = online(
+        "a", waiting_for=[*calls, calls[0] | {"for_s": 10}], arriving=arriving, rejected={"old": 2}
+    )
+    assert remarks(surveyed(caller, online("b", "r")))[1:] == [
+        *["! a has waited 60 s for the task b/r.t that has not started"] * 3,
+        *["! a waits for 2 more"][:more],
+        "! a rejected 2 messages: old",
+        *["  a has waited 60 s for the task b/r.t, which is running"] * 3,
+        *["  a waits for 2 more that are running"][:more],
+        "  a has 5 B of 9 B of a payload from b",
+        "  a has 5 B of a payload from b/r",
+    ]

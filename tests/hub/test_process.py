@@ -1,0 +1,188 @@
+"""The process of a submitted run, with stand-ins for its actors, its Conductor and its recording."""
+
+from __future__ import annotations
+
+import json
+import signal
+import sys
+from dataclasses import asdict
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import MagicMock, Mock, call
+
+import pytest
+
+from roleml.hub import process, server
+from roleml.hub.messages import Assignment
+from roleml.hub.parts import BROKER, JOB, SUBMISSION, Job
+from roleml.hub.settings import DeviceSettings
+from roleml.hub.submission import SCRIPT_FILE, Study, Submission
+from roleml.library.federated.coordinator import FLCoordinator
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.runs.run import Run
+from roleml.shared.interruptions import Interruption
+from roleml.simulation.outcome import Outcome
+
+CONFIG = {
+    "profiles": [{"name": "c", "count": 2}, {"name": "server"}],
+    "roles": {
+        "c.": {"r": "random-selector"},
+        "server": {"r": {"class": "coordinator", "impl": {"model": "mlp"}}},
+    },
+    "experiment": {"commands": ["call r run"]},
+}
+STUDY = Study("study", CONFIG, ["c1", "c2"], files={"app/a.py": b"a", SCRIPT_FILE: b"s"})
+READY = {
+    "roles": {name: {"status": "READY"} for name in ("r", "conductor")},
+    "sent": {"messages": 1, "nbytes": 5},
+}
+
+
+class Machine:
+    """The stand-ins. `parts` has the calls of all of them, in their order."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder, self.results, self.now = folder, folder / "results", 0.0
+        self.parts, self.configs = MagicMock(), dict[str, Any]()
+        self.coordinator = Mock(FLCoordinator, wait_for_lost=None)
+        vars(self.coordinator)["model"] = lambda: "the model"
+        #: the time from which each actor of another machine has started
+        self.up_s: dict[str, float] = {}
+        self.parts.conduct.return_value = Outcome({"loss": 0.5}, 1.0, 0, 0, 0, 0)
+        self.parts.recording.__enter__.return_value = self.parts.recording
+        self.parts.recording.actor.reports_of = self.reports_of
+
+    def sleep(self, seconds: float) -> None:
+        self.now += seconds
+
+    def reports_of(self, names: Any) -> dict[str, Any]:
+        starting = {"roles": {"r": {"status": "STARTING"}}} if self.now else None
+        return {name: READY if self.now >= self.up_s.get(name, 0) else starting for name in names}
+
+    def load_config(self, config: Any) -> None:
+        self.configs[config["name"]] = config
+
+    def build(self) -> Any:
+        name = list(self.configs)[-1]
+        actor = getattr(self.parts, name)
+        actor.reports_of, actor.roles = self.reports_of, {"r": self.coordinator} if name == "server" else {}
+        actor.report = lambda: {"running": {"idle": {}, "r": {"run": 1}} if name == "server" else {}}
+        return actor
+
+    def run(self, name: str, *, waits: bool = True, hosts: Any = None) -> tuple[Any, ...]:
+        """Run the process of a machine, and return the arguments with which it has left."""
+        run = Assignment(3, "alice", "t", hosts or {"c1": "north", "c2": "south"}, waits)
+        (self.folder / JOB).write_text(
+            json.dumps(asdict(Job(run, DeviceSettings(name=name), str(self.results))))
+        )
+        (self.folder / SUBMISSION).write_bytes(Submission.of(STUDY).pack())
+        with pytest.raises(SystemExit):
+            process.main(self.folder)
+        return self.parts.reporter.leave.call_args
+
+    def history(self, *endings: str) -> list[str]:
+        return [name for name, *_ in self.parts.mock_calls if name.endswith(endings)]
+
+
+@pytest.fixture
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
+    machine = Machine(tmp_path)
+    parts = machine.parts
+    parts.reporter.leave.side_effect = SystemExit
+    stand_ins = {
+        "os": Mock(environ=Mock(pop={BROKER: "embedded://"}.get)),
+        "time": SimpleNamespace(monotonic=lambda: machine.now, sleep=machine.sleep),
+        "Reporter": lambda *_: parts.reporter,
+        "_Builder": lambda: machine,
+        **{name: getattr(parts, name) for name in ("guard_names", "add_journal")},
+    }
+    for name, value in stand_ins.items():
+        monkeypatch.setattr(process, name, value)
+    for name in ("conduct", "conductor_of", "write_npz"):
+        monkeypatch.setattr(server, name, getattr(parts, name))
+    monkeypatch.setattr(server, "Recording", lambda *_, **__: parts.recording)
+    monkeypatch.setattr(server, "logged_warnings", Mock(texts=list))
+    monkeypatch.setattr(sys, "path", sys.path[:])
+    return machine
+
+
+def test_a_device_builds_only_its_actor_and_gives_an_unsigned_run_no_code(machine: Machine) -> None:
+    machine.up_s = {"c1": 99, "server": 99}
+    assert machine.run("south") == call(0, state="finished")
+    assert machine.history("start", "guard_names", "add_journal", "update", "wait", "stop") == [
+        *("reporter.start", "guard_names", "add_journal"),
+        *("c2.start", "reporter.update", "c2.wait", "c2.stop"),
+    ]
+    assert (machine.now, machine.configs["c2"]["workdir"]) == (0, machine.folder / "empty")
+    assert [(machine.folder / name).exists() for name in ("empty", "code")] == [True, False]
+    machine.parts.reporter.actors.append.assert_called_once_with(machine.parts.c2)
+
+
+def test_a_trusted_run_can_import_its_code(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(process, "is_trusted", lambda *_: True)
+    monkeypatch.setattr(process, "runs_script", lambda _: True)
+    machine.run("north")
+    code = machine.folder / "code"
+    assert (sys.path[0], (code / "app/a.py").read_text(), machine.history("guard_names")) == (
+        str(code),
+        "a",
+        [],
+    )
+    assert machine.configs["c1"]["workdir"] == code
+
+
+@pytest.mark.parametrize(
+    ("error", "left"),
+    [
+        (Interruption(signal.SIGTERM), call(143)),
+        (MsgConnectionError("away"), call(3)),
+        (KeyError("x"), call(1, state="failed", error="KeyError: 'x'")),
+    ],
+)
+def test_only_an_error_of_the_run_is_reported_as_its_failure(machine: Machine, error: Any, left: Any) -> None:
+    machine.parts.c1.wait.side_effect = error
+    assert (machine.run("north"), machine.history("stop")) == (left, ["c1.stop"])
+
+
+def test_the_server_waits_for_all_devices_and_writes_the_folder_of_the_run(machine: Machine) -> None:
+    machine.up_s = {"c2": 60}
+    assert machine.run("hub") == call(0, state="finished")
+    assert 60 <= machine.now <= 65
+    assert machine.history(
+        "follow", "catch_up", "conduct", "write_npz", "finish", "server.start", "server.stop"
+    ) == [
+        *("server.start", "recording.follow", "recording.catch_up", "conduct"),
+        *("write_npz", "recording.finish", "server.stop"),
+    ]
+    run, outcome = Run.read(machine.results), json.loads((machine.results / "outcome.json").read_text())
+    assert (run.state, run.result, run.command) == ("complete", {"loss": 0.5}, "roleml submit study.yaml")
+    assert run.details["hub"] == {"number": 3, "owner": "alice", "devices": {"c1": "north", "c2": "south"}}
+    assert [outcome[key] for key in ("actors", "messages_sent", "bytes_sent", "warnings")] == [4, 4, 20, []]
+    assert (machine.parts.conduct.call_args.args[2], machine.coordinator.wait_for_lost) == (3, None)
+    assert (machine.results / "config.yaml").exists()
+
+
+def test_a_server_that_goes_on_without_devices_says_so(machine: Machine) -> None:
+    machine.up_s = {"c1": 999}
+    machine.parts.recording.actor.reports_of = lambda _: {"c1": None}
+    machine.run("hub", waits=False, hosts={"c1": "north"})
+    assert (10 <= machine.now < 15, machine.coordinator.wait_for_lost) == (True, False)
+    assert json.loads((machine.results / "outcome.json").read_text())["warnings"] == [
+        "some rounds went on without devices that had failed or were away",
+        "there was no device for c2",
+    ]
+
+
+def test_a_stopped_server_saves_its_model_and_its_successor_continues_the_run(machine: Machine) -> None:
+    machine.parts.conduct.side_effect = [Interruption(signal.SIGTERM), machine.parts.conduct.return_value]
+    assert machine.run("hub") == call(143)
+    assert machine.history("write_npz", "discard_role") == ["write_npz", "server.discard_role"]
+    assert (machine.parts.write_npz.call_args.args[0], machine.parts.server.discard_role.call_args) == (
+        "the model",
+        call("r"),
+    )
+    stopped = Run.read(machine.results)
+    machine.configs.clear()
+    machine.run("hub")
+    assert (stopped.state, Run.read(machine.results).id) == ("interrupted", stopped.id)
