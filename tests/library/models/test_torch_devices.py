@@ -55,6 +55,7 @@ CPU = "models with the device '{}' are trained on the CPU, as torch finds no {} 
         ("cuda", 1, "cuda", "cuda", None),
         ("cuda", 1, "cuda:3", "cuda:0", "models with the device 'cuda:3' use cuda:0, as torch finds only 1"),
         ("cuda", 2, "cuda:3", "cuda:1", "models with the device 'cuda:3' use cuda:1, as torch finds only 2"),
+        ("cuda", 2, "cuda:2", "cuda:0", "models with the device 'cuda:2' use cuda:0, as torch finds only 2"),
         ("cuda", 2, "cuda:1", "cuda:1", None),
         ("xpu", 2, "xpu:1", "xpu:1", None),
         (None, 0, "xla", "xla", None),
