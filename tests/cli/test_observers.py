@@ -1,4 +1,4 @@
-"""`roleml call`, `tail` and `status`, with actors in this process."""
+"""`roleml call`, `tail`, `record` and `status`, with actors in this process."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import signal
 import threading
 from collections.abc import Iterator
 from dataclasses import asdict, replace
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -18,11 +19,16 @@ from roleml.cli import observer
 from roleml.cli.main import main
 from roleml.hub.messages import DeviceView, Overview, RunView
 from roleml.hub.texts import status_lines
+from roleml.library.recorder.recording import Recording
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.survey import Backlog, Sight
 from roleml.shared.usage import CommandError
 from tests.actors import DEADLINE_S, Actors, Emitter, at, in_thread
 from tests.cli.surveys import online, surveyed
+
+
+class Learner(rml.Role):
+    metrics = rml.Metrics()
 
 
 class Echo(rml.Role):
@@ -166,3 +172,30 @@ def test_a_failed_survey_is_an_error_without_a_hub_or_with_a_configuration(
     answer(monkeypatch, None, overview)
     assert main(["status", *words]) == 3
     assert "no look" in capsys.readouterr().err
+
+
+def test_record_follows_the_actors_for_its_time_and_writes_the_report(
+    actors: Actors, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    learner, slept = Learner(), list[float]()
+    actors.start("a", {"r": learner})
+
+    def sleep(seconds: float) -> None:
+        slept.append(seconds)
+        learner.metrics.log(len(slept), loss=1.0)
+
+    monkeypatch.setattr(
+        "roleml.cli.remote.record.time", SimpleNamespace(monotonic=lambda: 9 + sum(slept), sleep=sleep)
+    )
+    monkeypatch.setattr(
+        "roleml.cli.remote.record.surveyor_of", lambda *_: SimpleNamespace(connected=lambda: ["a"])
+    )
+    monkeypatch.setattr(Recording.follow, "__defaults__", (DEADLINE_S,))
+    monkeypatch.setattr(Recording.finish, "__defaults__", (DEADLINE_S,))
+    monkeypatch.setattr("roleml.library.recorder.recording.LAST_ENTRIES_S", DEADLINE_S)
+    assert main(["record", "-o", str(tmp_path), "-f", "cvs"]) == 2
+    assert "unknown format 'cvs'" in capsys.readouterr().err
+    assert (main(["record", "-o", str(tmp_path), "--for", "5"]), slept) == (0, [2, 2, 1])
+    out, error = capsys.readouterr()
+    assert (f"3 entries of 1 roles: {tmp_path}\n" in out, error.count("recording 1 roles")) == (True, 1)
+    assert (tmp_path / "report.html").exists()

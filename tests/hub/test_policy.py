@@ -254,3 +254,21 @@ def test_paths_begin_at_the_file_and_errors_name_its_line(tmp_path: Path) -> Non
 )
 def test_the_name_is_the_user_of_the_url(user: str, given: str | None, name: str, used: str) -> None:
     assert login(f"amqp://{user}:x@host/study", given) == (name, f"amqp://{used}:x@host/study")
+
+
+@pytest.mark.parametrize(
+    ("signature", "settings", "end"),
+    [
+        (b"", {}, "and the run is not signed"),
+        (b"x", {}, "and it has no key of alice under 'trusts'"),
+        (b"x", {"trusts": {"alice": ""}}, "and the signature does not match its key of alice"),
+    ],
+)
+def test_a_refusal_says_why_a_signature_has_not_helped(
+    signature: bytes, settings: Any, end: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("roleml.hub.policy.is_signed_by", lambda *_: False)
+    submission = replace(Submission.of(with_element(constructor="data")), signature=signature)
+    assert judged(submission, signed_only=True, **settings) == f"it only takes signed runs, {end}"
+    assert judged(submission, works_for=["bob"]) == "it does not work for alice"
+    assert judged(submission, works_for=["alice"], **settings) == ""

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import re
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
+from unittest.mock import Mock
 from urllib.parse import urlsplit
 
 import pytest
@@ -49,3 +52,16 @@ def test_a_browser_opens_only_on_a_machine_with_a_screen(
         machine.setattr("os.environ", {"DISPLAY": ":0"} if has_screen else {})
         page.show()
     assert (opened, capsys.readouterr().err) == ([page.url] * has_screen, f"the run is shown at {page.url}\n")
+
+
+@pytest.mark.parametrize(("error", "printed"), [(BrokenPipeError, False), (KeyError, True)])
+def test_only_a_closed_browser_is_no_error_of_the_server(
+    error: type[Exception], printed: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with LivePage(tmp_path) as page:
+        page.answer = Mock(side_effect=error)
+        with closing(HTTPConnection(urlsplit(page.url).netloc, timeout=DEADLINE_S)) as connection:
+            connection.request("GET", "/")
+            with pytest.raises(ConnectionError):
+                connection.getresponse()
+    assert (error.__name__ in capsys.readouterr().err) == printed

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 import torch
 
-from roleml.library.data.batches import in_batches, labelled_batches
+from roleml.library.data.batches import in_batches, labelled_batches, sampler_for
 from roleml.library.data.partition import count_labels, describe_labels, split_for_test
 from roleml.library.data.templates import XYDataset
 
@@ -175,3 +175,8 @@ def test_only_classes_are_listed_in_a_summary() -> None:
     assert describe_labels(["cat", "dog", "cat"]) == "3 samples: cat x2, dog x1"
     with pytest.raises(ValueError, match="labels must be classes"):
         count_labels(PRICES)
+
+
+def test_each_client_and_seed_has_the_order_of_earlier_versions() -> None:
+    seeds = [sampler_for(*each, shuffle=True)["options"]["seed"] for each in ((None, 0), (3, 0), (3, 2))]
+    assert (seeds, sampler_for(3, 2, shuffle=False)) == ([0, 3, 2003], "sequential")
