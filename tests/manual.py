@@ -25,12 +25,15 @@ NOT_RUN = {
     "needs Docker's registry": r": (docker compose |brokers/make-env\.sh)",
     "needs the machines of a hub and its devices": r"^standing-devices\.md: ",
     "is run by test_readme.py": r"^README\.md: (make demo|.*\.venv/bin/roleml)",
+    "is run by test_examples.py": r"^examples\.md: python examples/tutorial/fedavg\.py$",
 }
-#: Sweeps that take minutes run with fewer values, seeds and rounds: a pattern, and its replacement.
+#: Sweeps and long examples run with fewer values, seeds and rounds: a pattern, and its replacement.
 SHORTER = {
     r"(sweep examples/drift/.*),scaffold,.*": r"\1' --seeds 1 --set num_epochs=1 -c 'start --num_rounds 1'",
     r"(examples/updates/.*updates=\[\w*\]),.*(,\[delta.*)": r"\1\2 -c 'call coordinator run num_rounds=1'",
     r"(sweep examples/fedavg/.*)": r"\1 --seeds 1 -c 'start --num_rounds 2'",
+    r"(sweep study\.yaml .*)": r"\1 --set rounds=2",
+    r"(simulate examples/gossip/.*)": r"\1 -c 'start --num_rounds 2'",
 }
 
 

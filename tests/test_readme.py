@@ -124,6 +124,7 @@ def on_a_free_port(command: str, server: Server) -> str:
 
 
 @pytest.mark.broker
+@pytest.mark.usefixtures("warm_starts")
 def test_the_commands_of_the_pages_that_need_a_broker_run(
     tmp_path: Path, data: Path, broker_server: Server
 ) -> None:

@@ -101,10 +101,12 @@ def rounds_and_weights(output: str) -> list[str]:
 
 
 @pytest.mark.skipif(not TUTORIAL.is_dir(), reason="the tutorial does not lie beside this repository")
+@pytest.mark.usefixtures("warm_starts")
 def test_the_code_of_the_tutorial_runs_unchanged_over_rabbitmq(broker_url: str, tmp_path: Path) -> None:
     check_tutorial(tmp_path, ROLEML_BROKER=broker_url)
 
 
+@pytest.mark.usefixtures("warm_starts")
 def test_federated_averaging_gives_the_same_weights_in_one_process_and_over_rabbitmq_in_five(
     source: str, broker_url: str, tmp_path: Path
 ) -> None:

@@ -44,6 +44,7 @@ class TestSamples:
         with Program(samples / "checkpoint-counter", *arguments) as program:
             assert program.line_with("count 3") == "count 3"
 
+    @pytest.mark.usefixtures("warm_starts")
     def test_a_federation_continues(self, samples: Path) -> None:
         if samples.name == "33384f8":
             config, saved = ROOT / "examples/fedavg/config.yaml", "killed-in-round"

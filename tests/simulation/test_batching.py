@@ -32,6 +32,7 @@ def weights(experiment: Experiment, batch: int, workers: int) -> Any:
 
 
 @pytest.mark.parametrize(("workers", "algorithm"), [(1, "scaffold"), (2, "fedavg")])
+@pytest.mark.usefixtures("warm_starts")
 def test_the_server_gets_the_same_model_as_without_batching(
     experiment: Experiment, workers: int, algorithm: str
 ) -> None:

@@ -51,6 +51,7 @@ def warm_python() -> Iterator[str]:
 @pytest.fixture
 def warm_starts(warm_python: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     real = multiprocessing.spawn.get_executable()
+    monkeypatch.setenv("OMP_NUM_THREADS", "1")  # as when the server imported the packages
     monkeypatch.setattr(sys, "executable", warm_python)
     multiprocessing.set_executable(warm_python)
     yield

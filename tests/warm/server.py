@@ -150,8 +150,9 @@ def run(first: str, *rest: str) -> None:
 def end(codes: list[int]) -> None:
     """End after the threads and `atexit`. Python would take a second to free what the server has imported."""
     if codes:  # otherwise, there was an exception
-        sys.stdout.flush()
-        sys.stderr.flush()
+        for each in (sys.stdout, sys.stderr):
+            if not each.closed:
+                each.flush()
         os._exit(*codes)
 
 
