@@ -46,8 +46,13 @@ unit: $(VENV)/.unit ## the quick tests, while you write: no broker, browser or t
 # Lint runs in parallel, and is reported after the tests. If one of them fails, the other still runs.
 test: $(VENV)/.dev broker browser ## all tests, lint and types, with the pinned versions (over 20 minutes on two cores)
 	@$(MAKE) --no-print-directory lint >$(VENV)/lint.log 2>&1 & \
+	$(MAKE) --no-print-directory --silent $(VENV)/.compiled; \
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) $(ARGS); tests=$$?; \
 	wait $$!; lint=$$?; cat $(VENV)/lint.log; exit $$((tests + lint))
+
+# After an installation, each process of the tests would compile the same packages. The tests report any errors.
+$(VENV)/.compiled: $(VENV)/.dev
+	@$(BIN)/python -m pytest --collect-only >/dev/null 2>&1; touch $@
 
 combinations: $(VENV)/.dev ## train with every pair of algorithm, merger, optimiser and updates (a quarter of an hour)
 	ROLEML_ALL_COMBINATIONS=1 $(BIN)/python -m pytest --numprocesses 2 tests/combinations $(ARGS)

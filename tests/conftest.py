@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import gc
 import logging
@@ -51,6 +52,9 @@ for variable in ("MAKEFLAGS", "MAKEOVERRIDES", "ARGS"):  # the make of a test wo
 # inherit this, but tests send them these signals.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
+
+# At its end, Python would search the objects of torch and of thousands of tests for garbage, for seconds.
+atexit.register(gc.freeze)
 
 # pytest-timeout limits the time of a test. A deadline for single examples would fail on a busy machine.
 settings.register_profile("roleml", deadline=None, print_blob=True)

@@ -43,9 +43,11 @@ def warm_python() -> Iterator[str]:
                 stdin=subprocess.PIPE,
                 pass_fds=[listener.fileno()],
                 env={name: value for name, value in os.environ.items() if name != "PYTHONPATH"},
+                start_new_session=True,  # so that it can end the programs after Ctrl-C
             )
         with server:
             yield f"{folder}/python"
+            server.kill()
 
 
 @pytest.fixture

@@ -60,7 +60,8 @@ def test_a_signal_ends_the_program(number: signal.Signals, tmp_path: Path) -> No
         assert program.end() == -number
 
 
-def test_programs_draw_different_numbers(warm_python: str) -> None:
-    draw = "import random, numpy; print(random.random(), numpy.random.random())"
-    drawn = [subprocess.check_output([warm_python, "-c", draw]).split() for _ in range(2)]
+def test_programs_begin_with_numpy_but_draw_different_numbers(warm_python: str) -> None:
+    numpy = "sys.modules['numpy']" if sys.platform == "linux" else "__import__('numpy')"
+    draw = [warm_python, "-c", f"import random, sys; print(random.random(), {numpy}.random.random())"]
+    drawn = [subprocess.check_output(draw, env={"OMP_NUM_THREADS": "1"}).split() for _ in range(2)]
     assert len({*drawn[0], *drawn[1]}) == 4
