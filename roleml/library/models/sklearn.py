@@ -1,14 +1,20 @@
-"""Models that scikit-learn trains. They suit small datasets, and machines without torch."""
+"""A network of scikit-learn, for small datasets and for machines without torch.
+
+This file makes the steps of the training itself, with the arithmetic of `partial_fit`. That method spends
+most of a small step on checks, and has no public way to save or reset the momentum.
+"""
 
 from __future__ import annotations
 
 import copy
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, ClassVar
 
 import numpy as np
 import numpy.typing as npt
+from scipy.special import expit
 from sklearn.metrics import log_loss
 from sklearn.neural_network import MLPClassifier
 
@@ -18,6 +24,8 @@ from roleml.library.models.mistakes import wrong_label, wrong_width
 __all__ = ["MLPClassifierModel"]
 
 Array = npt.NDArray[Any]
+
+EPSILON = np.finfo(np.float32).eps
 
 
 class MLPClassifierModel:
@@ -61,6 +69,13 @@ class MLPClassifierModel:
             _new_estimator(n_features, n_classes, tuple(hidden), momentum, l2, seed % 2**32)
         )
         self._estimator.learning_rate_init = lr
+        #: the last change of each parameter; None before the first step
+        self._velocities: list[Array] | None = None
+
+    def __setstate__(self, state: Mapping[str, Any]) -> None:
+        """Restore a pickled model. In those of earlier versions, scikit-learn has the velocities."""
+        optimizer = getattr(state["_estimator"], "_optimizer", None)
+        vars(self).update({"_velocities": getattr(optimizer, "velocities", None), **state})
 
     def get_params(self) -> dict[str, Array]:
         """Return copies of all weights and biases."""
@@ -80,27 +95,17 @@ class MLPClassifierModel:
                 raise ValueError(
                     f"parameter {name!r} has shape {np.shape(params[name])}, this model needs {array.shape}"
                 )
-        self._copy_in(params)
-        self._forget_momentum()
+        for name, array in own.items():
+            array[...] = params[name]
+        self._velocities = None
 
     def state_dict(self) -> dict[str, Any]:
         """Return the parameters for a checkpoint, and the velocities if there is momentum by now."""
-        optimizer = self._estimator.__dict__.get("_optimizer")
-        velocities = None if optimizer is None else [each.copy() for each in optimizer.velocities]
-        return {"params": self.get_params(), "velocities": velocities}
+        return {"params": self.get_params(), "velocities": copy.deepcopy(self._velocities)}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         self.set_params(state_dict["params"])
-        if state_dict["velocities"] is None:
-            return
-        lr = self._estimator.learning_rate_init
-        _take_blank_step(self._estimator, self.n_features, self.n_classes)
-        self._set_lr(lr)
-        self._copy_in(state_dict["params"])
-        for own, velocity in zip(
-            self._estimator._optimizer.velocities, state_dict["velocities"], strict=True
-        ):
-            own[...] = velocity
+        self._velocities = copy.deepcopy(state_dict["velocities"])
 
     def train(
         self, data: Iterable[tuple[Array, Array]], *, lr: float | None = None, **_: Any
@@ -108,29 +113,34 @@ class MLPClassifierModel:
         """Make one SGD step per batch. Return the mean `loss` of all samples, or `{}` without samples.
 
         `lr` is the learning rate for this epoch only.
-        """
-        usual = self._estimator.learning_rate_init
-        self._set_lr(usual if lr is None else lr)
-        try:
-            return self._train(data)
-        finally:
-            self._set_lr(usual)
 
-    def _train(self, data: Iterable[tuple[Array, Array]]) -> dict[str, float]:
+        Raises:
+            ValueError: the data do not fit the model, or the weights are no longer finite.
+        """
+        lr = self._estimator.learning_rate_init if lr is None else lr
+        if not 0 < lr < math.inf:
+            raise ValueError(f"'lr' is {lr!r}; write a number above 0")
         loss, total = 0.0, 0
         for x, y in data:
             check_cancelled()
-            if not len(y):
-                continue
-            x, y = self._checked(x, y, data)
-            # by default, scikit-learn would split a batch larger than 200, and take several steps
-            self._estimator.batch_size = len(x)
-            self._estimator.partial_fit(x, y)
-            loss += float(self._estimator.loss_) * len(y)
-            total += len(y)
-            # scikit-learn appends a number per call forever, but only uses the last one
-            del self._estimator.loss_curve_[:-1]
+            if len(y):
+                loss += self._step(*self._checked(x, y, data), float(lr))
+                total += len(y)
         return {"loss": loss / total} if total else {}
+
+    def _step(self, x: Array, y: Array, lr: float) -> float:
+        """Train on one batch, and return the sum of its losses."""
+        params = list(self._parameters().values())
+        with np.errstate(over="ignore", invalid="ignore"):  # reported below
+            loss, gradients = _loss_and_gradients(self._estimator, x, y)
+            before = self._velocities or [np.zeros_like(each) for each in params]
+            momentum = self._estimator.momentum
+            self._velocities = [momentum * old - lr * new for old, new in zip(before, gradients, strict=True)]
+            for param, velocity in zip(params, self._velocities, strict=True):
+                param += velocity
+        if not all(np.isfinite(each).all() for each in params):
+            raise ValueError("the weights are no longer finite; use a smaller 'lr', or scale the data")
+        return loss
 
     def test(self, data: Iterable[tuple[Array, Array]]) -> dict[str, float]:
         """Return `accuracy` and the mean `loss` over all samples, or `{}` without samples."""
@@ -160,28 +170,48 @@ class MLPClassifierModel:
         x, y = self._flat(x), _as_labels(y)
         if x.shape[1] != self.n_features:
             raise ValueError(wrong_width(x.shape[1], self.n_features, data, "'n_features'"))
+        if not np.isfinite(x).all():
+            raise ValueError("a sample has NaN, or a number too large for float32; replace such values")
         if len(unknown := y[(y < 0) | (y >= self.n_classes)]):
             raise ValueError(wrong_label(int(unknown.max()), data, "'n_classes'"))
+        if y.dtype.kind == "f" and len(broken := y[y != np.floor(y)]):
+            raise ValueError(f"the labels must be the numbers of classes, and there is the label {broken[0]}")
         return x, y
 
     def _parameters(self) -> dict[str, Array]:
         weights = {f"weight_{i}": array for i, array in enumerate(self._estimator.coefs_)}
         return weights | {f"bias_{i}": array for i, array in enumerate(self._estimator.intercepts_)}
 
-    def _copy_in(self, params: Mapping[str, Array]) -> None:
-        for name, array in self._parameters().items():
-            array[...] = params[name]
-
-    def _set_lr(self, lr: float) -> None:
-        self._estimator.learning_rate_init = lr
-        if (optimizer := self._estimator.__dict__.get("_optimizer")) is not None:
-            optimizer.learning_rate = optimizer.learning_rate_init = lr
-
     def _flat(self, x: Array) -> npt.NDArray[np.float32]:
         return np.asarray(x, dtype=np.float32).reshape(len(x), -1)
 
-    def _forget_momentum(self) -> None:
-        _forget_momentum(self._estimator)
+
+def _loss_and_gradients(estimator: MLPClassifier, x: Array, y: Array) -> tuple[float, list[Array]]:
+    """Return the sum of a batch's losses, and the gradients of their mean: of weights, then of biases."""
+    weights, l2 = estimator.coefs_, estimator.alpha
+    inputs, z = [], x
+    for weight, bias in zip(weights, estimator.intercepts_, strict=True):
+        inputs.append(np.maximum(z, 0) if inputs else x)
+        z = inputs[-1] @ weight + bias
+    if z.shape[1] == 1:  # two classes have one output
+        outputs, wanted = expit(z), y[:, None] == 1
+        right = np.where(wanted, outputs, 1 - outputs)
+    else:
+        outputs, wanted = np.exp(z - z.max(axis=1, keepdims=True)), y[:, None] == np.arange(z.shape[1])
+        outputs /= outputs.sum(axis=1, keepdims=True)
+        right = outputs[wanted]
+    loss = -np.log(np.clip(right, EPSILON, 1 - EPSILON)).sum(dtype=np.float64)
+    penalty = l2 and l2 / 2 * sum(np.vdot(weight, weight) for weight in weights)
+    delta, of_weights, of_biases = outputs - wanted, list[Array](), list[Array]()
+    for layer in reversed(range(len(weights))):
+        gradient = inputs[layer].T @ delta
+        gradient += l2 * weights[layer]
+        of_weights.insert(0, gradient / len(y))
+        of_biases.insert(0, delta.sum(axis=0) / len(y))
+        if layer:
+            delta = delta @ weights[layer].T
+            delta[inputs[layer] == 0] = 0
+    return float(loss + penalty), of_weights + of_biases
 
 
 def _as_labels(y: Any) -> Array:
@@ -212,24 +242,7 @@ def _new_estimator(
         nesterovs_momentum=False,
         shuffle=False,  # the caller defines the order within a batch
         random_state=seed,
+        learning_rate_init=float(np.finfo(np.float64).tiny),  # so that this step changes nothing
     )
-    _take_blank_step(estimator, n_features, n_classes)
-    _forget_momentum(estimator)
-    return estimator
-
-
-def _take_blank_step(estimator: MLPClassifier, n_features: int, n_classes: int) -> None:
-    """Train on one sample of zeros, with a learning rate so small that nothing changes.
-
-    The caller has to set the learning rate.
-    """
-    estimator.learning_rate_init = float(np.finfo(np.float64).tiny)
-    estimator.batch_size = 1
     blank = np.zeros((1, n_features), dtype=np.float32)
-    estimator.partial_fit(blank, np.zeros(1, dtype=np.int64), classes=np.arange(n_classes))
-
-
-def _forget_momentum(estimator: MLPClassifier) -> None:
-    # scikit-learn's private optimiser keeps the velocities and the learning rate. partial_fit creates a new
-    # one if it is missing. If a later version keeps them elsewhere, a test fails.
-    estimator.__dict__.pop("_optimizer", None)
+    return estimator.partial_fit(blank, np.zeros(1, dtype=np.int64), classes=np.arange(n_classes))

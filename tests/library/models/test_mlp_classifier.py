@@ -1,9 +1,11 @@
 from __future__ import annotations
 
+import pickle
 from typing import Any
 
 import numpy as np
 import pytest
+from sklearn.neural_network import MLPClassifier
 
 from roleml.library.data.digits import DigitsDataset, combine
 from roleml.library.data.views import DatasetViewFactory
@@ -138,7 +140,6 @@ def test_parameters_are_copied_in_and_out() -> None:
 
 @pytest.mark.parametrize("momentum", [0.0, 0.9])
 def test_set_params_resets_the_state_of_the_optimiser(momentum: float) -> None:
-    """This also fails if scikit-learn moves the optimiser from the place that `_forget_momentum` expects."""
     trained, fresh = small(momentum=momentum, seed=1), small(momentum=momentum, seed=2)
     trained.train(batches())
     trained.set_params(fresh.get_params())
@@ -231,3 +232,60 @@ def test_labels_may_be_a_column() -> None:
     assert row.test([(x, y)]) == column.test([(x, y[:, None])])
     with pytest.raises(ValueError, match=r"each sample needs one label, .* have the shape \(10, 10\)"):
         column.test([(x, np.eye(10))])
+
+
+def reference(model: MLPClassifierModel, data: list[tuple[Any, Any]], **options: Any) -> MLPClassifier:
+    """Return an estimator that scikit-learn has trained like this model, with the seed 0."""
+    estimator = MLPClassifier(
+        solver="sgd", nesterovs_momentum=False, shuffle=False, random_state=0, **options
+    )
+    for x, y in data:
+        estimator.partial_fit(x, y, classes=np.arange(model.n_classes))
+    return estimator
+
+
+@pytest.mark.parametrize("classes", [2, 3])
+@pytest.mark.parametrize("hidden", [(), (4,), (6, 4)])
+@pytest.mark.parametrize(("momentum", "l2"), [(0.0, 0.0), (0.9, 0.1)])
+def test_the_training_is_that_of_scikit_learn(
+    classes: int, hidden: tuple[int, ...], momentum: float, l2: float
+) -> None:
+    model = MLPClassifierModel(5, classes, hidden=hidden, lr=0.3, momentum=momentum, l2=l2)
+    data = batches(6, classes=classes)
+    theirs = reference(
+        model, data, hidden_layer_sizes=hidden, learning_rate_init=0.3, momentum=momentum, alpha=l2
+    )
+    assert model.train(data) == {"loss": pytest.approx(np.mean(theirs.loss_curve_), rel=1e-5)}
+    for own, other in zip(model.get_params().values(), theirs.coefs_ + theirs.intercepts_, strict=True):
+        np.testing.assert_allclose(own, other, rtol=1e-5, atol=1e-7)
+
+
+def test_a_pickled_model_keeps_its_momentum_also_if_scikit_learn_had_it() -> None:
+    model, earlier = small(momentum=0.9), MLPClassifierModel.__new__(MLPClassifierModel)
+    options = {"hidden_layer_sizes": (4,), "learning_rate_init": 0.5, "momentum": 0.9, "alpha": 0.0}
+    vars(earlier).update(n_features=5, n_classes=3, _estimator=reference(model, batches(), **options))
+    model.train(batches())
+    copies = [pickle.loads(pickle.dumps(each)) for each in (model, earlier)]
+    model.train(batches())
+    for each in copies:
+        each.train(batches())
+        np.testing.assert_allclose(each.get_params()["weight_0"], model.get_params()["weight_0"], rtol=1e-4)
+
+
+@pytest.mark.parametrize(
+    ("value", "label", "lr", "text"),
+    [
+        (np.nan, 1, 0.5, "a sample has NaN"),
+        (np.inf, 1, 0.5, "a sample has NaN"),
+        (1.0, 1.5, 0.5, "there is the label 1.5"),
+        (1.0, np.nan, 0.5, "there is the label nan"),
+        (1.0, 1, 0.0, "'lr' is 0.0"),
+        (1.0, 1, np.inf, "'lr' is inf"),
+        (1e30, 1, 1e30, "the weights are no longer finite"),
+    ],
+)
+def test_numbers_that_cannot_be_trained_on_are_an_error(
+    value: float, label: float, lr: float, text: str
+) -> None:
+    with pytest.raises(ValueError, match=text):
+        small().train([(np.full((3, 5), value), np.array([0, 2, label]))], lr=lr)
