@@ -169,3 +169,6 @@ def test_an_interrupted_run_stops_cleanly_and_keeps_its_results(tmp_path: Path, 
     folder = run_folder(tmp_path)
     assert metrics(folder)
     assert (folder / "model.npz").exists()
+    (log,) = folder.glob("server-*.log")
+    assert "actor now stopped" in log.read_text(encoding="utf-8")
+    assert "handlers are still running" not in log.read_text(encoding="utf-8")

@@ -89,7 +89,10 @@ def run(arguments: argparse.Namespace) -> int:
                 session = running(configs, options.broker, record)
             with session as actors:
                 conductor = cast(Conductor, actors["conductor"].roles["conductor"])
-                records = first_result(conductor.outcome)
+                try:
+                    records = first_result(conductor.outcome)
+                finally:
+                    conductor.cancel()
                 recordings[0].finish()
                 own.result = {"accuracy": records[-1].accuracy, "loss": records[-1].loss}
     except Interruption as interruption:

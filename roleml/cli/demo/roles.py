@@ -83,6 +83,7 @@ class Conductor(rml.Role, rml.Runnable):
         self.select_ratio = select_ratio
         self.outcome: Future[list[RoundRecord]] = Future()
         """The records of all rounds, or the error that ended the run."""
+        self._training: rml.TaskInvocation | None = None
 
     def run(self) -> None:
         try:
@@ -93,5 +94,11 @@ class Conductor(rml.Role, rml.Runnable):
     def conduct(self) -> Any:
         self.call("recorder", "begin")
         options = {"num_rounds": self.rounds, "select_ratio": self.select_ratio}
-        self.call_task("coordinator", "run", options).result()
+        self._training = self.call_task("coordinator", "run", options)
+        self._training.result()
         return self.call("recorder", "complete", {"rounds": self.rounds})
+
+    def cancel(self) -> None:
+        """End the rounds. Otherwise, a stopping server would wait for its clients to return."""
+        if self._training is not None:
+            self._training.cancel()
