@@ -181,7 +181,7 @@ def test_the_commands_show_a_curve_and_then_the_run_on_the_management_pages(
         pages = re.search(r"management: http://(\S+), user (\S+), password (\S+)", terminal.text)
         assert pages is not None
         api = ManagementAPI(f"http://{pages[2]}:{pages[3]}@{pages[1]}")
-        terminal.wait_for("round 2/500")
+        terminal.wait_for("round 2/5000")
         wait_until(lambda: {name.split()[0] for name in connections(api)} >= ACTORS, DEADLINE_S)
         queues = {queue["name"] for queue in api.get("queues")}
         assert {f"q.client{number}.trainer.tasks" for number in range(1, 6)} <= queues

@@ -12,6 +12,7 @@ import pika
 import pytest
 
 from roleml.library.recorder.entries import RECORD, read_record
+from roleml.messaging.rabbitmq.private.node import free_ports
 from roleml.messaging.rabbitmq.private.server import Server
 from tests.actors import wait_until
 from tests.broker.client import channel_to
@@ -30,6 +31,7 @@ def node(broker_server: Server) -> Iterator[Node]:
     environment = services()["broker"]["environment"]
     settings = {key.removeprefix("RABBITMQ_").lower(): filled(value, ENVIRONMENT)
                 for key, value in environment.items()}  # fmt: skip
+    settings["prometheus.tcp.port"] = str(free_ports(1)[0])
     plugins = (ROOT / "brokers/enabled_plugins").read_text(encoding="utf-8").strip("[]. \n").split(",")
     configuration = (ROOT / "brokers/rabbitmq.conf").read_text(encoding="utf-8")
     with Node(broker_server, plugins=plugins, settings=settings, more_lines=configuration) as node:
@@ -46,7 +48,7 @@ class Stack:
         (folder / "results").mkdir()
         self._change("conductor.yaml", "folder: /results", f"folder: {folder / 'results'}")
         self._change("server.yaml", "rounds: 50", f"rounds: {ROUNDS}")
-        self._change("server.yaml", "num_epochs: 5", "num_epochs: 1")
+        self._change("server.yaml", "num_epochs: 5", "num_epochs: 20")  # so that a kill comes before the end
 
     def _change(self, name: str, old: str, new: str) -> None:
         text = (self.folder / name).read_text(encoding="utf-8")

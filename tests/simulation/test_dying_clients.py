@@ -18,7 +18,7 @@ from tests.programs import ROOT
 ROUNDS = 20
 DEVICES = {
     "server": {"running": [[0, 0.7], [1, None]]},
-    "client.*": {"seconds": {"train2": [0.01, 0.05]}, "mean_running_s": 1.5, "mean_crashed_s": 0.3},
+    "client.*": {"seconds": {"train2": [0.03, 0.07]}, "mean_running_s": 1.5, "mean_crashed_s": 0.3},
 }
 
 

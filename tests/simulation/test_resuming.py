@@ -11,7 +11,7 @@ import pytest
 
 from tests.programs import ROOT, Program, run_program, write_application
 
-EXAMPLES = {"fedavg": "start --num_rounds 5 --select_ratio 0.3"}
+EXAMPLES = {"fedavg": "start --num_rounds 12 --select_ratio 0.3"}
 if os.environ.get("ROLEML_FAULTS"):  # it takes minutes
     EXAMPLES["drift"] = "start --num_rounds 5"
 
