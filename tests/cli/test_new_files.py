@@ -21,16 +21,16 @@ def test_new_lists_its_files_and_the_next_steps(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("roleml.cli.new.command.find_spec", lambda _: None)
-    assert main(["new", kind, "apps/My-app"]) == 0
+    assert main(["new", kind, "apps/Own-app"]) == 0
     listed, steps = map(str.splitlines, capsys.readouterr().out.split("\n\n"))
-    files = sorted(Path("apps/My-app").iterdir())
-    assert (sorted(Path(line.strip()) for line in listed), Path("apps/My-app/my_app.py") in files) == (
+    files = sorted(Path("apps/Own-app").iterdir())
+    assert (sorted(Path(line.strip()) for line in listed), Path("apps/Own-app/own_app.py") in files) == (
         files,
         True,
     )
     assert all(file.read_text() and "@module@" not in file.read_text() for file in files)
     assert steps == [
         *hints,
-        "run it:   cd apps/My-app && roleml simulate config.yaml",
-        "learn:    apps/My-app/README.md",
+        "run it:   cd apps/Own-app && roleml simulate config.yaml",
+        "learn:    apps/Own-app/README.md",
     ]

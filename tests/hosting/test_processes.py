@@ -137,3 +137,12 @@ def test_the_end_of_a_process_is_explained() -> None:
         "was ended by SIGKILL",
         "ended with exit code 2: its configuration is wrong",
     ]
+
+
+def test_a_signal_does_not_break_off_the_stop_of_a_batch(system: System) -> None:
+    def stop(*timeouts_s: float, report: object) -> None:
+        signal.raise_signal(signal.SIGTERM)
+        System.stop(system, report=report)
+
+    system.events, system.stop = [("a", ("done", 0))], stop
+    assert (batch("--exit-when-done"), system.alive) == (143, {})

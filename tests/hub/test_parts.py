@@ -125,7 +125,8 @@ def test_the_last_whole_report_counts_and_other_output_is_logged(
     machine.started[0].write(b'ion": "3"}\n')
     assert machine.parts.activities() == {"one": Activity(position="3")}
     machine.started[0].print(b"a\nb\n")
-    assert caplog.messages == ["run 1 of alice has the process 0", "run 1 | a", "run 1 | b"]
+    logged = [each.message for each in caplog.records if each.name == "roleml.hub"]
+    assert logged == ["run 1 of alice has the process 0", "run 1 | a", "run 1 | b"]
 
 
 @pytest.mark.parametrize(

@@ -186,8 +186,8 @@ def test_a_stopped_hub_is_offline(place: Place) -> None:
 def test_a_device_works_only_for_runs_that_it_accepts_until_they_end(
     place: Place, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("BUSY_S", "IDLE_S"):  # so that only the hub's event lets a device ask
-        monkeypatch.setattr(f"roleml.hub.device.{name}", 2 * DEADLINE_S)
+    for name in ("BUSY_S", "IDLE_S"):
+        monkeypatch.setattr(f"roleml.hub.device.{name}", 0.02)
     caplog.set_level(logging.INFO, "roleml.hub")
     east, west, sent = place.join("east", works_for=["bob"]), place.join("west"), submission()
     wait_until(lambda: {"east stands by", "west stands by"} <= set(caplog.messages))

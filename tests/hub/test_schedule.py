@@ -204,3 +204,11 @@ def test_messages_of_other_versions_are_read_and_wrong_ones_are_not() -> None:
     assert parsed(CheckIn, {}) == CheckIn()
     with pytest.raises(TypeError, match="expected float, not str"):
         parsed(CheckIn, {"parts": {"a": {"metrics": {"loss": "low"}}}})
+
+
+@pytest.mark.parametrize("limit", ["max_seconds", "unattended_s"])
+def test_a_run_may_use_all_of_its_time(fleet: Fleet, limit: str) -> None:
+    fleet.after(7)
+    fleet.attended["alice"] = 7
+    fleet.add(**{limit: 10})
+    assert fleet.after() + fleet.after(10) + fleet.after(0.5) == ["running", "running", "stopped"]

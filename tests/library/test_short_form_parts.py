@@ -98,6 +98,7 @@ def test_an_algorithm_is_a_merger_an_optimiser_or_a_training(
         (method_of, {"algorithm": {"type": "fedadam", "options": {"speed": 1}}}, "speed"),
         (method_of, {"algorithm": "fedprox", "fit": "operator.add"}, "give 'fit' the parameter 'optimizer'"),
         (method_of, {"algorithm": "fedprox", "fit": "operator.neg"}, "'fit' is called with the model"),
+        (method_of, {"algorithm": "fedprox", "script": "own.py"}, "a script makes these itself"),
         (model_of, {}, "'model' is missing"),
         (model_of, {"model": {"class": "mlp"}}, "name a class, and write its arguments"),
         (model_of, {"model": "net.py"}, "is the file net.py"),
@@ -115,7 +116,7 @@ def test_an_algorithm_is_a_merger_an_optimiser_or_a_training(
         (model_of, {"model": "gpt2", "data": "texts.csv", "loss": "mse"}, "on a pretrained model"),
         (model_of, {"model": "gpt2", "data": "texts.csv", "optimizer": {"type": "sgd"}}, "has other keys"),
     ],
-    ids=range(26),
+    ids=range(27),
 )
 def test_an_option_that_cannot_work_is_refused(part: Any, options: Any, error: str) -> None:
     with pytest.raises((ValueError, TypeError), match=error):
@@ -221,3 +222,10 @@ def test_only_a_saved_model_with_common_data_is_described() -> None:
     found = described(config(saved, source="absent", schema=schema), read=False)
     assert (found["schema"], found["of_files"], "partial" in found) == (schema, False, False)
     assert described(config(saved, source="classes.csv"))["partial"] is False
+
+
+def test_new_samples_do_not_need_the_transforms_for_training() -> None:
+    saved = description("mlp") | {"options": {"transforms": {"train": "app.flip", "test": "app.crop"}}}
+    with pytest.raises(MissingCodeError) as raised:
+        predictor_of(Path(), saved)
+    assert raised.value.name == "app.crop"

@@ -82,3 +82,11 @@ def test_the_classes_of_a_notebook_count(name: str) -> None:
 def test_the_values_of_a_closure_count() -> None:
     cell = "def wide(n):\n    return lambda: [0] * n"
     assert definitions(cell, "wide(8)") == definitions(cell, "wide(8)") != definitions(cell, "wide(16)")
+
+
+def test_the_module_of_a_function_in_the_settings_counts(project: Path) -> None:
+    def fit() -> None: ...
+
+    fit.__module__, fit.__qualname__ = "only_named", "fit"
+    write({"only_named.py": "def fit(): ...\n"})
+    assert "only_named.py" in own_code([str(project)], {"fit": fit})

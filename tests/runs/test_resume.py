@@ -131,3 +131,16 @@ def test_other_data_in_the_same_file_are_other_settings(capsys: pytest.CaptureFi
         first.refuse_other_results()
     simulate("short", "--seed=1")
     assert len({row["data_checksum"] for row in runs.compare().rows()}) == 2
+
+
+def test_a_new_run_from_checkpoints_names_the_run_and_the_commands_before_it() -> None:
+    Path("own.yaml").write_text(
+        "profiles: [{name: a}]\nroles: {a: {b: toy_runs.Counter}}\nexperiment: {commands: [call a/b count]}"
+    )
+    first = simulate("own", *RESUME, rounds=2)
+    simulate("own", *RESUME, "-o", "other", rounds=3)
+    found = [
+        [each.details.get(key) for key in ("starts_from", "after")]
+        for each in (first, Run.read(Path("other")))
+    ]
+    assert found == [[None, None], [first.id, ["call a/b count"]]]

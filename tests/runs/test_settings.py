@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from roleml.core.builders.errors import ConfigError
+from roleml.runs.defaults import with_defaults
 from roleml.runs.settings import SettingError, settings
 from roleml.simulation import Experiment
 
@@ -110,3 +111,8 @@ def test_each_repetition_has_different_seeds(experiment: Experiment) -> None:
     assert found == [2, 2, "$c[102-105]", 2, "$c[102-105]", 7]
     assert again.seed == 7
     assert experiment.reseeded(0).config == experiment.config
+
+
+def test_a_value_that_cannot_name_a_class_is_left_to_the_check() -> None:
+    config = {"algorithm": {"type": ["fedavg"]}, "sampler": {"type": {}}}
+    assert with_defaults(config) == config

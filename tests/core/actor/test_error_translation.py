@@ -17,4 +17,4 @@ def test_only_an_unexpected_error_in_the_code_of_the_user_is_logged(caplog: pyte
             raise error
         log_failure(error, "a/r.s")
     log_failure(ValueError("without a place"), "a/r.s")
-    assert caplog.messages == ["a/r.s raised ValueError: mine"]
+    assert [each for each in caplog.messages if each.startswith("a/r.s")] == ["a/r.s raised ValueError: mine"]

@@ -253,3 +253,10 @@ def test_a_new_image_that_is_damaged_is_named(tmp_path: Path) -> None:
     (file := tmp_path / "new.png").write_bytes(b"no image")
     with pytest.raises(ValueError, match=r"new\.png cannot be read: damaged"):
         data.encode(file)
+
+
+@pytest.mark.parametrize(("folders", "classes"), [("a b", ["a", "b"]), ("A B", ["A", "B", "a", "b"])])
+def test_letters_in_another_case_are_other_classes(folders: str, classes: list[str], tmp_path: Path) -> None:
+    save(tmp_path / "north", "a b")
+    save(tmp_path / "south", folders)
+    assert list(read([tmp_path / "north", tmp_path / "south"], size=4).schema.classes) == classes

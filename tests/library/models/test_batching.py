@@ -216,3 +216,12 @@ def test_models_that_draw_random_numbers_are_trained_alone(
     outcomes = train(pool, [Model(module=Drops) for _ in range(3)], [batches(1)] * 3, batch=3)
     assert all(each.result() for each in outcomes)
     assert "models with a Drops are trained one after the other" in caplog.text
+
+
+def test_models_with_equal_shapes_keep_their_own_layers(pool: Any) -> None:
+    models = [Model(seed=0) for _ in range(4)]
+    for model in models[::2]:
+        model.module.layers[2] = nn.Tanh()
+    losses = [each.result()["loss"] for each in train(pool, models, [batches(1)] * 4, batch=4)]
+    assert losses == pytest.approx([losses[0], losses[1]] * 2)
+    assert losses[0] != pytest.approx(losses[1])

@@ -109,3 +109,8 @@ def test_an_unknown_vgg_type_is_refused(cls: Any) -> None:
 def test_a_misspelt_option_is_refused(cls: Any) -> None:
     with pytest.raises(TypeError, match="learning_rate"):
         cls(learning_rate=0.1)
+
+
+def test_the_biases_of_vgg_begin_at_zero() -> None:
+    with torch.no_grad():
+        assert not VGGLiteModel().module(torch.zeros(1, 1, 32, 32)).any()

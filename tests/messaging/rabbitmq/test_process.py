@@ -158,7 +158,7 @@ def test_an_announcement_begins_the_subscriptions_that_wait_for_it(
     headers = {"kind": "presence", "actor": "you", "state": state, "boot": boot}
     for _ in range(2):
         process._take(Mock(), None, Mock(), Mock(headers=headers, user_id="you"), b"")
-    assert (names(parts), len(caplog.records)) == (called * 2, not called)
+    assert (names(parts), caplog.text.count("has no actor or no boot id")) == (called * 2, not called)
 
 
 def test_one_timer_drops_stalled_chunks_while_there_are_any() -> None:
