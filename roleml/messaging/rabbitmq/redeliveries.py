@@ -9,7 +9,7 @@ the broker has stored its result. The `Ledger` decides about each delivery of a 
     redelivery, it runs here       -> HOLD         the connection was lost: hold this delivery instead
     redelivery, it is finished     -> DROP         only the acknowledgement was lost
     any delivery, it was cancelled -> DROP
-    redelivery, it made progress   -> RUN          an earlier process died during the task, not because of it
+    redelivery, it made progress   -> REQUEUE      an earlier process died during the task, not because of it
     redelivery, unknown here       -> COUNT        an earlier process died with it: requeue a copy that counts
     a copy with too many deaths    -> DEAD_LETTER
 
@@ -84,6 +84,7 @@ class Decision(Enum):
     RUN = "run"
     HOLD = "hold"
     DROP = "drop"
+    REQUEUE = "requeue"
     COUNT = "count"
     DEAD_LETTER = "dead-letter"
 
@@ -164,7 +165,7 @@ class Ledger:
         counted = self._crashes.get(task, 0)
         if redelivered and task in self._survived:
             self._survived.discard(task)
-            return Decision.RUN
+            return Decision.REQUEUE
         if crashes < counted:
             return Decision.DROP
         if redelivered:

@@ -80,12 +80,12 @@ class ArrivingTasks:
         crashes, requeued = _count_in(headers, "crashes"), _count_in(headers, "requeued")
         decision = self._ledger.decide(task.request, redelivered=from_earlier, crashes=crashes)
         backlog = self._backlogs.get(method.consumer_tag)
-        if decision is Decision.COUNT:
+        if decision is Decision.COUNT or decision is Decision.REQUEUE:
             # The copy is appended to the queue. Its chunks remain in their place.
             release = partial(self._connection.post, acks.release, tags)
-            self._outbound.requeue(_counted(task, "crashes"), release)
+            self._outbound.requeue(_counted(task, "crashes") if decision is Decision.COUNT else task, release)
             if backlog is not None:
-                backlog.expect_copy()
+                backlog.expect_copy(envelope)
             return
         complete = task
         if has_transfer(headers) and not is_kept(headers):
@@ -115,6 +115,8 @@ class ArrivingTasks:
         backlog = self._backlogs.get(method.consumer_tag)
         for same in backlog.cancel(cancellation.envelope) if backlog is not None else ():
             self._outbound.fail(same, f"{same.where} was cancelled through another call with the same key")
+            if self._ledger.held(request := (same.source[0], same.id)) is None:  # its copy is on the way
+                self._ledger.cancel(request)
         self._handover.deliver_now(cancellation)
 
     def give_back(self) -> None:
@@ -220,6 +222,8 @@ class Backlog:
         self._is_open = False
         #: how often each task was requeued, and the task
         self._tasks: list[tuple[int, Incoming]] = []
+        #: the tasks whose copies have not arrived yet
+        self._copies: dict[Envelope, None] = {}
 
     def expect(self, number: int, *, is_open: bool) -> None:
         """Wait for this number of messages."""
@@ -228,11 +232,13 @@ class Backlog:
             self._connection.after(BACKLOG_STALLED_S, partial(self._look, number))
         self._end_if_complete()
 
-    def expect_copy(self) -> None:
+    def expect_copy(self, task: Envelope) -> None:
         """Wait for one more message: the copy that replaces the task which is arriving."""
         self._missing += 1
+        self._copies[task] = None
 
     def add(self, task: Incoming, requeued: int) -> None:
+        self._copies.pop(task.envelope, None)
         self._tasks.append((requeued, task))
 
     def in_order(self) -> list[Incoming]:
@@ -250,7 +256,9 @@ class Backlog:
 
     def cancel(self, cancellation: Envelope) -> list[Envelope]:
         """Remove a cancelled task. Return its other calls with the same key, which are removed, too."""
-        same = [task.envelope for _, task in self._tasks if _is_same_task(task.envelope, cancellation)]
+        waiting = [*self._copies, *(task.envelope for _, task in self._tasks)]
+        same = [task for task in waiting if _is_same_task(task, cancellation)]
+        self._copies = {task: None for task in self._copies if task not in same}
         self._tasks = [each for each in self._tasks if each[1].envelope not in same]
         return [task for task in same if task.id != cancellation.id]
 

@@ -100,9 +100,10 @@ def test_a_task_in_transit_while_the_channel_was_closed_does_not_count_as_a_cras
 Stored = tuple[str, dict[str, Any]]
 
 
-def consume(queue: list[Stored], number: int) -> Place:
+def consume(queue: list[Stored], number: int, made_progress: str = "") -> Place:
     """Start a process that receives up to `number` messages, and append its copies to the queue."""
     place = Place("b")
+    place.ledger.survive([("a", made_progress)])
     place.inbound.tasks.expect("c", len(queue), is_open=True)
     for _ in range(number):
         if queue:
@@ -136,14 +137,24 @@ def test_tasks_start_in_the_order_sent_however_many_of_them_each_process_gave_ba
     assert tasks(consume(queue, 2 * len(queue))) == sent
 
 
-def test_a_task_that_made_progress_before_a_death_stays_ahead_of_the_copies_of_later_ones() -> None:
+def test_a_task_that_makes_progress_keeps_its_place_through_several_deaths() -> None:
+    queue: list[Stored] = [(task_id, {}) for task_id in "123"]
+    for _ in range(2):
+        redelivered = [(task_id, more | {"redelivered": True}) for task_id, more in queue]
+        place = consume(redelivered, 6, made_progress="2")
+        assert tasks(place) == ["1", "2", "3"]
+        queue = [(held.message.envelope.id, dict(held.message.headers)) for held in place.ledger.give_up()]
+    assert {task_id: more.get("crashes", 0) for task_id, more in queue} == {"1": 2, "2": 0, "3": 2}
+
+
+def test_a_task_is_cancelled_through_its_key_while_its_copy_is_on_the_way() -> None:
     place = Place("b")
-    place.ledger.survive([("a", "1")])
     place.inbound.tasks.expect("c", 3, is_open=True)
-    task = Envelope(Kind.TASK, "1", ("a", "x"), ("b", "role"), "work")
-    place.receive(task, redelivered=True)
-    place.receive(task._replace(id="2"), redelivered=True)
-    place.receive(task._replace(id="3"))
+    old = Envelope(Kind.TASK, "old", ("a", "x"), ("b", "role"), "work", key="round 7")
+    place.receive(old, redelivered=True)
+    receive(place, Kind.TASK, "new", key="round 7")
+    receive(place, Kind.CANCEL, "new", key="round 7")
+    tag = place.receive(old, **place.sent[0].headers)
     assert tasks(place) == []
-    place.receive(task._replace(id="2"), **place.sent[0].headers)
-    assert tasks(place) == ["1", "2", "3"]
+    assert [(each.headers["kind"], each.headers["id"]) for each in place.sent[1:]] == [("result", "old")]
+    assert tag in place.acked

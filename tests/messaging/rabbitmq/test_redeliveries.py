@@ -81,7 +81,8 @@ def test_an_actor_that_stops_returns_tasks_without_a_result() -> None:
 def test_one_crash_does_not_count_for_a_task_that_made_progress() -> None:
     ledger = Ledger()
     ledger.survive([TASK])
-    assert ledger.decide(TASK, redelivered=True, crashes=2) is Decision.RUN
+    assert ledger.decide(TASK, redelivered=True, crashes=2) is Decision.REQUEUE
+    assert ledger.decide(TASK, redelivered=False, crashes=2) is Decision.RUN
     ledger.hold(TASK, Released().task(1))
     assert ledger.decide(TASK, redelivered=True, crashes=2) is Decision.HOLD
     assert Ledger().decide(TASK, redelivered=True, crashes=2) is Decision.COUNT
