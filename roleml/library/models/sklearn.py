@@ -118,8 +118,8 @@ class MLPClassifierModel:
             ValueError: the data do not fit the model, or the weights are no longer finite.
         """
         lr = self._estimator.learning_rate_init if lr is None else lr
-        if not 0 < lr < math.inf:
-            raise ValueError(f"'lr' is {lr!r}; write a number above 0")
+        if not 0 <= lr < math.inf:
+            raise ValueError(f"'lr' is {lr!r}; write a finite number that is not negative")
         loss, total = 0.0, 0
         for x, y in data:
             check_cancelled()
@@ -168,6 +168,8 @@ class MLPClassifierModel:
 
     def _checked(self, x: Array, y: Array, data: Any) -> tuple[Array, Array]:
         x, y = self._flat(x), _as_labels(y)
+        if len(x) != len(y):
+            raise ValueError(f"a batch needs as many labels as samples, but has {len(y)} for {len(x)}")
         if x.shape[1] != self.n_features:
             raise ValueError(wrong_width(x.shape[1], self.n_features, data, "'n_features'"))
         if not np.isfinite(x).all():
@@ -245,4 +247,6 @@ def _new_estimator(
         learning_rate_init=float(np.finfo(np.float64).tiny),  # so that this step changes nothing
     )
     blank = np.zeros((1, n_features), dtype=np.float32)
-    return estimator.partial_fit(blank, np.zeros(1, dtype=np.int64), classes=np.arange(n_classes))
+    estimator.partial_fit(blank, np.zeros(1, dtype=np.int64), classes=np.arange(n_classes))
+    vars(estimator).pop("_optimizer", None)  # only to save memory: its velocities are as large as the weights
+    return estimator

@@ -279,7 +279,7 @@ def test_a_pickled_model_keeps_its_momentum_also_if_scikit_learn_had_it() -> Non
         (np.inf, 1, 0.5, "a sample has NaN"),
         (1.0, 1.5, 0.5, "there is the label 1.5"),
         (1.0, np.nan, 0.5, "there is the label nan"),
-        (1.0, 1, 0.0, "'lr' is 0.0"),
+        (1.0, 1, -0.5, "'lr' is -0.5"),
         (1.0, 1, np.inf, "'lr' is inf"),
         (1e30, 1, 1e30, "the weights are no longer finite"),
     ],
@@ -289,3 +289,21 @@ def test_numbers_that_cannot_be_trained_on_are_an_error(
 ) -> None:
     with pytest.raises(ValueError, match=text):
         small().train([(np.full((3, 5), value), np.array([0, 2, label]))], lr=lr)
+
+
+def test_a_schedule_may_reach_the_learning_rate_zero() -> None:
+    model = small()
+    assert model.train(batches(), lr=0.0)["loss"] == pytest.approx(model.test(batches())["loss"], rel=1e-5)
+    np.testing.assert_equal(model.get_params(), small().get_params())
+
+
+@pytest.mark.parametrize(("samples", "labels"), [(4, 1), (1, 4)])
+def test_each_sample_needs_a_label(samples: int, labels: int) -> None:
+    with pytest.raises(ValueError, match=f"as many labels as samples, but has {labels} for {samples}"):
+        MLPClassifierModel(5, 2).train([(np.ones((samples, 5)), np.ones(labels))])
+
+
+def test_a_new_model_keeps_no_velocities() -> None:
+    """It has its weights, and scikit-learn has a copy of them."""
+    model = MLPClassifierModel(784)
+    assert len(pickle.dumps(model)) < 2.5 * sum(each.nbytes for each in model.get_params().values())
