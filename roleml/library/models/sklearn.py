@@ -191,7 +191,7 @@ class MLPClassifierModel:
 def _loss_and_gradients(estimator: MLPClassifier, x: Array, y: Array) -> tuple[float, list[Array]]:
     """Return the sum of a batch's losses, and the gradients of their mean: of weights, then of biases."""
     weights, l2 = estimator.coefs_, estimator.alpha
-    inputs, z = [], x
+    inputs, z = list[Array](), x
     for weight, bias in zip(weights, estimator.intercepts_, strict=True):
         inputs.append(np.maximum(z, 0) if inputs else x)
         z = inputs[-1] @ weight + bias
