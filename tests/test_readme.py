@@ -68,9 +68,9 @@ class Terminal:
                 os.close(master)
                 return
 
-    def wait_for(self, text: str) -> None:
-        wait_until(lambda: text in self.text or self._process.poll() is not None, DEADLINE_S)
-        assert text in self.text, self.text[-3000:]
+    def wait_for(self, pattern: str) -> None:
+        wait_until(lambda: re.search(pattern, self.text) or self._process.poll() is not None, DEADLINE_S)
+        assert re.search(pattern, self.text), self.text[-3000:]
 
     def press_ctrl_c(self) -> int:
         """Interrupt the foreground program, and wait for its end."""
@@ -181,7 +181,7 @@ def test_the_commands_show_a_curve_and_then_the_run_on_the_management_pages(
         pages = re.search(r"management: http://(\S+), user (\S+), password (\S+)", terminal.text)
         assert pages is not None
         api = ManagementAPI(f"http://{pages[2]}:{pages[3]}@{pages[1]}")
-        terminal.wait_for("round 2/5000")
+        terminal.wait_for(r"round ([2-9]|\d\d+)/5000")  # the display leaves out rounds that are fast
         wait_until(lambda: {name.split()[0] for name in connections(api)} >= ACTORS, DEADLINE_S)
         queues = {queue["name"] for queue in api.get("queues")}
         assert {f"q.client{number}.trainer.tasks" for number in range(1, 6)} <= queues
