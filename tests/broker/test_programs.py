@@ -106,7 +106,6 @@ def test_the_code_of_the_tutorial_runs_unchanged_over_rabbitmq(broker_url: str, 
     check_tutorial(tmp_path, ROLEML_BROKER=broker_url)
 
 
-@pytest.mark.usefixtures("warm_starts")
 def test_federated_averaging_gives_the_same_weights_in_one_process_and_over_rabbitmq_in_five(
     source: str, broker_url: str, tmp_path: Path
 ) -> None:

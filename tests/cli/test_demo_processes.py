@@ -52,7 +52,6 @@ def leave_task(broker_url: str) -> None:
 
 
 @pytest.mark.parametrize("how", [(), ("--processes",)], ids=["one process", "a process per actor"])
-@pytest.mark.usefixtures("warm_starts")
 def test_the_same_seed_gives_the_same_weights_over_a_broker(
     embedded: Path, tmp_path: Path, broker_url: str, how: tuple[str, ...]
 ) -> None:

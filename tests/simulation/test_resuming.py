@@ -23,7 +23,6 @@ def outcome(text: str) -> Any:
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("example", EXAMPLES)
-@pytest.mark.usefixtures("warm_starts")
 def test_a_killed_simulation_continues_with_its_last_round_and_has_the_same_result(
     example: str, tmp_path: Path
 ) -> None:
