@@ -7,6 +7,7 @@ import pytest
 from sklearn.linear_model import SGDClassifier
 from sklearn.neural_network import MLPClassifier
 
+from roleml.library.scripts.roles import Weights
 from roleml.library.scripts.weights import weights_in
 
 X, Y = np.array([[1.0, 2.0], [3.0, 1.0]]), np.array([0, 1])
@@ -41,3 +42,19 @@ def test_weights_for_other_classes_are_refused() -> None:
     ours, theirs = (weights_in(SGDClassifier().partial_fit(X, y, classes=y)) for y in (Y, Y + 1))
     with pytest.raises(ValueError, match=r"this client has the classes \[0, 1\], and the server others"):
         ours.load(theirs.read())
+
+
+def test_the_weights_of_a_server_are_resumed_with_their_kinds() -> None:
+    first, resumed = Weights(), Weights()
+    first.set_params({"mean": X})
+    first.kinds = {"mean": "other"}
+    resumed.load_state_dict(first.state_dict())
+    np.testing.assert_equal((resumed.get_params(), resumed.param_kinds()), ({"mean": X}, {"mean": "other"}))
+
+
+@pytest.mark.parametrize(("done", "most", "warm"), [(1, 1, True), (2, 9, True), (1, 9, False)])
+def test_a_perceptron_that_is_trained_with_fit_continues(done: int, most: int, warm: bool) -> None:
+    model = MLPClassifier((2,), max_iter=most, random_state=0).partial_fit(X, Y, classes=Y)
+    model.n_iter_ = done
+    weights_in(model).load(weights_in(model).read())
+    assert model.warm_start is warm

@@ -125,3 +125,10 @@ def test_a_client_registers_at_a_role_that_is_added_later(
     actor.add_role("initiator", server)
     actor.start_role("initiator")
     assert server.started.get(timeout=DEADLINE_S) == [at("a/trainer")]
+
+
+def test_a_client_that_has_not_registered_ends_when_it_is_stopped() -> None:
+    initiator = ClientInitiator()
+    running = in_thread(initiator.run)
+    initiator.stop()
+    assert running.result(DEADLINE_S) is None

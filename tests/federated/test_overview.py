@@ -1,0 +1,233 @@
+"""The lines before and after a training, for outcomes that are written by hand."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from roleml.core.builders.errors import ConfigError
+from roleml.core.logs import logged_warnings
+from roleml.federated.loading import description_in
+from roleml.federated.overview import as_table, rounds_of
+from roleml.federated.tables import overview_of
+from roleml.federated.training import experiment_of
+from roleml.library.short_form.options import STUDY
+from roleml.runs.folder import PREDICTOR
+from roleml.shared.usage import CommandError
+
+LINEAR = "sklearn.linear_model.SGDClassifier"
+SCRIPT = {"script": "own.py", "model": None}
+
+
+@pytest.fixture(autouse=True)
+def _files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.chdir(tmp_path)
+    Path("t.csv").write_text("a,b,label\n" + "".join(f"{n % 7},{n % 3},{'xy'[n % 2]}\n" for n in range(200)))
+    Path("own.py").touch()
+    yield
+    logged_warnings.clear()
+
+
+def overview(output: Path | None = None, **options: Any) -> Any:
+    given = {"model": LINEAR, "data": "t.csv", "clients": 4, **options}
+    return overview_of(experiment_of(**given), output)
+
+
+def lines(text: str, label: str) -> list[str]:
+    return [line.removeprefix(label).strip() for line in text.splitlines() if line.startswith(f"{label} ")]
+
+
+def outcome(result: Any = None, folder: str = "runs/r", warnings: Any = ()) -> Any:
+    run = SimpleNamespace(folder=Path(folder).absolute())
+    return SimpleNamespace(result=result, run=run, warnings=warnings, bytes_sent=0, seconds=1.0)
+
+
+CHOICE = "; accuracy chooses the model"
+TESTS = "without noise: the server's tests, and the scales and categories of the data"
+FEW = "the noise hides a whole client; with fewer than 100 of them, models learn little"
+
+
+@pytest.mark.parametrize(
+    ("options", "label", "texts"),
+    [
+        ({"validation": 0}, "rounds", ["10 of fedavg, each with all clients for 1 epoch"]),
+        ({"per_round": 1, "epochs": 2}, "rounds", [f"10 of fedavg, each with 1 client for 2 epochs{CHOICE}"]),
+        (
+            {"per_round": 0.5, "patience": 1, "algorithm": {"type": "fedadam"}},
+            "rounds",
+            [f"up to 10 of fedadam, each with 50% of the clients for 1 epoch{CHOICE}"],
+        ),
+        (SCRIPT, "rounds", ["10 of fedavg, each with all clients"]),
+        (SCRIPT, "own.py", ["runs in a process for each client"]),
+        ({**SCRIPT, "data": None}, "clients", ["4, with their own data"]),
+        ({"batch_size": 5}, LINEAR, ["3 parameters, batches of 5"]),
+        ({"script": "own.py"}, LINEAR, ["3 parameters"]),
+        ({"epsilon": 1, "clients": 99}, "note", [TESTS, FEW]),
+        ({"epsilon": 1, "clients": 100}, "note", [TESTS]),
+        ({"model": "trees"}, "rounds", ["100, with summed histograms; loss chooses the model"]),
+        (
+            {"model": "trees", "algorithm": "bagging", "validation": 0},
+            "rounds",
+            ["100, with the clients' own trees"],
+        ),
+        (
+            {"model": "trees", "patience": 2, "metric": "auc"},
+            "rounds",
+            ["up to 100, with summed histograms; auc chooses the model"],
+        ),
+        ({"model": "trees"}, "updates", []),
+        ({"model": "trees", "updates": "secure-sum"}, "updates", ["secure-sum"]),
+    ],
+)
+def test_the_lines_before_a_run_say_what_it_will_do(options: Any, label: str, texts: list[str]) -> None:
+    assert lines(overview(**options).understood, label) == texts
+
+
+def test_trees_show_their_depth_their_rate_and_unusual_options() -> None:
+    (text,) = lines(overview(model="trees", lr=0.5, model_args={"subsample": 0.5}).understood, "trees")
+    assert {each.split()[0] for each in text.split(", ")} == {"max_depth", "learning_rate", "subsample"}
+
+
+@pytest.mark.parametrize("updates", [None, "secure-sum"])
+def test_a_study_counts_all_rows(updates: str | None) -> None:
+    text = overview_of(experiment_of(STUDY, data="t.csv", clients=4, updates=updates)).understood
+    assert (lines(text, "t.csv"), lines(text, "updates")) == (["200 rows"], [updates] * bool(updates))
+
+
+def loss_and_f1(model: Any, batches: Any) -> dict[str, float]:
+    return {"loss": 1.0, "f1": 0.5}
+
+
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [
+        ({"metric": "dice"}, "'metric' is dice, which is not measured"),
+        (
+            {"evaluate": loss_and_f1},
+            "'evaluate' returns no accuracy; name one of its results as 'metric'(?!,)",
+        ),
+        ({"evaluate": loss_and_f1, "metric": "auc"}, r"or add 'scores: \[auc\]'"),
+        ({"evaluate": loss_and_f1, "scores": ["f1"]}, "'scores' has f1, which 'evaluate' returns too"),
+        ({"algorithm": "fedbn"}, "has nothing to keep at the clients"),
+    ],
+)
+def test_a_metric_that_nobody_will_measure_is_refused(options: Any, error: str) -> None:
+    with pytest.raises(ConfigError, match=error):
+        overview(**options)
+
+
+def test_the_result_is_that_of_the_most_independent_part() -> None:
+    summary = overview().summary
+    result = {
+        "test_a": 0.1,
+        "clients.test_a": 0.2,
+        "val_a": 0.3,
+        "clients.val_a": 0.4,
+        "a": 0.5,
+        "clients.a": 0.6,
+    }
+    for where in (
+        "0.100 on the test part",
+        "0.200 on the clients' test parts",
+        "0.300 on the validation part",
+        "0.400 on the clients' validation parts",
+        "0.500 on the test part",
+        "0.600 on the clients' test parts",
+    ):
+        assert lines(summary(outcome(result)), "result") == [f"a {where}, with the last model"]
+        del result[next(iter(result))]
+    assert lines(summary(outcome()), "result") == ["not tested, with the last model"]
+
+
+def test_numbers_have_the_digits_that_matter() -> None:
+    result = {"a": 1000.0, "b": 999.5, "c": 0.01, "d": 0.001234, "e.q1": 1.0, "epsilon": 1.2345, "round": 2}
+    text = overview().summary(outcome(result))
+    numbers = "a 1,000, b 999.500, c 0.010, d 0.00123"
+    assert lines(text, "result") == [f"{numbers} on the test part, with the model of round 3"]
+    assert lines(text, "privacy") == ["epsilon 1.23 is spent"]
+
+
+@pytest.mark.parametrize(
+    ("options", "where"),
+    [({}, "on their own data"), (SCRIPT, "in their last answers")],
+    ids=["model", "script"],
+)
+def test_the_spread_is_that_of_the_main_metric_on_the_test_part(options: Any, where: str) -> None:
+    names = {"clients.accuracy": 1.0, "clients.test_a": 2.0, "clients.test_accuracy": 3.0}
+    ends = {"best": 2, "median": 1, "worst": 0}
+    result = {f"{name}.{end}": value + more for name, value in names.items() for end, more in ends.items()}
+    found = lines(overview(**options).summary(outcome(result)), "clients")
+    assert found == [f"accuracy {where}: best 5.000, median 4.000, worst 3.000"]
+
+
+@pytest.mark.parametrize(
+    ("options", "command", "line"),
+    [
+        ({}, None, "the same call with start_from='runs/r/model.npz'"),
+        ({}, "roleml train t.csv", "roleml train t.csv --start-from runs/r/model.npz"),
+        (
+            {"output": Path("runs/r")},
+            "roleml simulate f",
+            "roleml simulate f --set start_from=runs/r/model.npz --output runs/r-more",
+        ),
+        ({"checkpoint": "c"}, "roleml simulate f", "roleml simulate f --resume --set rounds=20"),
+        ({"checkpoint": "c"}, "roleml train --resume", "roleml train --resume --rounds 20"),
+        ({"epsilon": 1}, None, None),
+    ],
+)
+def test_a_run_says_how_to_continue_unless_its_budget_is_spent(options: Any, command: Any, line: Any) -> None:
+    assert lines(overview(**options).summary(outcome(), command), "continue") == [line] * bool(line)
+
+
+def test_the_summary_has_five_warnings_and_the_folder_to_compare() -> None:
+    summary = overview().summary
+    text = summary(outcome(warnings=list("abcdef")))
+    assert (lines(text, "warning"), lines(text, "compare")) == (list("abcde"), ["roleml compare runs"])
+    assert lines(summary(outcome(folder="my run")), "compare") == ["roleml compare 'my run' OTHER_RUN"]
+    outside = Path.cwd().parent / "far"
+    assert lines(summary(outcome(folder=str(outside))), "model") == [f"{outside}/model.npz"]
+
+
+@pytest.mark.parametrize(
+    ("model", "task", "command", "line"),
+    [
+        ("mlp", "classification", None, "later, federated.load('r').predict(samples)"),
+        ("app.Net", "classification", None, "later, federated.load('r', model).predict(samples)"),
+        ("mlp", "regression", "roleml train", "roleml predict r NEW_DATA"),
+        ("app.Net", "regression", "roleml train", "roleml predict r NEW_DATA --model app.Net"),
+        ("mlp", "text", None, None),
+    ],
+)
+def test_a_run_says_how_it_predicts(model: str, task: str, command: Any, line: Any) -> None:
+    Path("r").mkdir()
+    saved = {"model": {"class": model, "arguments": {}}, "options": {}, "schema": {"task": task}}
+    Path("r", PREDICTOR).write_text(json.dumps(saved))
+    assert lines(overview().summary(outcome(folder="r"), command), "predict") == [line] * bool(line)
+
+
+@pytest.mark.parametrize("text", ["{", "5", '{"model": 1}', '{"options": 1}'])
+def test_a_damaged_description_is_named(text: str) -> None:
+    Path(PREDICTOR).write_text(text)
+    with pytest.raises(CommandError, match=f"{PREDICTOR} cannot be read"):
+        description_in(Path())
+
+
+def test_rounds_have_only_the_numbers_of_the_coordinator() -> None:
+    row = {"role": "coordinator", "step": 1, "time": 9.0, "seconds": 2.0, "lost": ["a"]}
+    rows = [row, row | {"role": "trainer"}, {"role": "coordinator", "step": 0}]
+    assert rounds_of(SimpleNamespace(metrics=rows)) == [{"round": 1, "seconds": 2.0}]
+
+
+def test_a_label_of_more_than_twenty_letters_loses_its_folders() -> None:
+    short, long = "folder/" + "a" * 13, "folder/" + "b" * 13 + "/"
+    assert as_table([(short, "x"), (long, "y")]) == f"{short}  x\n{'b' * 13:20}  y"
+
+
+@pytest.mark.parametrize(("data", "name"), [("t.csv", "t"), (None, "own")])
+def test_a_run_has_the_name_of_its_data_or_else_its_script(data: str | None, name: str) -> None:
+    assert experiment_of(script="own.py", data=data).path.name == f"{name}.yaml"

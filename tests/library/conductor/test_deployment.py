@@ -1,0 +1,111 @@
+"""The steps of a deployment, with native roles whose answers each test sets."""
+
+from __future__ import annotations
+
+from concurrent.futures import Future
+from types import SimpleNamespace
+from typing import Any
+
+import numpy as np
+import pytest
+
+import roleml.essentials as rml
+from roleml.core.role.base import MAX_KEY_BYTES
+from roleml.core.role.exceptions import CallerError, ChannelNotFoundError, HandlerError
+from roleml.library.conductor import Conductor
+from roleml.library.conductor.deployment import AbsentError, Deployment, DeploymentError
+from roleml.library.conductor.peers import PeersConductor
+from tests.actors import at
+
+SPEC: Any = {
+    "profiles": [{"name": "a"}, {"name": "b"}],
+    "deployment_order": ["b"],
+    "roles": {"a": {"x": "X"}, "b": {"y": "Y"}},
+}
+ASSIGNED = ["b/assign-role", "a/assign-role"]
+
+
+class Manager:
+    """A role whose calls of `actor/channel` have the given outcomes. It records the tasks."""
+
+    profile = SimpleNamespace(name="conductor")
+
+    def __init__(self, outcomes: dict[str, Any]) -> None:
+        self.outcomes, self.tasks = outcomes, []
+
+    def call(self, target: Any, channel: str, args: Any = None) -> Any:
+        if isinstance(outcome := self.outcomes.get(f"{target.actor_name}/{channel}"), Exception):
+            raise outcome
+        return outcome
+
+    def call_task(self, target: Any, channel: str, args: Any = None) -> Future[Any]:
+        self.tasks.append(f"{target.actor_name}/{channel}")
+        (task := Future[Any]()).set_result(self.call(target, channel))
+        return task
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "ended"),
+    [
+        ({}, []),
+        ({"a/has-deployment": True}, ["a"]),
+        ({"a/has-deployment": ChannelNotFoundError("an earlier version")}, []),
+        ({"old/has-deployment": True}, ["old"]),
+        ({"old/has-deployment": HandlerError("offline")}, []),
+        ({"old/has-deployment": True, "old/end-deployment": HandlerError("stuck")}, ["old"]),
+    ],
+)
+def test_the_last_deployment_ends_first_and_a_former_actor_is_no_obstacle(outcomes: Any, ended: Any) -> None:
+    Deployment(manager := Manager(outcomes), SPEC).run(["a", "old"])
+    assert manager.tasks == [f"{name}/end-deployment" for name in ended] + ASSIGNED
+
+
+def test_nothing_is_deployed_if_the_last_deployment_does_not_end() -> None:
+    manager = Manager({"a/has-deployment": True, "a/end-deployment": HandlerError("stuck")})
+    with pytest.raises(DeploymentError, match="a: the end of the last deployment failed: stuck"):
+        Deployment(manager, SPEC).run()
+    assert manager.tasks == ["a/end-deployment"]
+
+
+def test_an_actor_of_an_earlier_version_must_accept_its_manager_too() -> None:
+    refusals = {"a/has-deployment": ChannelNotFoundError(""), "a/get-role-status": CallerError("no manager")}
+    with pytest.raises(AbsentError, match="a: no manager"):
+        Deployment(Manager(refusals), SPEC).run()
+
+
+def test_a_repeated_deployment_assigns_only_what_is_missing_and_tells_its_failure() -> None:
+    manager = Manager({})
+    assert not Deployment(manager, SPEC).repeat("a")
+    manager.outcomes["a/get-role-status"] = CallerError("no such role")
+    assert (Deployment(manager, SPEC).repeat("a"), manager.tasks) == (True, ["a/assign-role"])
+    manager.outcomes["a/assign-role"] = HandlerError("no class")
+    with pytest.raises(DeploymentError, match="a: roles 'x' failed: no class"):
+        Deployment(manager, SPEC).repeat("a")
+
+
+def test_a_command_is_its_own_key_until_it_is_repeated_or_too_long() -> None:
+    conductor, longest = Conductor(), "x" * MAX_KEY_BYTES
+    conductor.resumes = True
+    assert [conductor.key_of(each) for each in ("a", longest, "a")] == ["a", longest, "a (2)"]
+    assert len(conductor.key_of(longest)) == 64
+
+
+def test_a_conductor_that_is_stopped_does_not_wait_for_its_peers(host: Any) -> None:
+    class Stopped(PeersConductor):
+        def starting(self) -> list[Any]:
+            self.stop()
+            return []
+
+    class Peer(rml.Role):
+        completed = rml.Event()
+
+        @rml.Service(expand=True)
+        def get_model(self, _: Any) -> Any:
+            return {"w": np.zeros(1)}
+
+    conductor, peers = Stopped(), [at("conductor/peer")]
+    conductor.takes_input = False
+    relationships = {"coordinator": peers, "trainer": peers}
+    host("conductor", {"peer": Peer(), "conductor": conductor}, relationships=relationships)
+    with pytest.raises(RuntimeError, match="stopped before all peers had finished"):
+        conductor.start()

@@ -1,0 +1,167 @@
+"""What a round records about each answer, and what it logs. The answers are handed over one by one."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import Any
+
+import numpy as np
+import pytest
+
+from roleml.core.logs import logged_warnings
+from roleml.core.role.exceptions import HandlerError
+from roleml.core.role.types import Message
+from roleml.library.federated.algorithm import Algorithm
+from roleml.library.federated.answers import Answer
+from roleml.library.federated.measuring import Measuring
+from roleml.library.federated.merging import Merging
+from roleml.library.federated.round import Round
+from roleml.library.federated.summed import ATTEMPTS, SummedMerging
+from roleml.library.federated.sums import Total
+from roleml.library.secure.messages import TooFewClientsError
+from roleml.library.updates.pipeline import Pipeline
+from roleml.library.updates.step import Cohort
+from tests.actors import at
+
+A, B, C = (at(f"{name}/trainer") for name in "abc")
+MODEL = {"w": np.zeros(2)}
+GOOD = {"update": {"w": np.ones(2)}, "data_size": 3}
+EMPTY = {"update": None, "data_size": 0}
+
+
+class Log(logging.Logger):
+    """A logger that keeps its warnings."""
+
+    def __init__(self) -> None:
+        super().__init__("test", logging.WARNING)
+        self.warnings: list[str] = []
+
+    def handle(self, record: logging.LogRecord) -> None:
+        self.warnings.append(record.getMessage())
+
+
+@pytest.fixture
+def log() -> Iterator[Log]:
+    logged_warnings.clear()
+    yield Log()
+    logged_warnings.clear()
+
+
+def begun(log: Log, *, secure: bool = False) -> tuple[Merging, Round]:
+    role: Any = SimpleNamespace(logger=log)
+    aggregator: Any = SimpleNamespace(add=lambda client, update, weight: weight)
+    updates = Pipeline(["delta", "secure-sum"] if secure else [])
+    merging = (SummedMerging if secure else Merging)(role, aggregator, Algorithm(), updates, 0)
+    return merging, Round(7, MODEL, MODEL, Cohort(role, 3, 3, 2, 9), 3)
+
+
+def answer(client: Any, value: Any = None, error: Exception | None = None, *, lost: bool = False) -> Answer:
+    return Answer(client, Message({}, {"update": MODEL}), value, error, lost, 0)
+
+
+@pytest.mark.parametrize("secure", [False, True])
+@pytest.mark.parametrize(
+    ("given", "place"),
+    [
+        (answer(A, lost=True), "lost"),
+        (answer(A, EMPTY), "empty"),
+        (answer(A, {"data_size": 1}), "failed"),
+        (answer(A, {"update": None, "data_size": 1}), "failed"),
+        (answer(A, error=HandlerError("no")), "failed"),
+    ],
+)
+def test_an_answer_that_is_not_merged_has_one_reason(
+    log: Log, secure: bool, given: Answer, place: str
+) -> None:
+    merging, this = begun(log, secure=secure)
+    assert merging.take(given, this) is False
+    assert [name for name in ("answers", "lost", "empty", "failed") if A in getattr(this, name)] == [place]
+    assert (merging.empty, this.first_error is not None) == (this.empty, place == "failed")
+
+
+@pytest.mark.parametrize("secure", [False, True])
+def test_a_client_without_samples_is_named_once_and_is_no_longer_lost(log: Log, secure: bool) -> None:
+    merging, this = begun(log, secure=secure)
+    for each in (answer(A, lost=True), answer(A, EMPTY), answer(A, EMPTY)):
+        merging.take(each, this)
+    assert (log.warnings, this.lost) == (["a/trainer has no samples, and takes no part"], set())
+
+
+def test_a_client_that_has_got_samples_counts_again_with_its_bytes(log: Log) -> None:
+    merging, this = begun(log)
+    merging.take(answer(A, EMPTY), this)
+    assert merging.take(answer(A, GOOD | {"state": np.zeros(1)}), this) is True
+    assert (merging.empty, this.answers[A]["weight"]) == (set(), 3)
+    assert (this.nbytes, this.update_nbytes) == (16 + 8, 16 + 8)
+
+
+@pytest.mark.parametrize("secure", [False, True])
+def test_two_clients_with_the_same_error_get_a_warning_and_the_first_error_is_kept(
+    log: Log, secure: bool
+) -> None:
+    merging, this = begun(log, secure=secure)
+    errors = {client: HandlerError(f"{client} is full") for client in (A, B, C)}
+    for client, error in errors.items():
+        merging.take(answer(client, error=error), this)
+    assert log.warnings == [
+        "round 7 continues without a/trainer: a/trainer is full",
+        "round 7 continues without b/trainer, and without any other client that has the same error",
+    ]
+    assert (this.first_error, this.failed[C]) == (errors[A], "c/trainer is full")
+
+
+def test_each_invalid_answer_gets_a_warning(log: Log) -> None:
+    merging, this = begun(log)
+    for client in (A, B, C):
+        merging.take(answer(client, 5), this)
+    assert [text.endswith("the answer has no 'update'") for text in log.warnings] == [True] * 3
+
+
+def summing(log: Log, outcome: Any) -> tuple[Merging, Round]:
+    """Return a secure round with two receipts, whose sum has the given outcome."""
+
+    def add_up(receipts: Any, at_least: int) -> Any:
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome
+
+    merging, this = begun(log, secure=True)
+    merging.sums = SimpleNamespace(add_up=add_up)
+    this.answers = {A: {"update": None}, B: {"update": None}}
+    return merging, this
+
+
+def test_a_sum_without_weight_leaves_out_its_clients_and_records_the_others(log: Log) -> None:
+    total = Total({"weight": np.array(0)}, [A], {B}, {C: "too slow"}, nbytes=9, received_nbytes=4)
+    merging, this = summing(log, total)
+    assert merging.complete(this) is True
+    assert (this.answers, this.empty, this.lost, this.failed) == ({}, {A}, {B}, {C: "too slow"})
+    assert (merging.complete(this), this.nbytes, this.update_nbytes) == (True, 9, 4)
+
+
+@pytest.mark.parametrize(
+    ("lost", "failed", "attempts"), [(set(), {}, 1), ({B}, {}, ATTEMPTS), (set(), {B: "slow"}, ATTEMPTS)]
+)
+def test_a_sum_begins_again_a_few_times_if_clients_have_dropped_out(
+    log: Log, lost: Any, failed: Any, attempts: int
+) -> None:
+    error = TooFewClientsError("too few")
+    error.lost, error.failed, error.nbytes = lost, failed, 10
+    merging, this = summing(log, error)
+    receipts = dict(this.answers)
+    for _ in range(attempts - 1):
+        assert (merging.complete(this), this.answers) == (False, {})
+        this.answers.update(receipts)
+    with pytest.raises(TooFewClientsError):
+        merging.complete(this)
+    assert (this.lost, this.failed, this.nbytes) == (lost, failed, 10 * attempts)
+
+
+@pytest.mark.parametrize(("schemas", "warned"), [(["x", "x", None], False), (["x", "y", "z"], True)])
+def test_two_clients_with_different_schemas_are_named(log: Log, schemas: Any, warned: bool) -> None:
+    measuring = Measuring(())
+    for client, schema in zip((B, A, C), schemas, strict=True):
+        measuring.compare_schemas({client: {"schema": schema}}, log)
+    assert [text.startswith("a/trainer and b/trainer have") for text in log.warnings] == [True] * warned
