@@ -1,0 +1,146 @@
+"""What a survey concludes from the queues of a broker and the answers of actors."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from roleml.messaging.exceptions import DecodeError, MsgConnectionError
+from roleml.runs import survey
+from roleml.runs.survey import CERTIFICATES_S, Backlog, Sight, Surveyor
+
+
+class World:
+    """A management API, the actors behind it, and a clock."""
+
+    def __init__(self) -> None:
+        self.answers: dict[str, Any] = {}
+        self.earlier: list[str] = []
+        self.queues: list[dict[str, Any]] = []
+        self.short_of: list[str] = []
+        self.asked: list[list[str]] = []
+        self.is_down = False
+        self.now_s = 100.0
+
+    def alarms(self) -> list[str]:
+        return self.short_of
+
+    def get(self, *_: object, columns: object) -> list[dict[str, Any]]:
+        return self.queues
+
+    def layouts(self, *_: object) -> dict[str, bool]:
+        if self.is_down:
+            raise MsgConnectionError("no API")
+        return dict.fromkeys(["me", *self.answers], True) | dict.fromkeys(self.earlier, False)
+
+    def ask(self, names: Collection[str], timeout_s: float) -> dict[str, Any]:
+        self.asked.append(list(names))
+        return {name: self.answers.get(name) for name in names}
+
+    def surveyor(self: Any, *expected: str) -> Surveyor:
+        return Surveyor("me", self.ask, self, "/", expected, lambda: {"broker": self.now_s})
+
+
+@pytest.fixture
+def world(monkeypatch: pytest.MonkeyPatch) -> World:
+    world = World()
+    monkeypatch.setattr(survey, "connected_layouts", world.layouts)
+    monkeypatch.setattr(survey, "time", SimpleNamespace(monotonic=lambda: world.now_s))
+    return world
+
+
+def queue(name: str, ready: int | None, running: int = 0) -> dict[str, Any]:
+    return {"name": name, "messages_ready": ready, "messages_unacknowledged": running}
+
+
+def test_each_kind_of_answer_is_a_presence(world: World) -> None:
+    gone = MsgConnectionError("gone")
+    world.answers = {"a": {"n": 1}, "b": None, "c": DecodeError("garbled"), "d": gone, "passing": gone}
+    found = world.surveyor("d", "e").look(1)
+    assert list(found.actors.values()) == [
+        Sight("a", "online", {"n": 1}),
+        Sight("b", "silent"),
+        Sight("c", "online", unreadable="garbled"),
+        Sight("d", "offline"),
+        Sight("e", "offline"),
+    ]
+    assert (found.reports, found.without_queues) == ({"a": {"n": 1}}, None)
+
+
+def test_an_earlier_version_is_connected_and_not_asked(world: World) -> None:
+    world.earlier = ["old"]
+    sight = world.surveyor().look(1).actors["old"]
+    assert (sight.presence, world.asked) == ("connected", [])
+    assert sight.unreadable == "old runs an earlier version of RoleML, which this one cannot call"
+
+
+def test_nobody_is_asked_while_the_broker_accepts_no_messages(world: World) -> None:
+    world.answers, world.short_of = {"a": {}}, ["memory"]
+    found = world.surveyor().look(1)
+    assert (found.actors, found.short_of, world.asked) == ({"a": Sight("a", "connected")}, ["memory"], [])
+
+
+def test_queues_are_backlogs_of_their_roles(world: World) -> None:
+    world.queues = [queue("q.a.x.tasks", 1, 2), queue("q.a.x.services", 3, 9), queue("q.a.y.tasks", 4)]
+    world.queues += [queue("q.a.@dead", 6), queue("q.me.x.tasks", 1), queue("other", 1)]
+    (sight,) = world.surveyor().look(1).actors.values()
+    assert sight == Sight("a", "offline", None, {"x": Backlog(3, 1, 2), "y": Backlog(0, 4, 0)}, 6)
+    assert (sight.tasks_waiting, sight.is_uncounted) == (5, False)
+
+
+@pytest.mark.parametrize(
+    ("name", "ready", "listed"),
+    [
+        ("x.tasks", 0, False),
+        ("x.tasks", 1, True),
+        ("x.tasks", None, True),
+        ("x.services", 0, True),
+        ("@dead", 0, False),
+        ("@dead", 1, True),
+        ("@dead", None, True),
+    ],
+)
+def test_an_absent_actor_is_listed_if_it_was_lost_or_may_have_tasks(
+    world: World, name: str, ready: int | None, listed: bool
+) -> None:
+    world.queues = [queue(f"q.a.{name}", ready)]
+    assert list(world.surveyor().look(1).actors) == ["a"] * listed
+
+
+@pytest.mark.parametrize("name", ["q.a.x.tasks", "q.a.@dead"])
+def test_an_actor_that_leaves_during_the_survey_is_listed_for_its_queues(world: World, name: str) -> None:
+    world.answers, world.queues = {"a": MsgConnectionError("gone")}, [queue(name, 1)]
+    assert world.surveyor().look(1).actors["a"].presence == "offline"
+
+
+def test_an_actor_is_gone_since_it_was_last_missed_first(world: World) -> None:
+    world.queues, surveyor, gone = [queue("q.a.x.tasks", 0)], world.surveyor(), []
+    for is_there in (True, False, False, True, False):
+        world.answers = {"a": {}} if is_there else {}
+        world.now_s += 7
+        gone.append(surveyor.look(1).actors["a"].gone_s)
+    assert gone == [None, 0, 7, None, 0]
+
+
+def test_certificates_are_read_again_after_their_interval(world: World) -> None:
+    surveyor, read = world.surveyor(), []
+    for later_s in (0, CERTIFICATES_S - 1, 1):
+        world.now_s += later_s
+        read.append(surveyor.look(1).certificates["broker"])
+    assert read == [100, 100, 100 + CERTIFICATES_S]
+
+
+def test_without_the_api_only_expected_actors_are_known(world: World) -> None:
+    world.answers = {"b": {}, "a": {}}
+    assert world.surveyor("c").connected() == ["a", "b"]
+    world.is_down = True
+    found = world.surveyor("a").look(1)
+    assert (found.actors, found.without_queues) == ({"a": Sight("a", "online", {})}, "no API")
+    assert world.surveyor("c").connected() == ["c"]
+    with pytest.raises(MsgConnectionError, match="no API"):
+        world.surveyor().connected()
+    with pytest.raises(MsgConnectionError, match="no API"):
+        world.surveyor().look(1)
