@@ -75,7 +75,7 @@ class ManyCalls(Caller):
 
 
 def checked(config: dict[str, Any]) -> Check:
-    return check_config(config, None, Path(__file__).parent)
+    return check_config(config, None, Path.cwd())
 
 
 def found(config: dict[str, Any]) -> list[str]:

@@ -23,7 +23,7 @@ def found(merger: Any, aggregator: Any = None, **options: Any) -> list[str]:
         "coordinator": {"class": "coordinator", "options": options, "impl": {"model": {"class": dict}}},
     }
     config = {"name": "s", "roles": server, "relationships": {"client": [f"c{i}/trainer" for i in range(6)]}}
-    findings = check_config(config, None, Path(__file__).parent).findings
+    findings = check_config(config, None, Path("/nowhere")).findings
     assert all(each.code == Code.ROUNDS.value for each in findings.errors), findings.errors
     return [
         f"{level} {'.'.join(map(str, each.path[1:]))}: {each.text}"

@@ -8,6 +8,7 @@ import subprocess
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, NoReturn
 
 import pytest
@@ -115,3 +116,26 @@ def test_an_adopted_process_is_stopped_unless_its_pid_was_reused(
 
 def test_each_signal_has_a_name() -> None:
     assert [signal_name(-9), signal_name(-40)] == ["SIGKILL", "SIG40"]
+
+
+def test_a_pipe_that_another_process_keeps_open_is_closed_at_the_end(children: Children) -> None:
+    class Process:
+        """A process that ends at once, and whose own child has inherited its pipes."""
+
+        pid, exitcode = 2**30, 0  # no process has this id
+
+        def __init__(self, args: Any, **_: object) -> None:
+            inherited.extend(os.dup(pipe.fileno()) for pipe in args)
+
+        def start(self) -> None: ...
+
+    inherited: list[int] = []
+    context: Any = SimpleNamespace(Process=Process)
+    child = children.call(
+        "a", print, context=context, process_name="a", on_message=id, on_output=len, on_end=id
+    )
+    children.wait_for(lambda: not children.running)
+    for descriptor in inherited:
+        os.close(descriptor)
+    assert child.control is not None
+    assert child.control.closed

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import pickle
+import sys
 from collections import Counter
 from pathlib import Path
 
@@ -46,3 +47,10 @@ def test_options_become_plain_and_get_their_objects_back() -> None:
     back = with_objects(plain)
     assert back["classes"] == [Counter, None]
     assert back["sizes"] is plain["sizes"]
+
+
+def test_without_cloudpickle_only_importable_objects_can_be_sent(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "cloudpickle", None)
+    assert pickle.loads(pickle.dumps(as_named(Counter))).value is Counter
+    with pytest.raises(pickle.PicklingError, match=r"sending <python>\.<lambda> needs cloudpickle"):
+        pickle.dumps(as_named(lambda: None))

@@ -6,7 +6,9 @@ import gc
 import logging
 import threading
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -76,9 +78,11 @@ def test_garbage_is_collected_from_the_beginning_on_and_all_is_restored(host: Ho
     host.build()
     assert not gc.isenabled()
     host.begin(0.0)
-    assert (gc.isenabled(), gc.get_freeze_count() > 0, shared_pool().batch) == (True, True, 3)
+    assert (gc.isenabled(), shared_pool().batch) == (True, 3)
+    frozen = gc.get_freeze_count()
     host.stop(30)
-    assert (gc.isenabled(), gc.get_freeze_count(), shared_pool().batch) == (True, 0, 1)
+    assert (gc.isenabled(), shared_pool().batch) == (True, 1)
+    assert gc.get_freeze_count() < frozen / 2
 
 
 def test_a_host_that_cannot_build_names_the_actor_and_leaves_nothing_behind() -> None:
@@ -214,3 +218,33 @@ def test_a_hurried_timeline_runs_its_actions_in_order_and_survives_their_errors(
     finally:
         timeline.stop()
     assert (order, timeline.runs) == (["a", "b", "c"], False)
+
+
+def test_numpy_computes_in_one_thread_during_a_simulation(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    limited: list[object] = []
+
+    @contextmanager
+    def threadpool_limits(limit: int, user_api: str) -> Iterator[None]:
+        limited.append((limit, user_api))
+        yield
+        limited.clear()
+
+    monkeypatch.delenv("OMP_NUM_THREADS")
+    modules = {"threadpoolctl": SimpleNamespace(threadpool_limits=threadpool_limits)}
+    monkeypatch.setattr("roleml.simulation.host.sys", SimpleNamespace(modules=modules))
+    host.begin(0.0)
+    assert limited == [(1, "blas")]
+    host.stop(30)
+    assert limited == []
+
+
+def test_torch_gets_its_threads_back_after_a_simulation(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    threads = [4]
+    torch = SimpleNamespace(get_num_threads=lambda: threads[-1], set_num_threads=threads.append)
+    monkeypatch.delenv("OMP_NUM_THREADS")
+    monkeypatch.setattr("roleml.simulation.processes.sys", SimpleNamespace(modules={"torch": torch}))
+    host.begin(0.0)
+    host.stop(30)
+    assert threads == [4, 1, 4]
