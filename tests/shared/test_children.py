@@ -118,7 +118,7 @@ def test_each_signal_has_a_name() -> None:
     assert [signal_name(-9), signal_name(-40)] == ["SIGKILL", "SIG40"]
 
 
-def test_a_pipe_that_another_process_keeps_open_is_closed_at_the_end(children: Children) -> None:
+def test_last_messages_are_read_and_a_pipe_that_others_keep_open_is_closed(children: Children) -> None:
     class Process:
         """A process that ends at once, and whose own child has inherited its pipes."""
 
@@ -126,16 +126,18 @@ def test_a_pipe_that_another_process_keeps_open_is_closed_at_the_end(children: C
 
         def __init__(self, args: Any, **_: object) -> None:
             inherited.extend(os.dup(pipe.fileno()) for pipe in args)
+            for number in range(3):
+                args[0].send(number)
 
         def start(self) -> None: ...
 
-    inherited: list[int] = []
+    inherited, messages = list[int](), list[int]()
     context: Any = SimpleNamespace(Process=Process)
     child = children.call(
-        "a", print, context=context, process_name="a", on_message=id, on_output=len, on_end=id
+        "a", print, context=context, process_name="a", on_message=messages.append, on_output=len, on_end=id
     )
     children.wait_for(lambda: not children.running)
     for descriptor in inherited:
         os.close(descriptor)
     assert child.control is not None
-    assert child.control.closed
+    assert (messages, child.control.closed) == ([0, 1, 2], True)
