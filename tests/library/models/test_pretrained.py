@@ -1,0 +1,105 @@
+"""The metrics and the inputs of pretrained models, with tiny ones in folders."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+import transformers
+from tokenizers import Tokenizer, models, pre_tokenizers
+
+from roleml.library.models.torch.pretrained import PretrainedModel
+
+TEXTS = ["a b c", "b", "c a"]
+SIZES = {"hidden_size": 4, "intermediate_size": 4, "num_hidden_layers": 1, "num_attention_heads": 2}
+
+
+@pytest.fixture(autouse=True)
+def _own_chance() -> Iterator[None]:
+    with torch.random.fork_rng(devices=[]):
+        torch.default_generator.manual_seed(0)
+        yield
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A folder with a model for texts and one for images."""
+    folder = tmp_path_factory.mktemp("pretrained")
+    words = Tokenizer(models.WordLevel({"[END]": 0, "a": 1, "b": 2, "c": 3}, "[END]"))
+    words.pre_tokenizer = pre_tokenizers.WhitespaceSplit()
+    transformers.PreTrainedTokenizerFast(tokenizer_object=words, eos_token="[END]").save_pretrained(
+        folder / "texts"
+    )
+    transformers.ViTImageProcessor(size={"height": 4, "width": 4}).save_pretrained(folder / "images")
+    of_texts = transformers.LlamaConfig(vocab_size=4, initializer_range=0.5, **SIZES)
+    of_images = transformers.ViTConfig(image_size=4, patch_size=2, initializer_range=0.5, **SIZES)
+    with torch.random.fork_rng(devices=[]):
+        torch.default_generator.manual_seed(0)
+        transformers.LlamaForCausalLM(of_texts).save_pretrained(folder / "texts")
+        transformers.ViTForImageClassification(of_images).save_pretrained(folder / "images")
+    return folder
+
+
+@pytest.mark.parametrize("task", ["classification", "multilabel", "regression"])
+def test_each_sample_counts_the_same_in_metrics_that_follow_from_the_scores(folder: Path, task: str) -> None:
+    model = PretrainedModel(name=str(folder / "texts"), task=task, outputs=2)
+    scores = model.scores(TEXTS)
+    y: Any = np.array([[0, 1], [1, 1], [0, 0]])
+    if task == "classification":
+        y = np.array([*scores[:2].argmax(axis=1), scores[2].argmin()])
+        wanted = {"accuracy": 2 / 3, "loss": -np.log(scores[range(3), y]).mean()}
+    elif task == "multilabel":
+        wanted = {"loss": -np.log(np.where(y, scores, 1 - scores)).mean()}
+    else:
+        wanted = {"loss": np.square(scores - y).mean()}
+    data = [(TEXTS[:2], y[:2]), (TEXTS[2:], y[2:])]
+    assert model.test(data) == pytest.approx(wanted, rel=1e-4)
+    assert model.train(data, lr=0.0) == pytest.approx({"loss": wanted["loss"]}, rel=1e-4)
+    assert model.train([]) == model.test([]) == {}
+
+
+def test_a_language_model_has_a_perplexity_and_each_step_has_its_own_gradients(folder: Path) -> None:
+    verbosity = transformers.logging.get_verbosity()
+    model, data = PretrainedModel(name=str(folder / "texts"), rank=3), [(TEXTS, [0, 0, 0])]
+    assert transformers.logging.get_verbosity() == verbosity
+    assert model.module.peft_config["default"].lora_alpha == 6
+    tested = model.test(data)
+    assert (tested["perplexity"], model.module.training) == (pytest.approx(math.exp(tested["loss"])), False)
+    gradients = []
+    for _ in range(2):
+        model.train(data, lr=0.0)
+        gradients.append([each.grad.clone() for each in model.module.parameters() if each.requires_grad])
+    torch.testing.assert_close(*gradients)
+    assert model.module.training
+    assert model.test([([""], [0])]) == {}  # nothing follows the end
+
+
+def test_texts_are_cut_to_their_first_tokens(folder: Path) -> None:
+    model = PretrainedModel(name=str(folder / "texts"), task="regression", max_tokens=2)
+    long, cut, short = model.scores(["a b c", "a b", "a"]).ravel().tolist()
+    assert long == pytest.approx(cut, abs=1e-5) != short
+
+
+def test_a_model_for_texts_needs_a_name_and_layers_that_exist(folder: Path) -> None:
+    with pytest.raises(ValueError, match="the model has no tokenizer"):
+        PretrainedModel(module=torch.nn.Linear(1, 1))
+    with pytest.raises(ValueError, match="cannot add adapters"):
+        PretrainedModel(name=str(folder / "texts"), layers=["missing"])
+
+
+def test_images_may_be_grey_and_of_any_size_but_not_of_any_scale(folder: Path) -> None:
+    model = PretrainedModel(name=str(folder / "images"), task="classification", outputs=3, images=True)
+    for value in (-0.5, 2.0):
+        wanted = model.unwrapped()(pixel_values=torch.full((1, 3, 4, 4), 2 * value - 1)).logits.softmax(1)
+        assert model.scores(np.full((1, 1, 1, 1), value))[0] == pytest.approx(wanted[0].tolist(), abs=1e-5)
+    for value in (-0.6, 2.1):
+        with pytest.raises(ValueError, match="needs images from 0 to 1"):
+            model.scores(np.full((1, 3, 4, 4), value))
+    with pytest.raises(ValueError, match=r"have the shape \(4, 4, 3\), and the model needs \(3, height"):
+        model.scores(np.zeros((1, 4, 4, 3)))
+    assert all("lora_" in name or "classifier" in name for name in model.get_params())
