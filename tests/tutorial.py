@@ -1,8 +1,8 @@
 """The original tutorial as a program: its code, cell by cell, in a process of its own.
 
 The document is not part of this repository. If it is in the folder beside it, its code must run. `CHANGES`
-has the differences: another dataset folder (fewer, random images in the format of CIFAR-10), one round, and a
-thread pool that has room for all seven actors on a machine with two cores.
+has the differences: another dataset folder (random images in the format of CIFAR-10), one round, and a thread
+pool that has room for all seven actors on a machine with two cores.
 """
 
 from __future__ import annotations
@@ -21,12 +21,9 @@ ROOT = Path(__file__).resolve().parent.parent
 TUTORIAL = ROOT.parent / "shared" / "tutorial"
 
 MARKER = "In [None]:"
-#: in each file of the dataset
-IMAGES = 500
 
 CHANGES = {
     "DATASET_ROOT = '/home/roleml/datasets/cifar-10'": "DATASET_ROOT = {dataset_root!r}",
-    "data.reshape(10000, ": f"data.reshape({IMAGES}, ",
     "'num_rounds': 10,": "'num_rounds': 1,",
     "executor = ThreadPoolExecutor()": "executor = ThreadPoolExecutor(32)",
 }
@@ -106,8 +103,8 @@ def write_random_cifar_10(folder: Path) -> None:
     random = np.random.default_rng(0)
     for name in ["test_batch", *(f"data_batch_{index}" for index in range(6))]:
         content = {
-            b"data": random.integers(0, 256, (IMAGES, 3072), dtype=np.uint8),
-            b"labels": random.integers(0, 10, IMAGES).tolist(),
+            b"data": random.integers(0, 256, (10_000, 3072), dtype=np.uint8),
+            b"labels": random.integers(0, 10, 10_000).tolist(),
         }
         (folder / name).write_bytes(pickle.dumps(content, protocol=4))
 
