@@ -105,7 +105,11 @@ class MLPClassifierModel:
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         self.set_params(state_dict["params"])
-        self._velocities = copy.deepcopy(state_dict["velocities"])
+        if state_dict["velocities"] is None:
+            return
+        self._velocities = [np.empty_like(each) for each in self._parameters().values()]
+        for own, velocity in zip(self._velocities, state_dict["velocities"], strict=True):
+            own[...] = velocity
 
     def train(
         self, data: Iterable[tuple[Array, Array]], *, lr: float | None = None, **_: Any
@@ -241,8 +245,6 @@ def _new_estimator(
         solver="sgd",
         alpha=l2,
         momentum=momentum,
-        nesterovs_momentum=False,
-        shuffle=False,  # the caller defines the order within a batch
         random_state=seed,
         learning_rate_init=float(np.finfo(np.float64).tiny),  # so that this step changes nothing
     )

@@ -307,3 +307,12 @@ def test_a_new_model_keeps_no_velocities() -> None:
     """It has its weights, and scikit-learn has a copy of them."""
     model = MLPClassifierModel(784)
     assert len(pickle.dumps(model)) < 2.5 * sum(each.nbytes for each in model.get_params().values())
+
+
+@pytest.mark.parametrize(("kept", "text"), [(slice(3), "shorter"), (slice(None, None, -1), "broadcast")])
+def test_velocities_that_do_not_fit_are_refused_when_they_are_loaded(kept: slice, text: str) -> None:
+    model = small(momentum=0.9)
+    model.train(batches())
+    state = model.state_dict()
+    with pytest.raises(ValueError, match=text):
+        model.load_state_dict({**state, "velocities": state["velocities"][kept]})
