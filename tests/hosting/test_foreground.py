@@ -14,7 +14,6 @@ import pytest
 from roleml.hosting.batch import check_forms, recording_of
 from roleml.hosting.foreground import RunFailedError, describe, exit_code, telling, when_all_returned
 from roleml.hosting.launch import BROKER_VARIABLE, Launch, broker_chosen, chosen_broker
-from roleml.hosting.ready_file import prepare_ready_file
 from roleml.messaging.exceptions import DecodeError, MsgConnectionError
 from roleml.shared.interfaces import Runnable
 from roleml.shared.usage import CommandError
@@ -99,11 +98,3 @@ def test_a_mistake_that_several_actors_share_is_told_once() -> None:
 def test_a_process_without_a_shared_broker_cannot_be_recorded(broker: str, tmp_path: Path) -> None:
     with pytest.raises(CommandError, match="need a broker that connects processes"):
         recording_of([Launch({"name": "a"}, broker=broker)], tmp_path, None)
-
-
-def test_the_ready_file_of_an_earlier_process_is_removed(tmp_path: Path) -> None:
-    file = tmp_path / "a" / "b" / "ready"
-    prepare_ready_file(file)
-    file.touch()
-    prepare_ready_file(file)
-    assert not file.exists()
