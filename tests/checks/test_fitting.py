@@ -1,4 +1,4 @@
-"""What a check says about roles and relationships that do not fit together, and where it points."""
+"""The findings of a check about roles and relationships that do not fit together, and their places."""
 
 from __future__ import annotations
 

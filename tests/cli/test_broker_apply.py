@@ -1,4 +1,4 @@
-"""What `roleml broker provision` changes at a broker, and what it refuses, with a stand-in for the broker."""
+"""The changes and refusals of `roleml broker provision`, with a stand-in for the broker."""
 
 from __future__ import annotations
 

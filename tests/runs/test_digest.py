@@ -1,4 +1,4 @@
-"""What a report keeps of a record: curves of a limited size, and the work of each participant."""
+"""A report's digest of a record: curves of a limited size, and the work of each participant."""
 
 from __future__ import annotations
 

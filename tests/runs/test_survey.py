@@ -1,4 +1,4 @@
-"""What a survey concludes from the queues of a broker and the answers of actors."""
+"""The conclusions of a survey from the queues of a broker and the answers of actors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a command line does after a failure, and when it is stopped during a command."""
+"""A command line after a failure, and one that is stopped during a command."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where modules lie, and what they import."""
+"""The files of modules, and their imports."""
 
 from __future__ import annotations
 

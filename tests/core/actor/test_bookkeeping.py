@@ -1,4 +1,4 @@
-"""What an actor remembers: promises, deployed relationships, and changes that no checkpoint holds."""
+"""The records of an actor: promises, deployed relationships, and changes that no checkpoint holds."""
 
 from __future__ import annotations
 

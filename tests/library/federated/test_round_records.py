@@ -1,4 +1,4 @@
-"""What a round records about each answer, and what it logs. The answers are handed over one by one."""
+"""The records and the log of a round for each answer. The answers are handed over one by one."""
 
 from __future__ import annotations
 

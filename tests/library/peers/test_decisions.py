@@ -1,4 +1,4 @@
-"""What a peer knows about the others, and the decisions of meetings at their limits."""
+"""A peer's knowledge of the others, and the decisions of meetings at their limits."""
 
 from __future__ import annotations
 

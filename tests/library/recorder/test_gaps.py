@@ -1,4 +1,4 @@
-"""What a record does when something cannot be written or does not arrive, and how often it asks."""
+"""A record with entries that cannot be written or do not arrive, and the number of its requests."""
 
 from __future__ import annotations
 

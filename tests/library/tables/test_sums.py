@@ -99,7 +99,7 @@ def test_a_server_needs_a_number_or_a_share_of_its_clients(right: Any, wrong: An
 
 
 class Counting(rml.Role):
-    """A client that answers with its value, after some answers that are no rows."""
+    """A client that answers with its value, after some answers that are not rows."""
 
     def __init__(self, value: int, failures: int) -> None:
         super().__init__()

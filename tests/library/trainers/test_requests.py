@@ -1,4 +1,4 @@
-"""What trainers answer to unusual requests, and what they keep for a checkpoint."""
+"""The answers of trainers to unusual requests, and their state for a checkpoint."""
 
 from __future__ import annotations
 

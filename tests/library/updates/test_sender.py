@@ -1,4 +1,4 @@
-"""What a sender keeps between requests, and how a merger passes updates on."""
+"""The state of a sender between requests, and the updates that a merger passes on."""
 
 from __future__ import annotations
 
