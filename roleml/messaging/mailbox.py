@@ -34,7 +34,7 @@ from roleml.messaging.stats import MessageStats
 from roleml.messaging.tracing import Tracing
 from roleml.messaging.transport import Absence, Presence, Transport
 from roleml.shared.clock import shared_clock
-from roleml.shared.executors import ElasticPool, Job, OrderedExecutor, Started
+from roleml.shared.executors import ElasticPool, Instant, Job, OrderedExecutor, Started
 
 __all__ = ["EXPLAIN", "IN_SERVICE", "Mailbox"]
 
@@ -212,7 +212,10 @@ class Mailbox:
         self.transport.publish(envelope, body, stamps)
 
     def when_done(self, pending: Pending, callback: Callable[[], Any]) -> None:
-        """Run ``callback`` in the pool once ``pending`` is done; in this thread if it already is."""
+        """Run ``callback`` in the pool once ``pending`` is done; in this thread if it already is.
+
+        An `Instant` runs in the thread that completes the request.
+        """
         if not pending.add_done_callback(callback):
             callback()
 
@@ -473,7 +476,10 @@ class Mailbox:
 
     def _run_later(self, callbacks: list[Callable[[], Any]]) -> None:
         for callback in callbacks:
-            self._pool.submit(callback)
+            if isinstance(callback, Instant):
+                callback()
+            else:
+                self._pool.submit(callback)
 
 
 _NO_TRACE = contextlib.nullcontext("")

@@ -21,7 +21,16 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from typing import Any
 
-__all__ = ["OVERLAP_AFTER_S", "ElasticPool", "Job", "OrderedExecutor", "Started", "shared_pool", "waiting"]
+__all__ = [
+    "OVERLAP_AFTER_S",
+    "ElasticPool",
+    "Instant",
+    "Job",
+    "OrderedExecutor",
+    "Started",
+    "shared_pool",
+    "waiting",
+]
 
 logger = logging.getLogger("roleml.threads")
 
@@ -85,6 +94,13 @@ class waiting:  # noqa: N801  # used like a function, and quicker than one
             self._worker.pool.resume(self._worker)
 
 
+class Instant(partial[Any]):
+    """A function that needs no thread of its own: it never waits, raises, or runs code of users.
+
+    Whoever has the news calls it. Another thread would compete with that one for Python's lock.
+    """
+
+
 class ElasticPool:
     """A thread pool that runs each job in its own thread, and reuses idle threads.
 
@@ -130,6 +146,11 @@ class ElasticPool:
     def limit(self, limit: int | None) -> None:
         self._limit = limit
         self._begin_queued()
+
+    @property
+    def takes_turns(self) -> bool:
+        """True while jobs are queued that will compute one after the other."""
+        return self._limit == 1 and bool(self._queued)
 
     def submit(self, job: Work) -> None:
         """Run a job at once."""

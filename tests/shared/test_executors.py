@@ -33,6 +33,19 @@ def threads_of(tested: ElasticPool) -> list[threading.Thread]:
 # the thread pool
 
 
+@pytest.mark.parametrize(("limit", "jobs", "expected"), [(1, 2, True), (1, 1, False), (2, 3, False)])
+def test_jobs_take_turns_only_while_one_is_queued_behind_a_single_other(
+    limit: int, jobs: int, expected: bool
+) -> None:
+    tested, ended = pool(idle_s=0.01, limit=limit), threading.Event()
+    for _ in range(jobs):
+        tested.compute(lambda: ended.wait(DEADLINE_S))
+    takes_turns = tested.takes_turns
+    ended.set()
+    assert takes_turns is expected
+    wait_until(lambda: not tested.takes_turns)
+
+
 def test_jobs_run_at_once_even_if_many_are_blocked() -> None:
     tested, together = pool(idle_s=0.01), threading.Barrier(51)
     for _ in range(50):

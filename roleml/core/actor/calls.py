@@ -33,7 +33,7 @@ from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.observers import owner_of
 from roleml.messaging.requests import Pending
 from roleml.messaging.server import Job, NotTakenError, Request
-from roleml.shared.executors import Started
+from roleml.shared.executors import Instant, Started
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["PARAMETERS", "Calls", "Invocation"]
@@ -80,7 +80,8 @@ class Invocation(TaskInvocation):
         return None
 
     def add_done_callback(self, func: Callable[[TaskInvocation], Any]) -> None:
-        self._mailbox.when_done(self._pending, lambda: self._notify(func))
+        callback = Instant(func, self) if isinstance(func, Instant) else partial(self._notify, func)
+        self._mailbox.when_done(self._pending, callback)
 
     def cancel(self) -> bool:
         self._asked = True  # after cancelling, the outcome does not matter

@@ -18,7 +18,7 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Message, TaskInvocation
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.deadline import Deadline
-from roleml.shared.executors import shared_pool, waiting
+from roleml.shared.executors import Instant, shared_pool, waiting
 
 __all__ = ["Answer", "Answers", "messages_for"]
 
@@ -28,7 +28,7 @@ ASK_AGAIN_S = 1.0
 #: than the first time. A client that is lost so late in its task has the second time to return.
 MAYBE_BUSY_S, RETURN_S = 10.0, 60.0
 #: the longest time for which answers are gathered while the tasks of this process take turns
-GATHER_S = 0.05
+GATHER_S = 0.25
 
 
 def messages_for(
@@ -126,7 +126,7 @@ class Answers:
             [client for client in messages if client not in back],
             self._channel,
             message_map=messages,
-            on_result=self._put,
+            on_result=Instant(self._put),
             key=self._key,
             wait=False,
         )
@@ -153,7 +153,7 @@ class Answers:
         """
         spare = 0 if needed is None else max(0, len(self._calls) - needed)
         while self._calls:
-            if needed is not None and shared_pool().limit == 1 and self._arrived.empty():
+            if needed is not None and shared_pool().takes_turns and self._arrived.empty():
                 self._gather(len(self._calls) - spare, min(deadline.next_wait_s(), GATHER_S))
             wait_s = min(deadline.next_wait_s(), ASK_AGAIN_S if self._lost or self._return_by_s else math.inf)
             try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import queue
 import re
 import threading
+from functools import partial
 from typing import Any
 
 import pytest
@@ -20,6 +21,7 @@ from roleml.core.role.channels import Service, Task
 from roleml.core.role.exceptions import CallerError, ChannelNotFoundError, HandlerError
 from roleml.core.role.types import ErrorHandlingStrategy, Message, TaskInvocation
 from roleml.shared.collections.merger import CumulativeAddingValueMerger, DictKeyValueMerger
+from roleml.shared.executors import Instant
 from tests.actors import DEADLINE_S, Actors, Gate, Probe, at, in_thread
 
 IGNORE = ErrorHandlingStrategy.IGNORE
@@ -485,6 +487,18 @@ def test_on_result_also_gets_failed_tasks_and_may_raise(team: Team, caplog: pyte
     assert results[team.ids[1]].result(0) == 1
 
 
+@pytest.mark.parametrize("wrap", [Instant, partial])
+def test_only_an_instant_on_result_runs_in_the_thread_that_cancels(team: Team, wrap: Any) -> None:
+    done: queue.SimpleQueue[tuple[RoleInstanceID, TaskInvocation, bool]] = queue.SimpleQueue()
+    me = threading.get_ident()
+    on_result = wrap(lambda target, task: done.put((target, task, threading.get_ident() == me)))
+    tasks = team.probe.call_task_group(team.ids, "wait-later", on_result=on_result)
+    for member, (target, task) in zip(team.members, tasks.items(), strict=True):
+        task.cancel()
+        assert done.get(timeout=DEADLINE_S) == (target, task, wrap is Instant)
+        member.gate.open()
+
+
 def test_the_first_refusal_is_raised(team: Team) -> None:
     for target, error in (("X/member", HandlerError), ("A/nobody", CallerError)):
         with pytest.raises(error):
@@ -578,7 +592,8 @@ def test_a_handler_can_collect_results_even_from_its_own_role(actors: Actors) ->
 
 
 def test_parallel_group_calls_of_several_threads_are_separate(team: Team) -> None:
+    before = threading.active_count()  # earlier tests may have left idle threads
     calls = [in_thread(team.call, "plus", {"m": 100 * n}) for n in range(20)]
     for n, call in enumerate(calls):
         assert [value for _, value in call.result(DEADLINE_S)] == [100 * n, 100 * n + 1, 100 * n + 2]
-    assert threading.active_count() < 200
+    assert threading.active_count() < before + 200

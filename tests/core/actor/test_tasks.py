@@ -16,6 +16,7 @@ from roleml.core.role.channels import Service, Task
 from roleml.core.role.exceptions import CallerError, HandlerError, TaskResultTimeoutError
 from roleml.core.role.types import TaskInvocation
 from roleml.core.status import Status
+from roleml.shared.executors import Instant
 from tests.actors import DEADLINE_S, Actors, Gate, Probe, at, in_thread, wait_until
 
 
@@ -222,6 +223,15 @@ def test_a_callback_is_called_once_with_the_invocation(probe: Probe, worker: Wor
     task.add_done_callback(calls.put)
     assert calls.get_nowait().result(0) == 1
     assert calls.empty()
+
+
+def test_an_instant_callback_runs_in_the_thread_that_ends_the_task(probe: Probe, worker: Worker) -> None:
+    calls: queue.SimpleQueue[tuple[int, TaskInvocation]] = queue.SimpleQueue()
+    task = probe.call_task("worker", "wait")
+    task.add_done_callback(Instant(lambda done: calls.put((threading.get_ident(), done))))
+    handler = worker.gate.entered()
+    worker.gate.open()
+    assert calls.get(timeout=DEADLINE_S) == (handler, task)
 
 
 def test_a_callback_is_also_called_after_a_failure(probe: Probe) -> None:

@@ -12,6 +12,7 @@ import queue
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Literal
 
 from roleml.core.actor.calls import Calls
@@ -27,7 +28,7 @@ from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.requests import Pending
 from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import Deadline
-from roleml.shared.executors import waiting
+from roleml.shared.executors import Instant, waiting
 
 __all__ = ["GroupCalls", "GroupMode"]
 
@@ -300,4 +301,4 @@ def _outcome(pending: Pending) -> tuple[Any, Exception | None]:
 def _result_callback(
     on_result: Callable[[RoleInstanceID, TaskInvocation], Any], target: RoleInstanceID
 ) -> Callable[[TaskInvocation], Any]:
-    return lambda invocation: on_result(target, invocation)
+    return (Instant if isinstance(on_result, Instant) else partial)(on_result, target)
