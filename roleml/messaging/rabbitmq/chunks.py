@@ -9,7 +9,6 @@ from __future__ import annotations
 import mmap
 import threading
 import time
-import zlib
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -28,6 +27,11 @@ from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
 from roleml.messaging.rabbitmq.redeliveries import Recent
 from roleml.messaging.transport import Arriving
 from roleml.shared.deadline import StopDeadline
+
+try:
+    from zlib_ng.zlib_ng import crc32
+except ImportError:  # there is no wheel for this machine; the checksums are the same, and take longer
+    from zlib import crc32
 
 __all__ = [
     "CHUNK_BYTES",
@@ -59,7 +63,7 @@ def split(body: Body, transfer: str, *, kept: bool = False) -> Iterator[tuple[Ch
     parts = [memoryview(part) for part in body.parts()]
     total = sum(part.nbytes for part in parts)
     for number, content in enumerate(_pieces(parts)):
-        yield Chunk(transfer, number, zlib.crc32(content), kept, total), content
+        yield Chunk(transfer, number, crc32(content), kept, total), content
 
 
 def note_to(actor: str, sender: str, note: Note) -> Outgoing:
@@ -193,7 +197,7 @@ class Chunks:
         transfer.kept |= chunk.kept
         if index < transfer.next_index or (transfer.kept and index > transfer.next_index):
             return transfer
-        if index > transfer.next_index or chunk.crc != zlib.crc32(content):
+        if index > transfer.next_index or chunk.crc != crc32(content):
             what = (
                 "damaged" if index == transfer.next_index else f"out of order: expected {transfer.next_index}"
             )

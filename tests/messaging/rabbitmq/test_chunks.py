@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import random
+import runpy
+import sys
 import zlib
 from typing import Any
 
@@ -35,6 +38,18 @@ def test_the_chunks_in_order_are_the_frame() -> None:
     assert [headers.get("total") for headers, _ in found] == [len(body.to_frame())] + [None] * (
         len(found) - 1
     )
+
+
+@pytest.mark.parametrize("has_zlib_ng", [True, False])
+def test_the_checksums_are_those_of_zlib_on_all_machines(
+    has_zlib_ng: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if not has_zlib_ng:
+        monkeypatch.setitem(sys.modules, "zlib_ng.zlib_ng", None)
+    module = runpy.run_path(chunks.__file__)
+    found = list(module["split"](Codec().encode(random.Random(0).randbytes(CHUNK_BYTES + 77)), "t"))
+    assert [chunk.crc for chunk, _ in found] == [zlib.crc32(content) for _, content in found]
+    assert has_zlib_ng or module["crc32"] is zlib.crc32
 
 
 def test_a_chunk_is_a_copy() -> None:
