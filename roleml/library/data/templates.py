@@ -55,11 +55,20 @@ class XYDataset:
 
         Return None if `x` or `y` is not an array or tensor of numbers, or if a subclass changes the samples.
         """
-        own = type(self).__getitem__ is XYDataset.__getitem__
-        if not own or not all(isinstance(each, np.ndarray) or is_tensor(each) for each in (self.x, self.y)):
+        if type(self).__getitem__ is not XYDataset.__getitem__:
             return None
-        x, y = np.asarray(self.x), np.asarray(self.y)
-        return None if x.dtype.hasobject or y.dtype.hasobject else (x[indices], y[indices])
+        x, y = _numbers(self.x), _numbers(self.y)
+        if x is None or y is None:
+            return None
+        chosen = np.asarray(indices) if len(indices) else indices  # once for both; no indices would be floats
+        return x[chosen], y[chosen]
+
+
+def _numbers(values: Any) -> Array | None:
+    """Return an array or tensor of numbers as an array, without a copy. Return None for other values."""
+    if isinstance(values, np.ndarray):
+        return None if values.dtype.hasobject else np.asarray(values)
+    return np.asarray(values) if is_tensor(values) else None
 
 
 def _by_position(values: Any) -> Any:
