@@ -23,7 +23,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -303,7 +303,8 @@ def idle(bench: Bench) -> Iterator[Row]:
     in_time = start_s < limit_s
     yield Row(f"{name}: seconds to start", start_s, f"under {limit_s:g}", in_time, stopped, comparable=False)
     raw_s = figures["raw_s"]  # the target of 5 s is a third of it
-    yield _at_most(f"{name}: start / plain pika", [(raw_s, start_s)], 0.33, 1, "s")
+    row = _at_most(f"{name}: start / plain pika", [(raw_s, start_s)], 0.33, 1, "s")
+    yield replace(row, absolute=f"{row.absolute}; with one queue each, raw {figures['inbox_s']:.1f} s")
 
 
 def measure_idle(url: str, number: str) -> None:
@@ -322,6 +323,8 @@ def measure_idle(url: str, number: str) -> None:
         each.stop()
     figures["stop_s"] = time.perf_counter() - start
     figures["raw_s"] = declare_s(url, [f"{prefix}-raw-{index}" for index in range(count)])
+    least = [f"{prefix}-least-{index}" for index in range(count)]
+    figures["inbox_s"] = declare_s(url, least, only_inbox=True)
     print(json.dumps(figures))
 
 

@@ -52,6 +52,7 @@ WORKERS = Program("RoleML with two workers", "roleml", workers=2)
 PFL = Program("pfl-research", "pfl", "pfl")
 PFL_TWO = Program("pfl-research with two threads", "pfl", "pfl", threads=2)
 LOOP = Program("plain loop", "loop")
+BARE = Program("loop with own models, checks and exact sums", "bare")
 FLOWER = Program("Flower without Ray", "flower", "flwr")
 
 
@@ -66,6 +67,7 @@ LOGISTIC = (
     Comparison(ROLEML, PFL, "seconds", 0.9),
     Comparison(ROLEML, LOOP, "seconds", 1.5),
     Comparison(ROLEML, FLOWER, "seconds"),
+    Comparison(BARE, PFL, "seconds"),
     Comparison(ROLEML, PFL, "cpu_s", 1.0),
     Comparison(ROLEML, PFL, "peak_mb", 1.0),
 )

@@ -1,0 +1,38 @@
+"""The plain loop with three properties of RoleML's clients and server, and without its runtime.
+
+Each client has its own model, each update is checked, and the sum does not depend on the order of the
+clients. There are no roles, messages, copies, threads, seeds or metrics. So this is a lower bound of the time
+of RoleML, as long as it has these properties.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from functools import partial
+
+import torch
+from federated import TESTED, Task, new_module, samples_of, selected
+from federated_loop import loss_of, train
+from torch import nn
+
+from roleml.library.mergers.numpy import ArrayDictAverager
+from roleml.library.models.parameters import fitted
+
+
+def simulate(task: Task) -> tuple[float, float]:
+    """Return the seconds of the rounds, and the loss of the final model."""
+    torch.manual_seed(0)
+    module, clients, loss = new_module(task.model), selected(task), 0.0
+    modules: dict[int, nn.Module] = defaultdict(partial(new_module, task.model))
+    begin_s = time.perf_counter()
+    for _ in range(task.rounds):
+        model, mean = module.state_dict(), ArrayDictAverager()
+        for _ in range(task.per_round):
+            own = modules[client := next(clients)]
+            own.load_state_dict(model)
+            train(own, *samples_of(client, task.samples))
+            mean.push(fitted(own.state_dict(), model))
+        module.load_state_dict(mean.merge())
+        loss = loss_of(module, *samples_of(0, TESTED))
+    return time.perf_counter() - begin_s, loss
