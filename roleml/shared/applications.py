@@ -11,7 +11,7 @@ import logging
 import os
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from importlib.machinery import ModuleSpec, PathFinder
@@ -149,7 +149,8 @@ class _Application:
         self._users += 1
         if self._users > 1:
             return
-        self._modules |= _modules(self._owns)
+        folders = _folders()
+        self._modules |= _modules_in(self.homes, folders)
         if changed := self._changed_files():
             for file in changed:  # Python compares only its size and second, and might use the old code again
                 with suppress(OSError):
@@ -158,7 +159,7 @@ class _Application:
             self._modules = {}
         elsewhere = {home for each in _known.values() if each not in _in_use for home in each.homes}
         elsewhere -= {*self.homes, *map(os.path.realpath, sys.path)}
-        foreign = _modules(lambda module: folder_of(module) in elsewhere)
+        foreign = _modules_in(elsewhere, folders)
         same_names = (top for top in self._specs if top in sys.modules and not self._owns(sys.modules[top]))
         self._left, self._set_aside = _take(foreign), _take(same_names)
         _put(self._modules)
@@ -176,7 +177,7 @@ class _Application:
         sys.meta_path.remove(self)
         for folder in set(self._added).difference(*(other.folders for other in _in_use)):
             sys.path.remove(folder)
-        self._modules = _modules(self._owns)
+        self._modules = _modules_in(self.homes, _folders())
         _take(name for name, it in self._modules.items() if name in self._set_aside or is_hidden(name, it))
         _put(self._set_aside)
         _put(self._left)
@@ -237,20 +238,33 @@ def _top(name: str) -> str:
     return name.partition(".")[0]
 
 
-def _modules(wanted: Callable[[ModuleType], bool]) -> dict[str, ModuleType]:
-    """Return the imported modules and packages that are wanted, with all modules in these packages."""
-    table = dict(sys.modules)
-    tops = {name for name, module in table.items() if "." not in name and wanted(module)} - _ALWAYS
-    return {name: module for name, module in table.items() if _top(name) in tops}
+def _folders() -> dict[str, str | None]:
+    """Return the folder of each imported module that is not in a package."""
+    tops = [name for name in list(sys.modules) if "." not in name and name not in _ALWAYS]
+    return {top: folder_of(sys.modules.get(top)) for top in tops}
+
+
+def _modules_in(homes: Container[str | None], folders: Mapping[str, str | None]) -> dict[str, ModuleType]:
+    """Return the imported modules and packages that lie in `homes`, with all modules in these packages."""
+    return _imported(top for top, folder in folders.items() if folder in homes)
+
+
+def _imported(names: Iterable[str]) -> dict[str, ModuleType]:
+    """Return the imported modules with the same top-level names as these.
+
+    With torch, Python's table has thousands of entries. So it is not read unless there is a name.
+    """
+    tops = set(map(_top, names))
+    table = sys.modules.copy() if tops else {}
+    return {name: table[name] for name in table if name.partition(".")[0] in tops}
 
 
 def _take(names: Iterable[str]) -> dict[str, ModuleType]:
     """Remove modules with these names, and all modules in them, from Python's table, and return them."""
-    tops = set(map(_top, names))
-    return {name: sys.modules.pop(name) for name in list(sys.modules) if _top(name) in tops}
+    return {name: sys.modules.pop(name) for name in _imported(names)}
 
 
 def _put(modules: dict[str, ModuleType]) -> None:
     """Add modules to Python's table, except those with names that it has already."""
-    present = set(map(_top, list(sys.modules)))
+    present = set(map(_top, _imported(modules)))
     sys.modules.update({name: module for name, module in modules.items() if _top(name) not in present})

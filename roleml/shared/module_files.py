@@ -26,7 +26,6 @@ __all__ = [
 
 #: the folder of Python's own modules
 _PYTHON = os.path.dirname(os.__file__) + os.sep
-_real_path = cache(os.path.realpath)
 
 
 def folder_of(module: object) -> str | None:
@@ -35,7 +34,12 @@ def folder_of(module: object) -> str | None:
         return None
     content = ModuleType.__getattribute__(module, "__dict__")  # a lazy module would import itself on getattr
     place = next(iter(content.get("__path__") or ()), None) or content.get("__file__")
-    return _real_path(os.path.dirname(place)) if isinstance(place, str) else None
+    return _real_folder(place) if isinstance(place, str) else None
+
+
+@cache
+def _real_folder(place: str) -> str:
+    return os.path.realpath(os.path.dirname(place))
 
 
 def place_of(spec: ModuleSpec) -> object:
