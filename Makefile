@@ -40,7 +40,7 @@ demo: $(VENV)/.demo ## train on real digits: five clients and a server in this p
 
 # Tests that need more than the extra `unit` installs have the mark `extra`: see tests/conftest.py.
 unit: $(VENV)/.unit ## the quick tests, while you write: no broker, browser or torch (a minute)
-	@$(BIN)/python -m pytest --numprocesses 2 --hypothesis-profile quick -m "not broker and not slow and not extra" \
+	@$(BIN)/python -m pytest --numprocesses 3 --hypothesis-profile quick -m "not broker and not slow and not extra" \
 	  $(TESTS) $(ARGS)
 
 # Lint runs in parallel, and is reported after the tests. If one of them fails, the other still runs.
