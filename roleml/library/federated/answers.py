@@ -16,6 +16,7 @@ from roleml.core.role.channels import MemberChange
 from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Message, TaskInvocation
+from roleml.library.models.parameters import size_of
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import Instant, shared_pool, waiting
@@ -29,6 +30,8 @@ ASK_AGAIN_S = 1.0
 MAYBE_BUSY_S, RETURN_S = 10.0, 60.0
 #: the longest time for which answers are gathered while the tasks of this process take turns
 GATHER_S = 0.25
+#: the memory for gathered answers, each of which is about as large as the payloads of its call
+GATHER_BYTES = 8_000_000
 
 
 def messages_for(
@@ -179,6 +182,8 @@ class Answers:
 
     def _gather(self, number: int, timeout_s: float) -> None:
         """Wait for several answers. Merging one would compete with the next client for Python's lock."""
+        nbytes = size_of(next(iter(self._calls.values())).message.payloads)
+        number = min(number, GATHER_BYTES // max(nbytes, 1))
         self._gathering = number, (gathered := threading.Event())
         if self._arrived.qsize() < number:
             with waiting():

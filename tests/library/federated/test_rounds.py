@@ -16,6 +16,7 @@ from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCo
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.federated.deadline import RoundDeadline
+from roleml.library.federated.merging import Merging
 from roleml.library.federated.selector import ClientSelector
 from roleml.library.mergers.numpy import (
     ArrayDictAverager,
@@ -268,6 +269,27 @@ def test_answers_are_gathered_only_until_there_are_enough(
     app.run()
     ended.set()
     assert app.next_round()["late"] == [client(0)]
+
+
+def test_large_answers_are_merged_before_all_have_arrived(
+    federation: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def after_the_first(*_: Any, **__: Any) -> None:
+        with waiting():
+            in_time.append(merged.wait(DEADLINE_S))
+
+    def take(*arguments: Any, **options: Any) -> bool:
+        merged.set()
+        return usual(*arguments, **options)
+
+    merged, in_time, usual = threading.Event(), list[bool](), Merging.take
+    monkeypatch.setattr(Merging, "take", take)
+    monkeypatch.setattr("roleml.library.federated.answers.GATHER_S", 3600)
+    monkeypatch.setattr("roleml.library.federated.answers.GATHER_BYTES", 1000)
+    monkeypatch.setattr("roleml.library.federated.answers.size_of", lambda _: 600)
+    monkeypatch.setattr(shared_pool(), "limit", 1)
+    federation(Client(after_the_first), Client()).run()
+    assert in_time == [True]
 
 
 def test_enough_answers_end_a_round_and_cancel_the_other_clients(federation: Start) -> None:
