@@ -55,20 +55,16 @@ class XYDataset:
 
         Return None if `x` or `y` is not an array or tensor of numbers, or if a subclass changes the samples.
         """
-        if type(self).__getitem__ is not XYDataset.__getitem__:
+        own = type(self).__getitem__ is XYDataset.__getitem__
+        if not (own and _is_array(self.x) and _is_array(self.y)):
             return None
-        x, y = _numbers(self.x), _numbers(self.y)
-        if x is None or y is None:
-            return None
+        x, y = np.asarray(self.x), np.asarray(self.y)
         chosen = np.asarray(indices) if len(indices) else indices  # once for both; no indices would be floats
-        return x[chosen], y[chosen]
+        return None if x.dtype.hasobject or y.dtype.hasobject else (x[chosen], y[chosen])
 
 
-def _numbers(values: Any) -> Array | None:
-    """Return an array or tensor of numbers as an array, without a copy. Return None for other values."""
-    if isinstance(values, np.ndarray):
-        return None if values.dtype.hasobject else np.asarray(values)
-    return np.asarray(values) if is_tensor(values) else None
+def _is_array(values: Any) -> bool:
+    return isinstance(values, np.ndarray) or is_tensor(values)
 
 
 def _by_position(values: Any) -> Any:
