@@ -30,7 +30,7 @@ from roleml.shared.deadline import StopDeadline
 
 try:
     from zlib_ng.zlib_ng import crc32
-except ImportError:  # there is no wheel for this machine; the checksums are the same, and take longer
+except ImportError:  # not every machine has it; the checksums are the same, and take longer
     from zlib import crc32
 
 __all__ = [
