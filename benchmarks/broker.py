@@ -304,7 +304,7 @@ def idle(bench: Bench) -> Iterator[Row]:
     yield Row(f"{name}: seconds to start", start_s, f"under {limit_s:g}", in_time, stopped, comparable=False)
     raw_s = figures["raw_s"]  # the target of 5 s is a third of it
     row = _at_most(f"{name}: start / plain pika", [(raw_s, start_s)], 0.33, 1, "s")
-    yield replace(row, absolute=f"{row.absolute}; with one queue each, raw {figures['inbox_s']:.1f} s")
+    yield replace(row, absolute=f"{row.absolute}; raw with one queue, {figures['inbox_ms']:.1f} ms each")
 
 
 def measure_idle(url: str, number: str) -> None:
@@ -323,8 +323,8 @@ def measure_idle(url: str, number: str) -> None:
         each.stop()
     figures["stop_s"] = time.perf_counter() - start
     figures["raw_s"] = declare_s(url, [f"{prefix}-raw-{index}" for index in range(count)])
-    least = [f"{prefix}-least-{index}" for index in range(count)]
-    figures["inbox_s"] = declare_s(url, least, only_inbox=True)
+    least = [f"{prefix}-least-{index}" for index in range(count // 5)]
+    figures["inbox_ms"] = 1000 * declare_s(url, least, only_inbox=True) / len(least)
     print(json.dumps(figures))
 
 

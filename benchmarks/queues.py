@@ -17,7 +17,7 @@ __all__ = ["declare_s"]
 def declare_s(url: str, actors: Sequence[str], *, only_inbox: bool = False) -> float:
     """Declare all objects of these actors one by one. Return the seconds. Delete the queues afterwards.
 
-    With ``only_inbox``, an actor has the least that keeps its messages: a durable queue with one binding.
+    With ``only_inbox``, an actor has only its channel, and one durable queue with a binding and a consumer.
     """
     declare = _declare_inbox if only_inbox else _declare
     connection = SyncConnection(pika.URLParameters(url))

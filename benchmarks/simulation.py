@@ -98,9 +98,10 @@ def compare(task: Mapping[str, Any], comparisons: tuple[Comparison, ...], turns:
     for name in sorted({each.theirs.name for each in comparisons if each not in possible}):
         print(f"{name} is not installed, so there is no comparison with it")
     runs: dict[Program, list[Measured]] = {program: [] for each in possible for program in each[:2]}
-    for _ in range(turns):
+    for turn in range(turns):
         for program, own in runs.items():
-            own.append(measure(program, task))
+            if not turn or program is not FLOWER:  # it has no target, and `make bench` has ten minutes
+                own.append(measure(program, task))
     losses = [run["loss"] for own in runs.values() for run in own]
     if losses and max(losses) - min(losses) > TOLERANCE[task["model"]] * max(losses):
         name = f"{task['model']}: largest / smallest final loss; the programs did not do the same work"
