@@ -276,7 +276,7 @@ def test_large_answers_are_merged_before_all_have_arrived(
 ) -> None:
     def after_the_first(*_: Any, **__: Any) -> None:
         with waiting():
-            in_time.append(merged.wait(DEADLINE_S))
+            in_time.append(merged.wait(20))  # gathering ends by itself after 30 s, for a report
 
     def take(*arguments: Any, **options: Any) -> bool:
         merged.set()
