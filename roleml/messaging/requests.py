@@ -203,7 +203,7 @@ class Requests:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._life, self._numbers = "", itertools.count(1)  # ids consist of both
+        self._life, self._numbers = uuid.uuid4().hex, itertools.count(1)  # ids consist of both
         self._pending: dict[str, Pending] = {}
         self._released: set[str] = set()
         #: by source and target: the last task that the broker keeps, and that the target has not taken
@@ -216,7 +216,6 @@ class Requests:
 
     def new(self, kind: Kind, source: Address, target: Address, channel: str, key: str = "") -> Pending:
         """Create a request with a new id. `add` puts it into the table."""
-        self._life = self._life or uuid.uuid4().hex  # not earlier: most simulated clients send no requests
         return Pending(f"{self._life}-{next(self._numbers)}", kind, source, target, channel, key)
 
     def add(self, pendings: Sequence[Pending]) -> None:

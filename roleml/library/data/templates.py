@@ -56,15 +56,10 @@ class XYDataset:
         Return None if `x` or `y` is not an array or tensor of numbers, or if a subclass changes the samples.
         """
         own = type(self).__getitem__ is XYDataset.__getitem__
-        if not (own and _is_array(self.x) and _is_array(self.y)):
+        if not own or not all(isinstance(each, np.ndarray) or is_tensor(each) for each in (self.x, self.y)):
             return None
         x, y = np.asarray(self.x), np.asarray(self.y)
-        chosen = np.asarray(indices) if len(indices) else indices  # once for both; no indices would be floats
-        return None if x.dtype.hasobject or y.dtype.hasobject else (x[chosen], y[chosen])
-
-
-def _is_array(values: Any) -> bool:
-    return isinstance(values, np.ndarray) or is_tensor(values)
+        return None if x.dtype.hasobject or y.dtype.hasobject else (x[indices], y[indices])
 
 
 def _by_position(values: Any) -> Any:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from typing import Any
 
-import numpy as np
 import torch
 from torch import nn
 from torch.optim import Optimizer
@@ -51,7 +50,7 @@ def as_batch(
     Raises:
         ValueError: the loss needs classes, and a label is not a whole number.
     """
-    x, y = _as_tensor(x), _as_tensor(y)
+    x, y = torch.as_tensor(x), torch.as_tensor(y)
     if torch.float64 in (x.dtype, y.dtype):
         own = next((each.dtype for each in module.parameters() if each.is_floating_point()), torch.float32)
         x, y = (each.to(own) if each.dtype == torch.float64 else each for each in (x, y))
@@ -68,10 +67,6 @@ def as_batch(
     if computes_ahead(device) and not (x.is_pinned() or y.is_pinned()):
         return x.to(device, non_blocking=True), y.to(device, non_blocking=True)
     return x.to(device), y.to(device)
-
-
-def _as_tensor(values: Any) -> torch.Tensor:
-    return torch.from_numpy(values) if type(values) is np.ndarray else torch.as_tensor(values)  # it is slower
 
 
 def computes_ahead(device: torch.device | str) -> bool:
