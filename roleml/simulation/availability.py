@@ -8,7 +8,7 @@ import random
 import threading
 from collections.abc import Sequence
 
-__all__ = ["ALWAYS", "Availability", "Intervals", "OnOff"]
+__all__ = ["ALWAYS", "ONLINE_ALWAYS", "Availability", "Intervals", "OnOff"]
 
 
 class Availability:
@@ -37,6 +37,8 @@ class Availability:
 
 
 ALWAYS = Availability()
+#: a released name of `ALWAYS`
+ONLINE_ALWAYS = ALWAYS
 
 
 class Intervals(Availability):

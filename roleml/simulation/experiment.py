@@ -32,6 +32,7 @@ from roleml.simulation.configs import CONDUCTOR, MANAGER, DeployedConfigs
 from roleml.simulation.devices import check_devices
 from roleml.simulation.keys import (
     DEFAULT_CONDUCTOR,
+    SECTION,
     ExperimentOptions,
     check_list,
     check_section,
@@ -42,7 +43,7 @@ from roleml.simulation.keys import (
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import Marks
 
-__all__ = ["CONDUCTOR", "Experiment"]
+__all__ = ["CONDUCTOR", "SECTION", "Experiment"]
 
 logger = logging.getLogger("roleml.simulation")
 

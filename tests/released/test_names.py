@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import inspect
+import itertools
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import Mock
@@ -18,23 +19,45 @@ from tests.actors import Actors
 NAMES = Path(__file__).parent / "names"
 
 
-def missing(line: str) -> str | None:
+def missing(line: str, *, in_order: bool) -> str | None:
     """Return what is missing of a name and its arguments, or None."""
     where, *arguments = line.split()
     module, _, path = where.partition(":")
     try:
-        found = importlib.import_module(module)
+        owner, found = None, importlib.import_module(module)
         for part in path.split("."):
-            found = getattr(found, part)
+            owner, found = found, getattr(found, part)
     except (ImportError, AttributeError) as error:
         return f"{where}: {error}"
     if not arguments or not callable(found):
         return None
-    parameters = inspect.signature(found).parameters
-    if any(each.kind is each.VAR_KEYWORD for each in parameters.values()):
+    parameters = list(inspect.signature(found).parameters.values())
+    if inspect.isclass(owner) and inspect.isfunction(found):
+        del parameters[: not isinstance(inspect.getattr_static(owner, found.__name__, None), staticmethod)]
+    text = broken_calls(arguments, parameters, in_order=in_order)
+    return text and f"{where}: {text}"
+
+
+def broken_calls(arguments: list[str], parameters: list[inspect.Parameter], *, in_order: bool) -> str | None:
+    """Return why a call with the released arguments no longer fits the parameters, or None."""
+    kinds, names = {each.kind for each in parameters}, [each.name for each in parameters]
+    gone = [name for name in arguments if name not in ("*", "_", *names)]
+    if gone and inspect.Parameter.VAR_KEYWORD not in kinds:
+        return f"no argument {', '.join(gone)}"
+    if not in_order:
         return None
-    gone = [name for name in arguments if name not in parameters]
-    return f"{where}: no argument {', '.join(gone)}" if gone else None
+    before = list(itertools.takewhile("*".__ne__, arguments))
+    now = [each.name for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD]
+    moved = any(old not in ("_", new) for old, new in zip(before, now, strict=False))
+    if moved or (len(now) < len(before) and inspect.Parameter.VAR_POSITIONAL not in kinds):
+        return f"the positional arguments were {before}, and are {now}; add new ones at the end"
+    needed = [
+        each.name
+        for each in parameters[len(before) :]
+        if each.default is each.empty and each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)
+    ]
+    new = [name for name in needed if name not in arguments]
+    return f"the new argument {', '.join(new)} needs a default" if new else None
 
 
 @pytest.fixture
@@ -44,10 +67,28 @@ def actors() -> Iterator[Actors]:
     made.stop()
 
 
-@pytest.mark.parametrize("version", ["33384f8", "f6580d3"])
+@pytest.mark.parametrize("version", ["33384f8", "f6580d3", "5c1518a"])
 def test_the_names_of_released_versions_exist(version: str) -> None:
+    """The first two releases disagree about some positions, so the order is that of the third."""
     lines = (NAMES / f"{version}.txt").read_text().splitlines()
-    assert [text for line in lines if (text := missing(line))] == []
+    assert [text for line in lines if (text := missing(line, in_order=version == "5c1518a"))] == []
+
+
+@pytest.mark.parametrize(
+    ("function", "breaks"),
+    [
+        (lambda a, b, new=1, *, c: None, False),
+        (lambda a, b, c, *, new=1: None, False),
+        (lambda a, new=1, b=2, *, c: None, True),
+        (lambda b, a, *, c: None, True),
+        (lambda a, *, b, c: None, True),
+        (lambda a, b, new, *, c: None, True),
+        (lambda a, b: None, True),
+    ],
+)
+def test_a_new_parameter_must_come_last_and_have_a_default(function, breaks) -> None:
+    parameters = list(inspect.signature(function).parameters.values())
+    assert bool(broken_calls(["a", "b", "*", "c"], parameters, in_order=True)) == breaks
 
 
 def test_the_arguments_of_an_actor_have_their_old_names_too(actors: Actors) -> None:
