@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import math
 import os
-from pathlib import Path
+import re
+from pathlib import Path, PurePosixPath
+from typing import NamedTuple
 
 from roleml.core.builders.errors import ConfigError, Problem
 
@@ -13,21 +15,69 @@ __all__ = ["PLENTY_BYTES", "available_bytes", "own_bytes", "refuse_workers"]
 #: More than a worker needs for its imports. With less memory for each, one is measured first.
 PLENTY_BYTES = 1 << 30
 
-_GROUP = Path("/sys/fs/cgroup")  # of a container
+_GROUP = Path("/sys/fs/cgroup")  # the root of the control groups, or the group of a container
+
+
+class _Controller(NamedTuple):
+    """The memory controller of one version of control groups."""
+
+    #: its name in /proc/self/cgroup, and its folder
+    name: str
+    limit_file: str
+    usage_file: str
+    #: the rows of `memory.stat` with the cache of files, which the kernel frees on demand
+    cache_rows: tuple[str, str]
+
+
+_CONTROLLERS = (
+    _Controller("", "memory.max", "memory.current", ("active_file", "inactive_file")),
+    _Controller(
+        "memory",
+        "memory.limit_in_bytes",
+        "memory.usage_in_bytes",
+        ("total_active_file", "total_inactive_file"),
+    ),
+)
 
 
 def available_bytes() -> float:
-    """Return the free memory of this machine or container."""
-    try:
-        lines = Path("/proc/meminfo").read_text().splitlines()
-    except OSError:
+    """Return the memory that this process can get, within the limits of its machine, container or job."""
+    free = _table(Path("/proc/meminfo")).get("MemAvailable", math.inf) * 1024
+    return min([free, *(_room(folder, each) for each in _CONTROLLERS for folder in _groups(each))])
+
+
+def _groups(controller: _Controller) -> set[Path]:
+    """Return the folders of this process's group and of those around it. A container sees only the root."""
+    root = _GROUP / controller.name
+    folders = {root}
+    for line in _text(Path("/proc/self/cgroup")).splitlines():
+        _, names, path = line.split(":", 2)
+        if controller.name in names.split(","):
+            own = PurePosixPath(path.lstrip("/"))
+            folders.update(root / each for each in (own, *own.parents))
+    return folders
+
+
+def _room(folder: Path, controller: _Controller) -> float:
+    """Return the rest of a group's limit, or infinity if it has none."""
+    limit, usage = (_text(folder / name).strip() for name in (controller.limit_file, controller.usage_file))
+    if not (limit.isdecimal() and usage.isdecimal()):
         return math.inf
-    table = {name: int(value.split()[0]) * 1024 for name, _, value in (line.partition(":") for line in lines)}
+    rows = _table(folder / "memory.stat")
+    used = int(usage) - sum(rows.get(name, 0) for name in controller.cache_rows)
+    return max(0, int(limit) - max(0, used))
+
+
+def _table(file: Path) -> dict[str, int]:
+    return {name: int(value) for name, value in re.findall(r"^(\w+):? +(\d+)", _text(file), re.MULTILINE)}
+
+
+def _text(file: Path) -> str:
+    """Return the text of a file of the kernel, or '' if this system does not have it."""
     try:
-        limit, used = ((_GROUP / name).read_text().strip() for name in ("memory.max", "memory.current"))
+        return file.read_text()
     except OSError:
-        return table["MemAvailable"]
-    return table["MemAvailable"] if limit == "max" else min(table["MemAvailable"], int(limit) - int(used))
+        return ""
 
 
 def own_bytes() -> int:

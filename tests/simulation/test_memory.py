@@ -44,3 +44,36 @@ def test_the_running_worker_needs_no_further_memory(monkeypatch: pytest.MonkeyPa
     memory.refuse_workers(4, 200_000_000)
     with pytest.raises(ConfigError, match=r"5 workers: .* 200 MB, and 600 MB are free; use at most 4"):
         memory.refuse_workers(5, 200_000_000)
+
+
+def write(folder: Path, **files: object) -> None:
+    folder.mkdir(parents=True, exist_ok=True)
+    for name, text in files.items():
+        (folder / f"memory.{name}").write_text(f"{text}\n")
+
+
+def test_the_cache_of_files_is_free_but_shared_memory_is_not(files: Path) -> None:
+    stat = "anon 500\nfile 3400\nshmem 400\nactive_file 100\ninactive_file 2900"
+    write(files, max=4000, current=3900, stat=stat)
+    assert memory.available_bytes() == 4000 - 500 - 400
+
+
+def test_a_container_with_the_first_version_of_control_groups_has_its_limit(files: Path) -> None:
+    (files / "cgroup").write_text("5:cpu,cpuacct:/docker/a\n4:memory:/docker/a\n0::/\n")
+    stat = "inactive_file 1\ntotal_rss 500\ntotal_active_file 100\ntotal_inactive_file 3300"
+    write(files / "memory", limit_in_bytes=4000, usage_in_bytes=3900, stat=stat)
+    assert memory.available_bytes() == 3500
+
+
+def test_a_job_has_the_smallest_rest_of_the_groups_around_it(files: Path) -> None:
+    (files / "cgroup").write_text("0::/jobs/job7/step\n")
+    write(files / "jobs/job7/step", max="max", current=100)
+    write(files / "jobs/job7", max=1000, current=300)
+    write(files / "jobs/job8", max=10, current=10)
+    write(files / "jobs", max=9000, current=400)
+    assert memory.available_bytes() == 700
+
+
+def test_a_kernel_that_does_not_estimate_its_free_memory_sets_no_limit(files: Path) -> None:
+    (files / "meminfo").write_text("MemTotal:  9 kB\n")
+    assert memory.available_bytes() == math.inf
