@@ -30,9 +30,12 @@ def surveying(arguments: argparse.Namespace) -> Iterator[Surveyor]:
 
     Raises:
         CommandError: the broker or the configuration cannot be used.
+        MsgConnectionError: the broker or its management API cannot be reached.
         Interruption: a signal requested the end, or the terminal was closed.
     """
     from roleml.cli.observer import Observer, observer_name, observing, stop_signals
+    from roleml.messaging.exceptions import MsgConnectionError
+    from roleml.messaging.rabbitmq.admin.sync_connection import connect
 
     expected, name = expected_actors(arguments), arguments.name or observer_name()
     with stop_signals(), ExitStack() as stack:
@@ -48,7 +51,12 @@ def surveying(arguments: argparse.Namespace) -> Iterator[Surveyor]:
                 **observer().reports_of([each for each in actors if each not in unasked], timeout_s),
             }
 
-        yield surveyor_of(name, ask, arguments, expected)
+        try:
+            yield surveyor_of(name, ask, arguments, expected)
+        except MsgConnectionError:
+            # The errors of the management API blame its plugin or its password, also if no broker runs.
+            connect(_broker_of(name, arguments)[0], "status").close()
+            raise
 
 
 def surveyor_of(name: str, ask: Ask, arguments: argparse.Namespace, expected: Sequence[str]) -> Surveyor:

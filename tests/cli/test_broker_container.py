@@ -139,3 +139,15 @@ def test_a_cluster_and_an_engine_that_does_not_answer_are_refused(
     docker.failing = "info"
     assert docker("up", "--docker") == (2, "")
     assert "neither RabbitMQ nor Docker is available" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("has_crashed", [False, True])
+def test_the_volume_of_a_container_that_has_ended_is_deleted_with_its_password(
+    docker: Docker, has_crashed: bool
+) -> None:
+    docker("up", "--docker")
+    if has_crashed:
+        docker.is_up = False
+    else:
+        docker("down")
+    assert docker("down", "--delete") == (0, "rm volume" if has_crashed else "volume")

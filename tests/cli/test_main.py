@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import os
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -108,3 +109,16 @@ def test_a_command_ends_when_its_output_is_closed(arguments: list[str]) -> None:
 
 def test_without_arguments_the_commands_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
     assert "train a model on your data" in " ".join(asked_wrongly(capsys).split())
+
+
+@pytest.mark.parametrize("command", ["status", "top"])
+def test_a_broker_that_does_not_run_is_not_taken_for_one_without_management(
+    command: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        place = f"me:secret@127.0.0.1:{closed.getsockname()[1]}"
+        assert main([command, "--broker", f"amqp://{place}", "--management", f"http://{place}"]) == 3
+    error = capsys.readouterr().err
+    assert "check that the broker is running there" in error
+    assert "plugin" not in error

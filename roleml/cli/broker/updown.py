@@ -31,7 +31,7 @@ UP = f"""\
 Start a private RabbitMQ that only this machine can reach, and print its URL. It continues to run after this
 command. It uses an installed rabbitmq-server, under your user and separate from the system's service, or else
 a container of {IMAGE}. Data, log and password are in a folder that only you can read, and are used again at
-the next start. If the broker runs already, nothing changes."""
+the next start. If the broker runs already, nothing changes. If it has crashed, it starts again."""
 
 DOWN = """\
 Stop the RabbitMQ that `roleml broker up` has started. Its data is kept for the next start, unless you add
@@ -102,6 +102,14 @@ def up(arguments: argparse.Namespace) -> int:
     """Start the broker, unless it is running, and show its URL."""
     broker = PrivateBroker(folder_of(arguments))
     running = broker.running() or ContainerBroker(broker).running()
+    if silent := broker.silent_ports():
+        print(
+            f"roleml broker up: the broker in {broker.folder} runs, but no node answers at port "
+            f"{', '.join(map(str, silent))}. Stop it with 'roleml broker down{folder_option(arguments)}', "
+            "and start it again; its data is kept",
+            file=sys.stderr,
+        )
+        return 1
     if running is not None:
         show(arguments, running, "is running already")
         return 0
@@ -157,11 +165,9 @@ def down(arguments: argparse.Namespace) -> int:
     """Stop the broker. It is not an error if there is none."""
     broker = PrivateBroker(folder_of(arguments))
     container = ContainerBroker(broker)
-    in_container = container.running() is not None
     stopped = broker.stop() or container.stop()
     if arguments.delete:
-        if in_container:
-            container.delete()
+        container.delete()
         broker.delete()
     if arguments.json:
         print(json.dumps({"stopped": stopped, "folder": str(broker.folder), "deleted": arguments.delete}))

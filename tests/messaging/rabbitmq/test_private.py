@@ -171,3 +171,33 @@ def test_a_server_is_a_release_or_a_root_file_system(tmp_path: Path) -> None:
     )
     assert (system.origin, system.scratch, system.inside(root / "a")) == (str(root), root / "tmp", Path("/a"))
     assert system.command("x", "y") == ["chroot", str(root), f"/{DEBIAN}/x", "y"]
+
+
+@pytest.mark.parametrize("action", ["up", "down"])
+def test_the_port_mapper_of_a_crashed_broker_is_stopped_and_does_not_count_as_the_broker(
+    children: Mock, action: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert up() == 0
+    capsys.readouterr()
+    monkeypatch.setattr(module, "is_running", lambda pid, _: pid == 1)
+    assert (up() if action == "up" else main(["broker", "down", "--folder", "b"])) == 0
+    assert capsys.readouterr().out.startswith("RabbitMQ is up" if action == "up" else "no broker runs")
+    assert children.adopt.call_args.args[0] == 1
+    assert children.run.call_count == (4 if action == "up" else 2)
+
+
+def test_a_cluster_with_a_crashed_node_is_not_reported_as_running(
+    children: Mock, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert up("--nodes 3") == 0
+    monkeypatch.setattr(module, "speaks_amqp", lambda port: port != 7001)
+    assert up("--nodes 3") == 1
+    assert (
+        "no node answers at port 7001. Stop it with 'roleml broker down --folder b'"
+        in capsys.readouterr().err
+    )
+
+
+def test_an_empty_record_does_not_prevent_the_next_start(children: Mock) -> None:
+    touch(Path("b/broker.json"))
+    assert (up(), children.run.call_count) == (0, 2)

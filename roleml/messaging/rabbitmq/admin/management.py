@@ -150,7 +150,7 @@ class ManagementAPI:
         tls = " with TLS (management.ssl.* in rabbitmq.conf)" if str(self).startswith("https:") else ""
         raise MsgConnectionError(
             f"{'. '.join(errors)}; enable the plugin{tls}: rabbitmq-plugins enable rabbitmq_management, or "
-            "name its URL with --management"
+            "name its URL with --management. A broker of 'roleml broker up' needs --management at its start"
         )
 
     def _ask_node(

@@ -57,9 +57,9 @@ class Running:
 
     @staticmethod
     def read(file: Path) -> Running | None:
-        if not file.exists():
-            return None
-        return Running(**json.loads(file.read_text()))
+        """Return the record, or None if there is none. A crash of the machine can leave an empty file."""
+        text = file.read_text() if file.exists() else ""
+        return Running(**json.loads(text)) if text else None
 
     def write(self, file: Path) -> None:
         file.touch(0o600)  # the URL contains the password
@@ -82,11 +82,18 @@ class PrivateBroker:
         return self.folder / "broker.json"
 
     def running(self) -> Running | None:
-        """Return the running broker, or None. Pids that now belong to other programs are ignored."""
+        """Return the broker if a node of it runs. Its port mapper outlives a crash, and does not count."""
         running = Running.read(self.record)
-        if running is None or not any(is_running(pid, word) for word, pid in running.processes.items()):
-            return None
-        return running
+        nodes = [] if running is None else list(running.processes.items())[:-1]
+        return running if any(is_running(pid, word) for word, pid in nodes) else None
+
+    def silent_ports(self) -> list[int]:
+        """Return the ports of those nodes of a running broker that have ended, or that do not answer."""
+        from roleml.messaging.rabbitmq.url import BrokerURL  # imports pika
+
+        running = self.running()
+        hosts = () if running is None else BrokerURL.parse(running.url).hosts
+        return [port for _, port in hosts if not speaks_amqp(port)]
 
     def password(self) -> str:
         """Return the administrator's password, which is created on the first call."""
@@ -116,6 +123,8 @@ class PrivateBroker:
         Raises:
             BrokerNotUpError: a node ended, or took longer than two minutes. All nodes were stopped.
         """
+        if self.running() is None:
+            self.stop()  # the port mapper of a broker that has crashed
         password = self.password()
         nodes = self._nodes(server, ports, plugins, configuration, definitions)
         self.folder.chmod(0o700)
@@ -143,9 +152,9 @@ class PrivateBroker:
         return running
 
     def stop(self) -> bool:
-        """Stop the processes gracefully, and keep the data. Return whether any was running."""
-        running = self.running()
-        if running is None:
+        """Stop the processes gracefully, and keep the data. Return whether a node was running."""
+        running, was_running = Running.read(self.record), self.running() is not None
+        if running is None or not running.processes:
             return False
         *nodes, epmd = running.processes.items()
         children = Children()
@@ -154,7 +163,7 @@ class PrivateBroker:
                 children.adopt(pid, word)
             children.stop(STOP_TIMEOUT_S)
         self.record.unlink()
-        return True
+        return was_running
 
     def delete(self) -> None:
         """Remove the folder of a stopped broker. Other folders are not removed."""

@@ -31,6 +31,7 @@ class ContainerBroker:
     def __init__(self, broker: PrivateBroker) -> None:
         self._broker = broker
         self._name = broker.label
+        self._environment = broker.folder / "environment"
 
     @staticmethod
     def possible() -> bool:
@@ -58,7 +59,7 @@ class ContainerBroker:
         """
         password = self._broker.password()
         self._broker.folder.chmod(0o700)
-        environment = self._broker.folder / "environment"
+        environment = self._environment
         environment.touch(0o600)  # not on the command line, which other users can read
         environment.write_text(f"RABBITMQ_DEFAULT_USER={ADMIN}\nRABBITMQ_DEFAULT_PASS={password}\n")
         management = port + MANAGEMENT_OFFSET
@@ -95,7 +96,11 @@ class ContainerBroker:
         return True
 
     def delete(self) -> None:
-        """Remove the volume as well."""
+        """Remove the volume, if this folder has had a container. It has the password of the folder."""
+        if not self._environment.exists() or shutil.which("docker") is None:
+            return
+        if self._broker.record.exists():  # the container has crashed, and still holds the volume
+            self._docker("rm", "--force", self._name)
         self._docker("volume", "rm", "--force", self._name)
 
     def _is_up(self) -> bool:
