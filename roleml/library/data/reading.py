@@ -56,7 +56,10 @@ def _shared(file: Path, read: Callable[[], Any]) -> Any:
     import fcntl  # not on Windows, where simulations have no workers
 
     with file.with_suffix(".lock").open("wb") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # until it is closed
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX)  # until it is closed
+        except OSError:  # some file systems of clusters have no locks, and sharing only saves memory
+            return read()
         if not file.exists():
             new = file.with_suffix(".new")
             _write(new, read())

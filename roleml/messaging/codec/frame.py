@@ -6,6 +6,7 @@ frame:  magic  version  buffer count  header size  buffer size * count  header  
 
 from __future__ import annotations
 
+import contextlib
 import mmap
 import struct
 from collections.abc import Iterator
@@ -14,7 +15,7 @@ from itertools import accumulate, pairwise
 
 from roleml.messaging.exceptions import DecodeError
 
-__all__ = ["Body"]
+__all__ = ["Body", "huge_pages"]
 
 _MAGIC = b"RMLb"
 _VERSION = 1
@@ -93,15 +94,27 @@ class Body:
         return f"<Body of {self.nbytes} bytes: header {len(self.header)}, {len(self.buffers)} buffers>"
 
 
+def huge_pages(nbytes: int) -> mmap.mmap | None:
+    """Return new memory, in huge pages if the kernel has them. Return None if it cannot be mapped."""
+    if not hasattr(mmap, "MADV_HUGEPAGE"):
+        return None
+    try:
+        pages = mmap.mmap(-1, nbytes, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
+    except (OSError, OverflowError, ValueError):
+        return None
+    with contextlib.suppress(OSError):  # the kernel of Raspberry Pi OS does not know this advice
+        pages.madvise(mmap.MADV_HUGEPAGE)
+    return pages
+
+
 def _frozen(buffer: memoryview) -> memoryview:
     """Return a copy that nobody writes to, or the buffer itself if nobody can."""
     if type(buffer.obj) in (bytes, mmap.mmap):  # the sender's arrays are neither, our own copies are
         return buffer
-    if buffer.nbytes < _HUGE_BYTES or not hasattr(mmap, "MADV_HUGEPAGE"):
-        return memoryview(bytes(buffer))
     # malloc returns such sizes to the system at once, so each copy would fault in its pages 4 KiB at a time:
     # a third of the speed
-    pages = mmap.mmap(-1, buffer.nbytes, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
-    pages.madvise(mmap.MADV_HUGEPAGE)
+    pages = huge_pages(buffer.nbytes) if buffer.nbytes >= _HUGE_BYTES else None
+    if pages is None:
+        return memoryview(bytes(buffer))
     pages[:] = buffer
     return memoryview(pages).toreadonly()

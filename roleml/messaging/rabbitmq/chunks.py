@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from roleml.messaging.codec import Body
+from roleml.messaging.codec.frame import huge_pages
 from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.large_bodies import (
@@ -100,12 +101,7 @@ class Assembly:
         self._memory: bytearray | mmap.mmap = bytearray()
         self._filled = 0
         self.total = total if isinstance(total, int) else None
-        if isinstance(total, int) and total >= HUGE_BYTES and hasattr(mmap, "MADV_HUGEPAGE"):
-            try:
-                pages = mmap.mmap(-1, total, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
-            except (OSError, OverflowError, ValueError):
-                return
-            pages.madvise(mmap.MADV_HUGEPAGE)
+        if isinstance(total, int) and total >= HUGE_BYTES and (pages := huge_pages(total)) is not None:
             self._memory = pages
 
     def __len__(self) -> int:
@@ -181,7 +177,7 @@ class Chunks:
         """Add a chunk to its transfer, and ignore duplicates. Call :meth:`Transfer.changed` afterwards.
 
         Raises:
-            TransferError: the chunk is damaged or out of order. The transfer fails.
+            TransferError: the chunk is damaged or out of order, or cannot be stored. The transfer fails.
         """
         chunk = Chunk.of(headers)
         if chunk is None:
@@ -203,10 +199,14 @@ class Chunks:
             )
             self.fail(source, transfer_id, f"chunk {index} of a body from {source} is {what}")
             raise TransferError(self._failed[key], transfer.tags)
-        if index == 0:
-            transfer.uses = self._uses_here(chunk.uses)
-            transfer.data = Assembly(chunk.total)
-        transfer.data.append(content)
+        try:
+            if index == 0:
+                transfer.uses = self._uses_here(chunk.uses)
+                transfer.data = Assembly(chunk.total)
+            transfer.data.append(content)
+        except (MemoryError, OSError) as e:
+            self.fail(source, transfer_id, f"the receiver cannot store a body from {source}: {e!r}")
+            raise TransferError(self._failed[key], transfer.tags) from e
         transfer.next_index += 1
         transfer.last_s = time.monotonic()
         return transfer

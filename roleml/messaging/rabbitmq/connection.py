@@ -24,7 +24,7 @@ import pika.channel
 import pika.exceptions
 
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.messaging.rabbitmq.errors import explain
+from roleml.messaging.rabbitmq.errors import OWN_ERROR, explain, own_error
 from roleml.messaging.rabbitmq.loop import Loop
 from roleml.messaging.rabbitmq.properties import Properties
 from roleml.messaging.rabbitmq.url import BrokerURL
@@ -257,11 +257,11 @@ class Connection:
             connection.ioloop.add_callback_threadsafe(self._drain)
             try:
                 connection.ioloop.start()
-            except Exception as e:
+            except Exception as e:  # noqa: BLE001  # both branches report it
                 if self._connection is None:  # for example, no free file descriptors
                     self._failed(e)
                 else:
-                    logger.exception("the %s connection broke", self._purpose)
+                    self._report_own(e)
                     connection.ioloop.hang_up()  # otherwise, the broker would keep the queues for it
             if not self._stopping:
                 self._pause()
@@ -328,10 +328,16 @@ class Connection:
         if not self._stopping:
             self._attempt += 1
             self._host += 1
-            logger.warning(
-                "lost the connection to %s (%s): %s; reconnecting", self._url, self._purpose, reason
-            )
+            if (error := own_error(reason)) is not None:
+                self._report_own(error)
+            else:
+                text = "lost the connection to %s (%s): %s; reconnecting"
+                logger.warning(text, self._url, self._purpose, reason)
         connection.ioloop.stop()
+
+    def _report_own(self, error: BaseException) -> None:
+        text = "%s has ended the connection to %s (%s); reconnecting"
+        logger.error(text, OWN_ERROR, self._url, self._purpose, exc_info=error)
 
     def _blocked(self, _: Any, method: Any) -> None:
         self.blocked = str(method.method.reason)

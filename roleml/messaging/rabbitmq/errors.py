@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import ssl
+import traceback
 from collections.abc import Iterator
 
 import pika.exceptions
@@ -15,6 +16,7 @@ from roleml.messaging.rabbitmq.url import ESCAPES, BrokerURL
 __all__ = [
     "CONNECTION_ERRORS",
     "NOT_FOUND",
+    "OWN_ERROR",
     "PRECONDITION_FAILED",
     "explain",
     "explain_queue",
@@ -23,12 +25,15 @@ __all__ = [
     "name_refused",
     "name_taken",
     "other_arguments",
+    "own_error",
     "reply_code",
 ]
 
 #: The errors of pika and the system for a connection that cannot be opened. An unknown host and a refused
 #: certificate are an `AMQPConnectorException`, which is not an `AMQPError`.
 CONNECTION_ERRORS = (pika.exceptions.AMQPError, AMQPConnectorException, OSError)
+
+OWN_ERROR = "an error in RoleML (please report it)"
 
 #: reply codes of AMQP
 NOT_FOUND, PRECONDITION_FAILED = 404, 406
@@ -59,6 +64,17 @@ _HOSTNAME_MISMATCH = (62, 64)  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADD
 def reply_code(error: BaseException | None) -> int:
     """Return the AMQP code with which the broker closed a channel, or 0 if it did not."""
     return error.reply_code if isinstance(error, pika.exceptions.ChannelClosedByBroker) else 0
+
+
+def own_error(reason: BaseException) -> BaseException | None:
+    """Return the exception of one of our callbacks, if that is why pika has dropped a connection.
+
+    pika reports it like a failure of the network. The traceback of such a failure has only pika's frames.
+    """
+    cause = reason.__cause__
+    frames = traceback.walk_tb(None if cause is None else cause.__traceback__)
+    modules = (frame.f_globals.get("__name__", "") for frame, _ in frames)
+    return cause if any(name.startswith("roleml.") for name in modules) else None
 
 
 def login_refused(error: BaseException) -> bool:
@@ -143,6 +159,9 @@ def _reason(url: BrokerURL, error: BaseException) -> str:
 def _advice(url: BrokerURL, error: BaseException) -> str:
     causes = list(_causes(error))
     kinds = {type(cause).__name__ for cause in causes}
+    # pika guesses these two from the moment at which the connection ends. A broker that refuses says so.
+    if "StreamLostError" in kinds and kinds & {"ProbableAuthenticationError", "ProbableAccessDeniedError"}:
+        return "the broker ended the connection during the login, without a refusal; it may be restarting"
     if "ProbableAuthenticationError" in kinds:
         if not url.password:
             return f"the broker needs a user named {url.user!r}, the common name of the certificate"

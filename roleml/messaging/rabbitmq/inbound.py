@@ -5,6 +5,7 @@ Tasks go to `tasks`, and the others straight to `handover`. Everything here runs
 
 from __future__ import annotations
 
+import logging
 from collections import defaultdict
 from collections.abc import Mapping
 from typing import Any
@@ -14,6 +15,7 @@ from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.chunks import Chunks, TransferError
 from roleml.messaging.rabbitmq.connection import Connection
+from roleml.messaging.rabbitmq.errors import OWN_ERROR
 from roleml.messaging.rabbitmq.handover import Handover
 from roleml.messaging.rabbitmq.headers import MalformedError
 from roleml.messaging.rabbitmq.large_bodies import (
@@ -30,6 +32,8 @@ from roleml.messaging.rabbitmq.validation import Delivery, Incoming, Validator
 from roleml.messaging.transport import Arriving, Receiver
 
 __all__ = ["Inbound"]
+
+logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 
 class Inbound:
@@ -76,6 +80,7 @@ class Inbound:
             return
         self.redelivered += method.redelivered
         delivery = Delivery(method.exchange, method.routing_key, properties.user_id, headers, len(body))
+        envelope = None
         try:
             envelope = self._validator.check(delivery)
             if envelope is None:
@@ -93,6 +98,13 @@ class Inbound:
             self.handover.reject(properties.user_id, e)
             acks.hold(tag)
             acks.release([tag, *getattr(e, "tags", ())])
+        except Exception as e:  # pika would drop the connection, and the next one would get the message again
+            logger.exception("%s while handling a message from %s", OWN_ERROR, headers.get("from"))
+            if envelope is None:  # otherwise, it is held or acknowledged already
+                acks.hold(tag)
+            else:
+                self.handover.fail(envelope, DecodeError(f"{OWN_ERROR} at the receiver: {e!r}"))
+            acks.release([tag])
         self.tasks.count(method.consumer_tag)
 
     def _take_chunk(self, acks: Acks, method: Any, headers: Mapping[str, Any], body: bytes) -> None:

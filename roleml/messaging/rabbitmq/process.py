@@ -25,6 +25,7 @@ from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.bindings import Bindings, Subscriptions
 from roleml.messaging.rabbitmq.chunks import STALLED_S, WHOLE_BYTES, Chunks, Uploads, note_to
 from roleml.messaging.rabbitmq.connection import Connection
+from roleml.messaging.rabbitmq.errors import OWN_ERROR
 from roleml.messaging.rabbitmq.headers import MalformedError
 from roleml.messaging.rabbitmq.large_bodies import (
     Arrived,
@@ -216,6 +217,8 @@ class Process:
                         "rejected an event or a chunk from broker user %s: %s; similar ones are only counted"
                     )
                     logger.error(text, properties.user_id, e)
+            except Exception:  # pika would drop the connection, which all actors of the process use
+                logger.exception("%s while handling a message from %s", OWN_ERROR, headers.get("from"))
         acks.done(method.delivery_tag)
         if len(body) >= WHOLE_BYTES:
             acks.flush()  # acknowledged only after it was handled

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -69,3 +71,11 @@ def test_several_processes_read_a_file_once_and_share_its_memory(
     assert files[0] == files[1]
     assert Path(files[0].decode().strip()).parent == shared
     assert (tmp_path / "reads").read_text() == "100000 3 "
+
+
+def test_a_file_system_without_locks_lets_each_process_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("ROLEML_SHARED_DATA", str(tmp_path))
+    monkeypatch.setattr("fcntl.flock", Mock(side_effect=OSError(errno.ENOLCK, "No locks available")))
+    assert read_once(lambda size: np.arange(size))(3).tolist() == [0, 1, 2]

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from roleml.messaging.codec import Codec
+from roleml.messaging.codec import Body, Codec
 from roleml.messaging.rabbitmq import chunks
 from roleml.messaging.rabbitmq.chunks import CHUNK_BYTES, HUGE_BYTES, Assembly, Chunks, TransferError, split
 from tests.messaging.rabbitmq.place import Place
@@ -149,3 +149,12 @@ def test_only_the_body_of_a_task_is_kept_beyond_the_time_limit(
     uploads.keep("old", "a", body, {"b": 1}, [("b", "1")], task=task)
     uploads.keep("new", "a", body, {"b": 1}, [("b", "2")], task=True)
     assert len(uploads) == (2 if task else 1)
+
+
+def test_a_kernel_without_huge_pages_sends_and_receives_large_bodies(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mmap.MADV_HUGEPAGE", 9999, raising=False)  # no kernel knows this advice
+    monkeypatch.setattr("roleml.messaging.codec.frame._HUGE_BYTES", 1)
+    sent = Body(b"", (memoryview(bytearray(WHOLE)),)).snapshot()
+    assembly = Assembly(len(WHOLE))
+    assembly.append(bytes(sent.buffers[0]))
+    assert bytes(assembly.frame()) == WHOLE

@@ -70,3 +70,10 @@ def test_a_password_that_looks_like_a_host_and_a_vhost_is_not_shown(
     with pytest.raises(MsgConnectionError, match="cannot reach") as raised:
         ManagementAPI.beside(url).alarms()
     assert not any(part in f"{text} {raised.value} {url} {url!r}".upper() for part in ("SEC", "RET"))
+
+
+@pytest.mark.parametrize("guess", ["ProbableAuthenticationError", "ProbableAccessDeniedError"])
+def test_a_broker_that_ends_during_the_login_has_not_refused_the_user(guess: str) -> None:
+    error = getattr(pika.exceptions, guess)()
+    error.__cause__ = pika.exceptions.StreamLostError("Transport indicated EOF")
+    assert explain(URL, error).endswith("during the login, without a refusal; it may be restarting")

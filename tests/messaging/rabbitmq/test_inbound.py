@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import zlib
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -11,7 +12,7 @@ from hypothesis import strategies as st
 
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Envelope, Failure, Kind
-from roleml.messaging.rabbitmq.chunks import TransferError
+from roleml.messaging.rabbitmq.chunks import Assembly, TransferError
 from tests.messaging.rabbitmq.place import Place
 
 FRAME = Codec().encode("a large body").to_frame()
@@ -133,3 +134,32 @@ def test_a_check_of_a_complete_body_changes_nothing() -> None:
     me.chunks.check_complete("you", "t", SIZE)
     me.request("2", transfer="t")
     assert me.ids == ["1", "2"]
+
+
+def test_a_body_that_cannot_be_stored_fails_its_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Assembly, "append", Mock(side_effect=MemoryError))
+    me = Callee()
+    me.request("1", transfer="t")
+    with pytest.raises(TransferError):
+        me.chunk(0, FRAME)
+    assert me.failures == [
+        "1: me/r.c was not called: the receiver cannot store a body from you: MemoryError()"
+    ]
+    me.assert_nothing_is_left()
+
+
+@pytest.mark.parametrize("kind", [Kind.SERVICE, Kind.TASK])
+def test_an_error_of_our_own_fails_one_request_and_does_not_reach_the_connection(
+    kind: Kind, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    me = Callee()
+    with monkeypatch.context() as patch:
+        patch.setattr(me, "deliver", Mock(side_effect=OSError(22, "Invalid argument")))
+        tag = me.receive(Envelope(kind, "1", ("you", "x"), ("me", "r"), "c"))
+    me.wait()
+    assert me.acked == [tag]
+    (failure,) = me.failures
+    assert "an error in RoleML (please report it) at the receiver: OSError(22" in failure
+    assert caplog.records[0].exc_info[0] is OSError
+    me.request("2")
+    assert me.ids == ["2"]
