@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection
+from contextlib import nullcontext
 from pathlib import Path
 
 from roleml.hub.client import HubClient
@@ -17,6 +18,7 @@ from roleml.runs.report.data import Reader
 from roleml.runs.report.page import write
 from roleml.runs.report.result import result_of
 from roleml.runs.run import Run, State
+from roleml.shared.replacing import replacing
 from roleml.shared.usage import CommandError
 
 __all__ = ["REPORTED", "Copy", "fetch", "result_lines"]
@@ -54,7 +56,10 @@ class Copy:
 
     def _download(self, name: str, file: Path, *, grows: bool) -> bool:
         file.parent.mkdir(parents=True, exist_ok=True)
-        with file.open("ab" if grows else "wb") as stream:
+        with (
+            nullcontext(file) if grows else replacing(file) as draft,
+            draft.open("ab" if grows else "wb") as stream,
+        ):
             while chunk := self._client.ask(
                 "read-file", number=self._number, name=name, offset=stream.tell()
             ):

@@ -18,8 +18,9 @@ from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.recorder.model_file import write_npz
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.recording import Recording
-from roleml.runs.folder import CONFIG, OUTCOME, RUN, replace_text
+from roleml.runs.folder import CONFIG, OUTCOME, RUN
 from roleml.runs.run import Run
+from roleml.shared.replacing import replace_text, replacing
 from roleml.shared.yaml_files import save_yaml
 from roleml.simulation.experiment import CONDUCTOR
 from roleml.simulation.session import conduct, conductor_of, total
@@ -127,6 +128,6 @@ class Server(ExitStack):
                 model = (spec.get("impl") or {}).get("model") if isinstance(spec, Mapping) else None
                 if model is not None:
                     if not (isinstance(model, Mapping) and model.get("serializer_destination")):
-                        with (self._folder / "model.npz").open("wb") as file:
+                        with replacing(self._folder / "model.npz") as draft, draft.open("wb") as file:
                             write_npz(vars(actor.roles[role])["model"](), file)
                     return

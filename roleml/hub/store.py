@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 import zlib
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
@@ -17,6 +16,7 @@ from typing import Protocol
 from roleml.hub.messages import OPEN, parsed
 from roleml.hub.schedule import Ticket
 from roleml.messaging.exceptions import MsgConnectionError
+from roleml.shared.replacing import replacing
 from roleml.shared.usage import CommandError
 
 __all__ = ["Folder", "Place", "State", "Store"]
@@ -52,12 +52,8 @@ class Folder:
 
     def put(self, key: str, value: bytes) -> None:
         self._path.mkdir(parents=True, exist_ok=True)
-        new = self._path / f"{key}.new"
-        with new.open("wb") as file:
-            file.write(value)
-            file.flush()
-            os.fsync(file.fileno())
-        new.replace(self._path / key)
+        with replacing(self._path / key, only_writer=True) as draft:
+            draft.write_bytes(value)
 
     def get(self, key: str) -> bytes | None:
         file = self._path / key

@@ -8,6 +8,8 @@ import time
 from collections.abc import Collection
 from pathlib import Path
 
+from roleml.shared.replacing import replace_text
+
 __all__ = [
     "CODE",
     "CONFIG",
@@ -102,10 +104,3 @@ def move_run(folder: Path, suffix: str, span: tuple[float, float], keep: Collect
 def _has_runs(folder: Path) -> bool:
     """Tell whether a folder is that of another run, or of a sweep."""
     return holds_run(folder) or any(folder.glob(f"*/{RUN}"))
-
-
-def replace_text(file: Path, text: str) -> None:
-    """Write a file so that readers get the old or the new text, even if this process is killed."""
-    new = file.with_name(f".{file.name}.new")
-    new.write_text(text, encoding="utf-8", errors="backslashreplace")
-    new.replace(file)

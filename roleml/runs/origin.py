@@ -15,6 +15,7 @@ from typing import Any
 import roleml
 from roleml.shared.build import build_id
 from roleml.shared.printable import without_passwords
+from roleml.shared.replacing import replacing
 
 __all__ = ["command_line", "describe_code", "own_modules", "save_code", "versions"]
 
@@ -72,10 +73,13 @@ def describe_code(sources: Sequence[str], modules: Mapping[str, bytes]) -> dict[
 
 def save_code(file: Path, modules: Mapping[str, bytes], digest: str) -> None:
     """Add modules to an archive, in a folder that is named after their hash."""
-    with zipfile.ZipFile(file, "a", zipfile.ZIP_DEFLATED) as archive:
-        for path, content in modules.items():
-            if f"{digest}/{path}" not in archive.namelist():
-                archive.writestr(f"{digest}/{path}", content)
+    with replacing(file) as draft:
+        if file.exists():
+            draft.write_bytes(file.read_bytes())
+        with zipfile.ZipFile(draft, "a", zipfile.ZIP_DEFLATED) as archive:
+            for path, content in modules.items():
+                if f"{digest}/{path}" not in archive.namelist():
+                    archive.writestr(f"{digest}/{path}", content)
 
 
 def _git(folder: str, *arguments: str) -> str | None:

@@ -11,9 +11,9 @@ from typing import Any
 
 from roleml.runs.compare.differences import MISSING, differing, labels, relevant
 from roleml.runs.finding import runs_in, shown_path
-from roleml.runs.folder import replace_text
 from roleml.runs.run import Run
 from roleml.runs.settings import Setting
+from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
 __all__ = ["NOTE", "Saved", "commands_of"]

@@ -23,10 +23,10 @@ from roleml.runs.folder import (
     holds_run,
     move_run,
     new_run_folder,
-    replace_text,
 )
 from roleml.runs.lock import is_abandoned, locked
 from roleml.runs.values import plain
+from roleml.shared.replacing import replace_text
 from roleml.shared.tracebacks import with_frames
 from roleml.shared.usage import CommandError, reading
 

@@ -27,6 +27,7 @@ from yaml import MappingNode, Node, ScalarNode, SequenceNode, YAMLError
 
 from roleml.shared.errors import RoleMLError
 from roleml.shared.named import Named
+from roleml.shared.replacing import replace_text
 from roleml.shared.suggestions import did_you_mean, nearest
 
 __all__ = [
@@ -342,7 +343,7 @@ def save_yaml(filename: str | os.PathLike[str], obj: Any) -> None:
 
     Raises YAMLError for other objects. In that case, nothing is written.
     """
-    Path(filename).write_text(yaml_text(obj), encoding="utf-8")
+    replace_text(filename, yaml_text(obj))
 
 
 def yaml_text(obj: Any, *, compact: bool = False) -> str:

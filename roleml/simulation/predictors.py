@@ -7,9 +7,10 @@ import logging
 from pathlib import Path
 
 from roleml.library.short_form.changes import value_at
-from roleml.runs.folder import PREDICTOR, replace_text
+from roleml.runs.folder import PREDICTOR
 from roleml.runs.values import plain
 from roleml.shared.importing import importing_from
+from roleml.shared.replacing import replace_text
 from roleml.simulation.experiment import Experiment
 
 __all__ = ["save_predictor"]

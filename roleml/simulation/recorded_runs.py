@@ -17,7 +17,7 @@ from roleml.core.actor.checkpoints import SUFFIX, CheckpointError
 from roleml.core.builders.value_types import without_empty
 from roleml.runs.code import own_code
 from roleml.runs.defaults import with_defaults, with_run_seed
-from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, holds_run, replace_text
+from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, holds_run
 from roleml.runs.inputs import DATA_CHECKSUM, data_checksum
 from roleml.runs.lock import LOCK, locked
 from roleml.runs.resuming import NOTE, Saved, commands_of
@@ -26,6 +26,7 @@ from roleml.runs.settings import replaced, settings
 from roleml.runs.tracking import require_trackers, tracked
 from roleml.runs.values import plain
 from roleml.shared.importing import importing_from
+from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import YAMLError, load_yaml, save_yaml
 from roleml.simulation.experiment import Experiment

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, require_plots
 from roleml.runs.folder import RUNS
+from roleml.shared.replacing import replace_text
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
 
@@ -113,11 +114,8 @@ def show(
     picture = arguments.plot or shown_path(Path(os.path.commonpath(parents))) / PLOT
     files: list[tuple[Path | None, Callable[[Comparison, Path], object]]] = [
         (picture, plot),
-        (arguments.csv, lambda found, file: file.write_text(to_csv(found, arguments.last), encoding="utf-8")),
-        (
-            arguments.latex,
-            lambda found, file: file.write_text(to_latex(found, arguments.last), encoding="utf-8"),
-        ),
+        (arguments.csv, lambda found, file: replace_text(file, to_csv(found, arguments.last))),
+        (arguments.latex, lambda found, file: replace_text(file, to_latex(found, arguments.last))),
     ]
     for file, write in files:
         if file is not None:

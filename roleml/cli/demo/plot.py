@@ -12,6 +12,7 @@ from matplotlib.ticker import MaxNLocator
 
 from roleml.cli.demo.report import RoundRecord
 from roleml.runs.plot_style import FAINT, INK, quiet
+from roleml.shared.replacing import replacing
 
 __all__ = ["plot_metrics"]
 
@@ -32,7 +33,8 @@ def plot_metrics(path: Path, records: Sequence[RoundRecord], subtitle: str) -> N
     right.set_ylim(0.0, max(losses) * 1.05)
     figure.suptitle("Federated averaging on handwritten digits", x=0.01, ha="left", color=INK, weight="bold")
     figure.supxlabel(subtitle, x=0.01, ha="left", fontsize=9, color=FAINT)
-    figure.savefig(path)
+    with replacing(path) as draft:
+        figure.savefig(draft)
 
 
 def draw_curve(

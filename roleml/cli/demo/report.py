@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from roleml.shared.replacing import replacing
 from roleml.shared.yaml_files import save_yaml
 
 __all__ = ["RoundRecord", "write_config", "write_csv"]
@@ -31,7 +32,7 @@ def write_config(path: Path, configs: Sequence[Any]) -> None:
 
 def write_csv(path: Path, records: Sequence[RoundRecord]) -> None:
     """Write the records as a table with a header. Participants are separated by spaces."""
-    with path.open("w", newline="", encoding="utf-8") as file:
+    with replacing(path) as draft, draft.open("w", newline="", encoding="utf-8") as file:
         writer = csv.writer(file, lineterminator="\n")
         writer.writerow(["round", "accuracy", "loss", "participants", "seconds"])
         for record in records:

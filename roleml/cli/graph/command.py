@@ -11,6 +11,7 @@ from roleml.cli.launch import add_surveying
 from roleml.cli.surveying import surveying
 from roleml.hosting.foreground import telling
 from roleml.shared.printable import printable
+from roleml.shared.replacing import replace_text
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
 
@@ -98,4 +99,4 @@ def _write(topology: Topology, arguments: argparse.Namespace) -> None:
     if arguments.output is None:
         print(printable(drawn, indent=""))
     else:
-        arguments.output.write_text(drawn + "\n", encoding="utf-8")
+        replace_text(arguments.output, drawn + "\n")

@@ -14,6 +14,7 @@ from typing import IO, Any
 from roleml.core.actor import rng_state
 from roleml.core.role.elements import Element, ElementImplementation, FileMode, InitializeStrategy
 from roleml.shared.errors import noted
+from roleml.shared.replacing import replacing
 from roleml.shared.types import is_instance, is_subclass, type_name
 
 __all__ = ["Recipe"]
@@ -110,7 +111,9 @@ class Recipe:
         if file is not None:
             serializer(obj, file)
         elif destination:
-            with self._open(destination, "w", self.options.serializer_mode) as opened:
+            path = Path(self.workdir or "", destination)
+            path.parent.mkdir(parents=True, exist_ok=True)  # the result of a long run must not be lost
+            with replacing(path) as draft, _open(draft, "w", self.options.serializer_mode) as opened:
                 serializer(obj, opened)
         else:
             raise RuntimeError(
@@ -125,7 +128,7 @@ class Recipe:
         if file is not None:
             found = deserializer(file)
         elif source:
-            with self._open(source, "r", self.options.deserializer_mode) as opened:
+            with _open(Path(self.workdir or "", source), "r", self.options.deserializer_mode) as opened:
                 found = deserializer(opened)
         else:
             raise RuntimeError(f"element {self.name}: no file given, and no deserializer_source configured")
@@ -158,8 +161,6 @@ class Recipe:
             raise TypeError(f"element {self.name}: {text}")
         logger.debug("element %s: %s (not checked by the role)", self.name, text)
 
-    def _open(self, name: str | PathLike[str], direction: str, mode: FileMode | None) -> IO[Any]:
-        path = Path(self.workdir or "", name)
-        if direction == "w":  # this may be the result of a long run, and must not be lost
-            path.parent.mkdir(parents=True, exist_ok=True)
-        return path.open(direction, encoding="utf-8") if mode == "text" else path.open(f"{direction}b")
+
+def _open(path: Path, direction: str, mode: FileMode | None) -> IO[Any]:
+    return path.open(direction, encoding="utf-8") if mode == "text" else path.open(f"{direction}b")

@@ -21,6 +21,7 @@ from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogFile, LogLine
 from roleml.library.recorder.progress import OnProgress, Tracker
 from roleml.library.recorder.writers import DEFAULT_FORMATS, Writers
+from roleml.shared.replacing import replace_text
 from roleml.shared.system_errors import explain, require_writable
 
 __all__ = ["ACTORS", "NOT_WHOLE", "Record", "gaps_of", "reports_in"]
@@ -220,6 +221,4 @@ class Record:
         text = json.dumps({"began": self._began, **more, "actors": self.reports})
         with self._lock:
             self.folder.mkdir(parents=True, exist_ok=True)
-            new = self.folder / f"{ACTORS}.new"
-            new.write_text(text + "\n", encoding="utf-8")
-            new.replace(self.folder / ACTORS)
+            replace_text(self.folder / ACTORS, text + "\n", durable=False)  # entries wait for the lock

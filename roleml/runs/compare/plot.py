@@ -14,6 +14,7 @@ from matplotlib.ticker import MaxNLocator
 
 from roleml.runs.compare.comparison import Comparison, Value
 from roleml.runs.plot_style import FAINT, INK, quiet
+from roleml.shared.replacing import replacing
 
 __all__ = ["plot"]
 
@@ -63,7 +64,8 @@ def plot(comparison: Comparison, file: Path) -> None:
             title_fontsize=9,
         )
     file.parent.mkdir(parents=True, exist_ok=True)
-    figure.savefig(file)
+    with replacing(file) as draft:
+        figure.savefig(draft, format=file.suffix[1:] or "png")
 
 
 def _draw(axes: Axes, steps: list[float], values: list[Value], color: Any, label: str) -> None:

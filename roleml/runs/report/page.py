@@ -23,6 +23,7 @@ from roleml.runs.report.summary import by_class, summary
 from roleml.runs.statistics.page import body as figures
 from roleml.runs.topology import Edge, Group, Topology
 from roleml.shared.printable import printable
+from roleml.shared.replacing import replace_text
 from roleml.shared.units import ago, size
 
 __all__ = ["PAGE", "POLICY", "html", "write"]
@@ -54,7 +55,7 @@ def write(folder: Path, file: Path | None = None) -> Path:
     run = Reader(folder).read()
     if run.statistics:
         replace(run.statistics, folder=page.parent).write()
-    page.write_text(html(run), encoding="utf-8", errors="backslashreplace")
+    replace_text(page, html(run))
     return page
 
 

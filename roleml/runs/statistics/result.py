@@ -14,6 +14,7 @@ from roleml.runs.folder import OUTCOME
 from roleml.runs.statistics.page import page
 from roleml.runs.statistics.text import cells, findings, labels, notes, shown
 from roleml.shared.printable import printable
+from roleml.shared.replacing import replace_text, replacing
 
 __all__ = ["Statistics"]
 
@@ -68,10 +69,13 @@ class Statistics:
 
     def write(self) -> None:
         """Write the page, and beside it the figures as JSON and as CSV."""
-        self.page.write_text(page(self.study), encoding="utf-8")
-        self.page.with_suffix(".json").write_text(json.dumps(self.study, indent=1), encoding="utf-8")
+        replace_text(self.page, page(self.study))
+        replace_text(self.page.with_suffix(".json"), json.dumps(self.study, indent=1))
         rows = [_with_dates(row, self.study["columns"][row["column"]]) for row in self.rows()]
-        with self.page.with_suffix(".csv").open("w", encoding="utf-8", newline="") as file:
+        with (
+            replacing(self.page.with_suffix(".csv")) as draft,
+            draft.open("w", encoding="utf-8", newline="") as file,
+        ):
             writer = csv.DictWriter(file, list(dict.fromkeys(key for row in rows for key in row)))
             writer.writeheader()
             writer.writerows(rows)

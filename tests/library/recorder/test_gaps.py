@@ -58,7 +58,8 @@ def test_files_that_cannot_be_written_are_warnings(tmp_path: Path, monkeypatch: 
     warned: list[str] = []
     monkeypatch.setattr(module, "warn_once", lambda _, text: warned.append(text.partition(":")[0]))
     with Record(tmp_path) as record:
-        for name in ("logs.jsonl", "actors.json.new", "gaps.txt"):
+        (tmp_path / "actors.json").unlink()
+        for name in ("logs.jsonl", "actors.json", "gaps.txt"):
             (tmp_path / name).mkdir()
         record.add_log(WARNING)
         record.add_reports({})
