@@ -29,7 +29,8 @@ def test_each_released_path_gives_the_current_module() -> None:
         module = importlib.import_module(old)
         assert module is importlib.import_module(current_path(old))
         assert module.__spec__.name == module.__name__ == current_path(old)
-        assert functools.reduce(getattr, old.split(".")[1:], roleml) is module
+        if not old.startswith("roleml.runs.compare"):  # in `roleml.runs`, this name is a function
+            assert functools.reduce(getattr, old.split(".")[1:], roleml) is module
 
 
 def test_no_old_path_hides_a_current_module() -> None:
