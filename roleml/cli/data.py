@@ -8,6 +8,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.flags import add_flags, given_flags
+from roleml.shared.extras import missing_extra
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
 
@@ -57,7 +58,7 @@ def run(arguments: argparse.Namespace) -> int:
             print(json.dumps(Schema.merged(data.schema.to_dict() for data in found).to_dict(), indent=1))
             return 0
     except (OSError, ValueError, TypeError, ImportError) as error:
-        raise CommandError(str(error), of=error) from error
+        raise CommandError(missing_extra(error) or str(error), of=error) from error
     encoding = sys.stdout.encoding or "utf-8"
     marks = "·▁▂▃▄▅▆▇█" if "utf" in encoding.lower() else " .:+#"
     blocks = [

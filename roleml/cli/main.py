@@ -96,7 +96,7 @@ def _run(options: argparse.Namespace) -> int:
         text = f"roleml {options.command}: error: {error}"
         print("\n".join([text, *notes(error)]), file=sys.stderr)
         return 2
-    except OSError as error:
+    except (OSError, ModuleNotFoundError) as error:
         return tell(f"roleml {options.command}", error)
     except KeyboardInterrupt as error:
         print(f"\nroleml {options.command}: interrupted", file=sys.stderr)

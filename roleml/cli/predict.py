@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.flags import add_flags, given_flags
+from roleml.shared.extras import missing_extra
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
 
@@ -73,7 +74,7 @@ def run(arguments: argparse.Namespace) -> int:
             f"trust it, add --{error.option.replace('_', '-')} {printable(shlex.quote(error.name))}"
         ) from error
     except (OSError, ValueError, TypeError, ImportError, AttributeError, RuntimeError) as error:
-        raise CommandError(str(error), of=error) from error
+        raise CommandError(missing_extra(error) or str(error), of=error) from error
     writer = csv.writer(sys.stdout, lineterminator="\n")
     classes = predictor.classes if arguments.proba else ()
     writer.writerow(["file", arguments.id or "row", "prediction", *classes])
@@ -82,8 +83,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _options() -> Any:
-    from roleml.library.short_form.options import TRAINING
-    from roleml.library.short_form.saved import NEW_DATA
+    from roleml.library.short_form.options import NEW_DATA, TRAINING
 
     return {name: TRAINING.fields[name] for name in (*NEW_DATA, "model_args")}
 

@@ -20,6 +20,7 @@ from roleml.core.executions import STOP_TIMEOUT_S
 from roleml.hosting.launch import Launch, Profiling, broker_chosen
 from roleml.hosting.ready_file import present_while
 from roleml.shared.errors import RoleMLError
+from roleml.shared.extras import missing_extra
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.printable import printable
 from roleml.shared.system_errors import explain, require_writable
@@ -249,7 +250,7 @@ def exit_code(error: BaseException) -> int:
     from roleml.core.builders.errors import ConfigError
     from roleml.messaging.exceptions import MsgConnectionError
 
-    if isinstance(error, CommandError | ConfigError):
+    if isinstance(error, CommandError | ConfigError) or missing_extra(error):
         return WRONGLY_ASKED
     if isinstance(error, MsgConnectionError):
         return NO_BROKER
@@ -293,4 +294,4 @@ def describe(error: BaseException) -> str:
         return str(error)
     if isinstance(error, OSError) and error.errno is not None:
         return explain(error)
-    return f"{type(error).__name__}: {error}"
+    return missing_extra(error) or f"{type(error).__name__}: {error}"

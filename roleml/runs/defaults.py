@@ -6,7 +6,6 @@ import inspect
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from roleml.library.federated.algorithm import ALGORITHMS
 from roleml.names import SHORT_NAMES
 from roleml.shared.importing import as_definition
 
@@ -107,9 +106,12 @@ class _Walk:
     def _target(self, name: Any, path: tuple[Any, ...]) -> Any:
         if not isinstance(name, str):
             return name
-        if path[-1:] == ("algorithm",) and name in ALGORITHMS:
-            return ALGORITHMS[name]
         try:
+            if path[-1:] == ("algorithm",):
+                from roleml.library.federated.algorithm import ALGORITHMS  # needs NumPy
+
+                if name in ALGORITHMS:
+                    return ALGORITHMS[name]
             return None if name in self._failed else as_definition(name)
         except Exception:  # noqa: BLE001  # a module may raise anything; the run reports it with its position
             self._failed.add(name)

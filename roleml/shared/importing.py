@@ -10,6 +10,7 @@ from typing import Any
 
 from roleml.names import SHORT_NAMES
 from roleml.shared.applications import hidden_file, importing_from, warn_if_hiding
+from roleml.shared.extras import missing_extra
 from roleml.shared.named import UNSAVED, Named
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.types import is_instance, is_subclass, is_type, type_name
@@ -200,6 +201,8 @@ def _import_module(module_name: str, *, wanted: str) -> ModuleType:
     try:
         return importlib.import_module(module_name)
     except ModuleNotFoundError as error:
+        if text := missing_extra(error):
+            raise ModuleNotFoundError(f"cannot import {wanted!r}: {text}", name=error.name) from error
         missing = error.name
         # if an import inside the module fails, that is the module's own error, and must be shown unchanged
         if missing is None or not (module_name == missing or module_name.startswith(missing + ".")):

@@ -14,6 +14,7 @@ import ctypes
 import hashlib
 import logging
 import os
+import sys
 import threading
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Sequence
@@ -28,7 +29,6 @@ from roleml.core.actor.elements import ElementInstance, Get
 from roleml.core.role.base import Role
 from roleml.library.data.reading import SHARED_DATA
 from roleml.library.models.bases import Freeable, can_be_put_away
-from roleml.library.models.parameters import size_of
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
@@ -138,7 +138,11 @@ class IdleModels:
         if is_instance(model, Freeable):
             nbytes: int = model.nbytes()
             return nbytes
+        if sys.modules.get("numpy") is None:  # it is optional, and the state has no arrays without it
+            return 0
         if element not in self._sizes:
+            from roleml.library.models.parameters import size_of
+
             try:
                 self._sizes[element] = size_of(model.state_dict())
             except Exception:  # the handler that has just ended is not to blame

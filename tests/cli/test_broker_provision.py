@@ -193,3 +193,26 @@ def test_damaged_signing_keys_are_not_replaced(folder: Path, capsys: pytest.Capt
     (folder / "public.txt").write_text("client1:abc\n")
     assert provision("server.yaml", "--keys", ".") != 0
     assert "public.txt is damaged" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("section", ["federated: {model: mlp, ", "statistics: {"])
+def test_the_short_form_has_a_user_for_each_client_of_its_data(
+    section: str, folder: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    rows = "".join(f"{'abc'[row % 3]},{row * 7 % 11}.5,{'yes' if row % 2 else 'no'}\n" for row in range(60))
+    (folder / "rows.csv").write_text(f"clinic,dose,label\n{rows}")
+    (folder / "study.yaml").write_text(section + "data: rows.csv, by: clinic}\n")
+    assert provision("study.yaml", "--vhost", "fl", "--keys", "keys") == 0
+    users = [user["name"] for user in json.loads(capsys.readouterr().out)["users"]]
+    clients = ["client1", "client2", "client3"]
+    assert users == [f"fl.{name}" for name in (*clients, "server", "conductor")]
+    assert sorted(each.stem for each in (folder / "keys").glob("*.key")) == clients
+
+
+def test_the_short_form_of_a_hub_adds_no_users(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (folder / "study.yaml").write_text("federated: {data: patients, model: mlp}\n")
+    (folder / "hub.yaml").write_text("devices: [north]\n")
+    assert provision("study.yaml", "--vhost", "fl") == 2
+    assert "name the file of their hub instead" in capsys.readouterr().err
+    assert provision("study.yaml", "hub.yaml", "--vhost", "fl") == 0
+    assert [user["name"] for user in json.loads(capsys.readouterr().out)["users"]] == ["fl.hub", "fl.north"]

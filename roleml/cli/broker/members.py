@@ -9,14 +9,17 @@ from typing import Any
 
 from roleml.hub.messages import HUB
 from roleml.library.conductor.helpers import one_by_one
+from roleml.library.short_form.options import is_short
 from roleml.shared.usage import CommandError, reading
-from roleml.shared.yaml_files import load_yaml
+from roleml.shared.yaml_files import Marks, load_yaml_with_marks
 
 __all__ = ["Members", "read_members"]
 
 #: the keys under which a batch or a Conductor's configuration lists actors
 PROFILES = ("profiles", "profiles_separate", "profiles_individual")
 _OF_HUB = ("devices", "users", "admins")
+#: the actors of a short form that are not clients
+_SERVERS = ("server", "conductor")
 
 
 @dataclass(frozen=True)
@@ -27,12 +30,12 @@ class Members:
     broker: str | None
     #: a hub, with its devices and users
     standing: tuple[str, ...] = ()
-    #: those of them that are not devices
+    #: the actors that are known not to be clients
     without_data: tuple[str, ...] = ()
 
 
 def read_members(files: Sequence[Path]) -> Members:
-    """Read configurations of single actors, lists of them, and run configurations. Roles are ignored.
+    """Read configurations of single actors, lists of them, and run configurations, also in the short form.
 
     The actor that deploys a run is also a member, with the name that `roleml simulate` gives it. A file
     without any actors, such as one that several others share, only adds its ``broker``.
@@ -44,8 +47,13 @@ def read_members(files: Sequence[Path]) -> Members:
     brokers: dict[str, Path] = {}
     standing: list[str] = []
     devices: list[str] = []
-    for file in files:
-        document = _load(file)
+    servers: list[str] = []
+    documents = {file: _load(file) for file in files}
+    has_hub = any(_of_hub(document, file) for file, (document, _) in documents.items())
+    for file, (document, marks) in documents.items():
+        if is_short(document) and not has_hub:  # at a hub, its clients are the devices
+            document = _completed(document, file, marks)
+            servers += _SERVERS
         if of_hub := _of_hub(document, file):
             standing += of_hub
             devices += map(str, document.get("devices") or ())
@@ -63,13 +71,25 @@ def read_members(files: Sequence[Path]) -> Members:
     if len(brokers) > 1:
         named = "; ".join(f"{_without_password(broker)} in {file}" for broker, file in brokers.items())
         raise CommandError(f"the actors use different brokers; provision each broker separately: {named}")
-    without_data = tuple(name for name in standing if name not in devices)
+    without_data = tuple(name for name in (*standing, *servers) if name not in devices)
     return Members(tuple(actors), next(iter(brokers), None), tuple(standing), without_data)
 
 
-def _load(file: Path) -> Any:
+def _load(file: Path) -> tuple[Any, Marks]:
     with reading(file):
-        return load_yaml(file)
+        return load_yaml_with_marks(file)
+
+
+def _completed(document: Any, file: Path, marks: Marks) -> Any:
+    """Return the run configuration that a short form stands for. Its data decide the number of clients."""
+    from roleml.core.builders.errors import ConfigError
+    from roleml.library.short_form.expansion import complete  # needs NumPy
+
+    try:
+        return complete(document, file.absolute().parent, marks)
+    except ConfigError as error:
+        hint = "If this run is for standing devices, name the file of their hub instead"
+        raise CommandError(f"{error}\n  {hint}", of=error) from error
 
 
 def _of_hub(document: Any, file: Path) -> list[str]:

@@ -44,7 +44,7 @@ def register(actions: Any) -> None:
         nargs="+",
         type=Path,
         metavar="CONFIG",
-        help="configuration of an actor, a list of actors, a run, or a hub",
+        help="configuration of an actor, a list of actors, a run (also in the short form), or a hub",
     )
     add(
         "--vhost",

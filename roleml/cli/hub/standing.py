@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import argparse
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 from roleml.hosting.foreground import telling
+from roleml.shared.usage import CommandError
 
 __all__ = ["register", "run_hub", "run_join"]
 
@@ -56,6 +58,8 @@ def register(commands: Any) -> None:
 def run_hub(arguments: argparse.Namespace) -> int:
     from roleml.hub import standing
 
+    if find_spec("numpy") is None:
+        raise CommandError("the server of each run needs NumPy: pip install 'roleml[numpy]'")
     return standing.run_hub(**_options(arguments))
 
 

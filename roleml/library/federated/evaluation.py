@@ -7,8 +7,6 @@ import re
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Literal
 
-import numpy as np
-
 __all__ = [
     "CLIENTS",
     "DETAILS",
@@ -159,6 +157,8 @@ def summary(
     number of clients. A client without a metric, or with NaN, is left out of that metric. If the direction of
     a metric is unknown, there is no worst value. Metrics of the test part also have `.best`.
     """
+    import numpy as np  # `roleml runs` works without it
+
     found: dict[str, float] = {}
     for name in sorted({name for _, metrics in tests for name in metrics}):
         given = [

@@ -19,7 +19,6 @@ from roleml.library.federated.evaluation import (
     of_part,
     plain_name,
 )
-from roleml.library.federated.scores import SCORES
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["Best", "Goal", "Progress"]
@@ -139,6 +138,8 @@ class Goal:
             if self.metric.startswith(CLIENTS) and not any(name.startswith(CLIENTS) for name in measured):
                 return  # the clients do not test in every round
             hint = did_you_mean(self.metric, measured)
+            from roleml.library.federated.scores import SCORES  # needs NumPy, unlike `roleml runs`
+
             if (name := plain_name(self.metric)) in SCORES:
                 hint += f"; to measure it, add 'scores: [{name}]'"
             raise ValueError(f"no role reports the metric {self.metric!r} of the coordinator's options{hint}")

@@ -24,6 +24,7 @@ from roleml.library.short_form.options import STUDY, form_of, is_short
 from roleml.library.short_form.plan import Plan
 from roleml.library.short_form.tables import table_roles, uses_columns
 from roleml.library.updates.pipeline import Pipeline
+from roleml.shared.extras import missing_extra
 from roleml.shared.importing import as_definition, importing_from
 
 if TYPE_CHECKING:
@@ -33,8 +34,6 @@ __all__ = ["complete", "planning"]
 
 Config = dict[str, Any]
 
-#: the extras with the packages that a user's model usually imports
-_EXTRAS = {"torch": "torch", "safetensors": "torch", "torchvision": "vision", "sklearn": "digits"}
 _WRITE_NPZ = "roleml.library.recorder.model_file.write_npz"
 
 
@@ -82,8 +81,8 @@ def planning(
         own = [place for place, _ in places_in_code(error) if "site-packages" not in place]
         if isinstance(error, ModuleNotFoundError) and error.name in ("peft", "transformers"):
             text = "a pretrained model needs peft and transformers; install RoleML with the extra 'lora'"
-        elif isinstance(error, ModuleNotFoundError) and error.name in _EXTRAS and "install" not in text:
-            text = f"{error.name} is not installed: pip install 'roleml[{_EXTRAS[error.name]}]'"
+        else:
+            text = missing_extra(error) or text
         path = (form.name, named[1]) if named and named[1] in config[form.name] else (form.name,)
         problems.add(path, f"{text} (at {own[-1]})" if own else text, cause=error)
         problems.raise_if_any()

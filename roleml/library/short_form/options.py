@@ -10,7 +10,17 @@ from roleml.core.builders.value_types import Field, Flag, Integer, Number, Recor
 from roleml.library.data.options import BatchOptions, DataOptions
 from roleml.library.statistics.options import StatisticsOptions
 
-__all__ = ["DATA_KEYS", "FEDERATED", "STUDY", "TRAINING", "Training", "form_of", "is_short"]
+__all__ = [
+    "DATA_KEYS",
+    "FEDERATED",
+    "NEW_DATA",
+    "OF_FILES",
+    "STUDY",
+    "TRAINING",
+    "Training",
+    "form_of",
+    "is_short",
+]
 
 #: the name of the section
 FEDERATED = "federated"
@@ -104,6 +114,10 @@ class Training(DataOptions):
 
 #: the options that are passed to the data; the simulation gives them the seed
 DATA_KEYS = tuple(each.name for each in fields(DataOptions) if each.name != "seed")
+#: the options of data that say how a table is written
+OF_FILES = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet", "rename")
+NEW_DATA = (*OF_FILES, "transforms")
+"""The options of data that may be different for new samples."""
 
 
 def _record() -> Record:

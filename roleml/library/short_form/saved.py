@@ -24,8 +24,9 @@ from roleml.library.models.files import load_params, model_file
 from roleml.library.short_form.changes import value_at
 from roleml.library.short_form.fingerprint import fingerprint, matches
 from roleml.library.short_form.models import is_a, made
+from roleml.library.short_form.options import NEW_DATA
 from roleml.library.short_form.predictor import Predictor
-from roleml.library.short_form.tables import MODEL_FILE, OF_FILES, forest_in
+from roleml.library.short_form.tables import MODEL_FILE, forest_in
 from roleml.shared.errors import RoleMLError
 from roleml.shared.importing import as_definition
 from roleml.shared.named import UNSAVED, Named, as_named, as_plain, with_objects
@@ -36,8 +37,6 @@ __all__ = ["NEW_DATA", "MissingCodeError", "described", "fingerprint_of", "needs
 Config = dict[str, Any]
 
 FORMAT = 1
-NEW_DATA = (*OF_FILES, "transforms")
-"""The options of data that may be different for new samples."""
 _OF_DATA = (*NEW_DATA, *"columns text files size grey pixel_range normalize batch_size".split())
 #: RoleML's classes around a user's model: the argument with that model, and the others that predictions need
 _WRAPPERS = {

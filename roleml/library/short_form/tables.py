@@ -11,7 +11,7 @@ from typing import Any
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.value_types import Record, without_empty
 from roleml.library.data.options import BatchOptions
-from roleml.library.short_form.options import FEDERATED, STUDY, form_of
+from roleml.library.short_form.options import FEDERATED, OF_FILES, STUDY, form_of
 from roleml.library.short_form.plan import Plan
 from roleml.library.statistics.options import StatisticsOptions
 from roleml.library.statistics.roles import StatisticsServer
@@ -33,8 +33,6 @@ _OF_NETWORKS = {
     *"epochs loss optimizer fit evaluate script script_args per_round start_from device normalize".split(),
     *(each.name for each in fields(BatchOptions)),
 }
-#: the options of data that say how a table is written
-OF_FILES = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet", "rename")
 #: parameters of XGBoost's estimators that are options of the server
 _RENAMED = {"n_estimators": "rounds", "early_stopping_rounds": "patience", "random_state": "seed"}
 #: parameters that do not change the trees; and values of others that these trees always have
