@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from roleml.cli.explain.pages import codes
-from roleml.cli.flags import Parser
+from roleml.cli.parsing import Parser
 from roleml.shared.usage import CommandError
 
 __all__ = ["register", "run"]
@@ -17,9 +17,13 @@ Print a completion script for your shell. It completes the commands and options 
 Print it again after each update of RoleML."""
 
 INSTALL = """\
-bash: roleml completion bash > ~/.local/share/bash-completion/completions/roleml
-zsh:  roleml completion zsh > FOLDER/_roleml, where FOLDER is in $fpath
-tcsh: roleml completion tcsh > ~/.roleml.tcsh, then add 'source ~/.roleml.tcsh' to ~/.tcshrc
+bash:
+  roleml completion bash > ~/.local/share/bash-completion/completions/roleml
+zsh, with a FOLDER of $fpath:
+  roleml completion zsh > FOLDER/_roleml
+tcsh, with 'source ~/.roleml.tcsh' in ~/.tcshrc:
+  roleml completion tcsh > ~/.roleml.tcsh
+
 exit codes: 0 success; 2 shtab is not installed"""
 
 SHELLS = ("bash", "zsh", "tcsh")
@@ -32,7 +36,6 @@ def register(commands: Any) -> None:
         help="print a completion script for your shell",
         description=DESCRIPTION,
         epilog=INSTALL,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("shell", metavar="SHELL", choices=SHELLS, help=", ".join(SHELLS))
     parser.set_defaults(run=run)
@@ -62,6 +65,7 @@ def _actions(parser: argparse.ArgumentParser) -> Iterator[argparse.Action]:
         parser.add_all_flags()
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
+            action.help = None  # `roleml --help` lists the commands itself, and shtab would leave them out
             for command in action.choices.values():
                 yield from _actions(command)
         else:

@@ -6,34 +6,14 @@ import argparse
 import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any
 
-from roleml.shared.printable import without_passwords
+from roleml.cli.parsing import Parser  # released under this path
 
 if TYPE_CHECKING:
     from roleml.core.builders.value_types import Field
 
 __all__ = ["Parser", "add_flags", "given_flags"]
-
-
-class Parser(argparse.ArgumentParser):
-    """A parser that hides passwords in errors, and can add flags only when its command is used."""
-
-    #: adds flags whose definition takes too long to import for every command
-    later: Callable[[argparse.ArgumentParser], object] | None = None
-
-    def add_all_flags(self) -> None:
-        """Call `later`, once."""
-        later, self.later = self.later, None
-        if later is not None:
-            later(self)
-
-    def parse_known_args(self, *args: Any, **kwargs: Any) -> Any:
-        self.add_all_flags()
-        return super().parse_known_args(*args, **kwargs)
-
-    def error(self, message: str) -> NoReturn:
-        super().error(without_passwords(message))
 
 
 def add_flags(parser: Any, fields: Mapping[str, Field], **types: Callable[[str], Any]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Sequence
+from typing import Any
 
 import roleml
 from roleml.cli import batch, completion, data, predict, run, runs, show, simulate, stats, train, worker
@@ -15,10 +16,10 @@ from roleml.cli.compare import command as compare
 from roleml.cli.demo import command as demo
 from roleml.cli.doctor import command as doctor
 from roleml.cli.explain import command as explain
-from roleml.cli.flags import Parser
 from roleml.cli.graph import command as graph
 from roleml.cli.hub import standing, submit, submitted
 from roleml.cli.new import command as new
+from roleml.cli.parsing import Parser
 from roleml.cli.prometheus import command as prometheus
 from roleml.cli.remote import call, logs, record, tail
 from roleml.cli.report import command as report
@@ -26,7 +27,7 @@ from roleml.cli.status import command as status
 from roleml.cli.sweep import command as sweep
 from roleml.hosting.foreground import tell
 from roleml.shared.interruptions import Interruption
-from roleml.shared.output import surviving_its_reader
+from roleml.shared.output import fitted, surviving_its_reader
 from roleml.shared.usage import CommandError
 
 __all__ = ["main"]
@@ -64,16 +65,58 @@ COMMANDS = [
     completion,
 ]
 
+#: the commands by their purpose, as `roleml --help` lists them
+GROUPS = {
+    "start here": "demo train predict new simulate",
+    "data and configurations": "data stats check show graph",
+    "results of runs": "runs report compare sweep",
+    "actors on a RabbitMQ broker": "broker run batch worker doctor",
+    "running actors": "status top logs tail call record prometheus",
+    "standing devices and their hub": "hub join devices submit watch stop fetch key ui",
+    "help": "explain completion",
+}
+
+DESCRIPTION = "Run, check and observe distributed machine learning applications."
+
+EPILOG = """\
+For a first try:
+  roleml train digits --model mlp
+
+'roleml COMMAND --help' describes a command and its options."""
+
+
+class _Commands:
+    """The place where modules add their commands. It keeps their summaries for the help."""
+
+    def __init__(self, action: Any) -> None:
+        self._action = action
+        self._summaries: dict[str, str] = {}
+
+    def add_parser(self, name: str, **options: Any) -> Any:
+        self._summaries[name] = options["help"]
+        return self._action.add_parser(name, **options)
+
+    def overview(self) -> str:
+        width = max(map(len, self._summaries))
+        return "\n\n".join(
+            "\n".join(
+                [f"{title}:", *(f"    {name:{width}}  {self._summaries[name]}" for name in names.split())]
+            )
+            for title, names in GROUPS.items()
+        )
+
 
 def parser() -> argparse.ArgumentParser:
     """Return the parser of the whole command line, with a subparser for each command."""
-    root = Parser(
-        prog="roleml", description="Run, check and observe distributed machine learning applications."
-    )
+    root = Parser(prog="roleml", usage="%(prog)s COMMAND [options]", epilog=EPILOG)
     root.add_argument("--version", action="version", version=f"roleml {roleml.__version__}")
-    commands = root.add_subparsers(title="commands", metavar="COMMAND", dest="command", required=True)
+    action = root.add_subparsers(
+        prog="roleml", metavar="COMMAND", dest="command", required=True, help=argparse.SUPPRESS
+    )
+    commands = _Commands(action)
     for command in COMMANDS:
         command.register(commands)
+    root.description = f"{DESCRIPTION}\n\n{commands.overview()}"
     root.set_defaults(root_parser=root)  # for `completion`
     return root
 
@@ -94,7 +137,7 @@ def _run(options: argparse.Namespace) -> int:
         code: int = options.run(options)
     except CommandError as error:
         text = f"roleml {options.command}: error: {error}"
-        print("\n".join([text, *notes(error)]), file=sys.stderr)
+        print(fitted("\n".join([text, *notes(error)]), sys.stderr), file=sys.stderr)
         return 2
     except (OSError, ModuleNotFoundError) as error:
         return tell(f"roleml {options.command}", error)

@@ -14,13 +14,14 @@ from roleml.cli.launch import add_checkpoints, broker_url, checkpoints_of, chose
 from roleml.cli.watching import add_recording, add_tracking, announce, watching, write_report
 from roleml.hosting.foreground import NO_BROKER, ending, tell
 from roleml.shared.interruptions import Interruption, StopSignals
+from roleml.shared.output import fitted
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
     from roleml.federated.overview import Overview
     from roleml.simulation import Experiment
 
-__all__ = ["carry_out", "register", "run"]
+__all__ = ["add_simulation_broker", "carry_out", "register", "run", "say_reading"]
 
 DESCRIPTION = """\
 Run a complete application on this machine: start all actors of a run configuration, deploy their roles, and
@@ -69,12 +70,7 @@ def register(commands: Any) -> None:
         help="seed of everything random that has no seed of its own; -1 draws one (default: as configured)",
     )
     add("--devices", metavar="FILE", help="YAML file with device profiles; overrides the configuration")
-    add(
-        "--broker",
-        metavar="URL",
-        type=broker_url,
-        help="message broker to use instead of the embedded one",
-    )
+    add_simulation_broker(parser)
     add(
         "-w",
         "--workers",
@@ -111,10 +107,29 @@ def register(commands: Any) -> None:
     parser.set_defaults(run=run)
 
 
+def add_simulation_broker(parser: argparse.ArgumentParser) -> None:
+    """Add the option `--broker` for `carry_out`."""
+    parser.add_argument(
+        "--broker",
+        metavar="URL",
+        type=broker_url,
+        help="message broker, such as amqp://user:password@host/vhost (default: the environment variable "
+        "ROLEML_BROKER, or else the embedded broker)",
+    )
+
+
+def say_reading(arguments: argparse.Namespace) -> None:
+    """Show a sign of life before the imports and the data, which take seconds."""
+    if not arguments.quiet:
+        print("reading the data ...", file=sys.stderr, flush=True)
+
+
 def run(arguments: argparse.Namespace) -> int:
     """Run the experiment, and return the exit code."""
     from roleml.simulation.launching import read_experiment
 
+    if arguments.devices is None and str(arguments.device).endswith((".yaml", ".yml", ".json")):
+        arguments.devices, arguments.device = arguments.device, None  # the first release's abbreviation
     for name, values in arguments.settings:
         if len(values) != 1:
             raise CommandError(f"--set {name} has {len(values)} values; 'roleml sweep' runs each of them")
@@ -180,7 +195,9 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
         if arguments.json:
             print(outcome.to_json())
         elif overview is not None:
-            print(overview.summary(outcome, shlex.join(["roleml", *arguments.words_given])))
+            print(
+                fitted(overview.summary(outcome, shlex.join(["roleml", *arguments.words_given])), sys.stdout)
+            )
         else:
             print(f"{Path(arguments.config)}: {outcome.summary()}")
     return 0
@@ -213,9 +230,10 @@ def _introduce(experiment: Experiment, arguments: argparse.Namespace) -> Overvie
 
     overview = overview_of(experiment, arguments.output)
     if not arguments.quiet:
-        print(overview.understood, file=sys.stderr if arguments.json else sys.stdout, flush=True)
+        stream = sys.stderr if arguments.json else sys.stdout
+        print(fitted(overview.understood, stream), file=stream, flush=True)
     return overview
 
 
 def _say(text: str) -> None:
-    print(text, file=sys.stderr)
+    print(fitted(text, sys.stderr), file=sys.stderr)

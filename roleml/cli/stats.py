@@ -6,7 +6,7 @@ import argparse
 from typing import Any
 
 from roleml.cli.flags import add_flags, given_flags
-from roleml.cli.simulate import EXIT_CODES, carry_out
+from roleml.cli.simulate import EXIT_CODES, add_simulation_broker, carry_out, say_reading
 from roleml.cli.watching import add_recording
 from roleml.shared.usage import CommandError
 
@@ -30,10 +30,11 @@ def register(commands: Any) -> None:
     )
     add = parser.add_argument
     add("sources", metavar="DATA", nargs="+", help="a table, one for each client, their folder, or a study")
+    add_simulation_broker(parser)
     add_recording(parser)
     add("--json", action="store_true", help="print the outcome as one line of JSON at the end")
     add("-v", "--verbose", action="store_true", help="show the logs of the actors")
-    parser.set_defaults(run=run, broker=None, processes=False, device=None)
+    parser.set_defaults(run=run, processes=False, device=None)
     parser.later = _add_options
 
 
@@ -50,6 +51,7 @@ def _add_options(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the study, and return the exit code."""
+    say_reading(arguments)
     from roleml.core.builders.errors import ConfigError
     from roleml.federated.training import experiment_of
     from roleml.library.short_form.options import STUDY

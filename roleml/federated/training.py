@@ -19,6 +19,7 @@ from roleml.library.short_form.predictor import Predictor
 from roleml.runs.report.page import write
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.named import as_named, as_plain
+from roleml.shared.output import fitted
 from roleml.simulation import Experiment, Outcome, run
 from roleml.simulation.notebook import in_notebook
 from roleml.simulation.recorded_runs import begin_run
@@ -104,7 +105,7 @@ def _carry_out(
 
     def say(text: object) -> None:
         if not quiet:
-            print(text, flush=True)  # noqa: T201  # for people, unlike the log
+            print(fitted(str(text), sys.stdout), flush=True)  # noqa: T201  # for people, unlike the log
 
     say(overview.understood)
     display = (lambda _: None) if quiet else None if in_notebook() else PlainDisplay(sys.stdout)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import re
+import shutil
 import sys
 import threading
 from collections.abc import Iterator
@@ -10,10 +12,13 @@ from contextlib import contextmanager
 from importlib.util import find_spec
 from typing import Any, TextIO, cast
 
-__all__ = ["NOBODY_READS", "can_draw", "drop", "surviving_its_reader", "underneath"]
+__all__ = ["NOBODY_READS", "can_draw", "drop", "fitted", "surviving_its_reader", "underneath"]
 
 NOBODY_READS = 141
 """The exit code that shells report for a program ended by SIGPIPE."""
+
+_COMMAND = re.compile(r"(\w+=\S+ )?roleml ")
+_SHELL_WORD = re.compile(r"""(?:'[^']*'|"[^"]*"|\S)+""")
 
 
 def can_draw(stream: TextIO) -> bool:
@@ -21,6 +26,35 @@ def can_draw(stream: TextIO) -> bool:
     if not stream.isatty() or os.environ.get("TERM", "") in ("", "dumb"):
         return False
     return find_spec("rich") is not None
+
+
+def fitted(text: str, stream: TextIO) -> str:
+    """Return a text whose lines break between words, if the stream is a terminal that is too narrow.
+
+    The row of a table continues in its second column. A command continues after a backslash.
+    """
+    if not stream.isatty():
+        return text
+    width = shutil.get_terminal_size().columns
+    return "\n".join(line if len(line) <= width else _broken(line, width) for line in text.split("\n"))
+
+
+def _broken(line: str, width: int) -> str:
+    label = re.match(r" *\S+  +| *", line)
+    assert label is not None
+    start, rest = label[0], line[label.end() :]
+    is_row = bool(start.strip())
+    is_command = is_row and _COMMAND.match(rest) is not None
+    indent = " " * (len(start) if is_row and len(start) <= width // 3 else len(line) - len(line.lstrip()) + 2)
+    end = " \\" if is_command else ""
+    first, *words = (_SHELL_WORD.findall(rest) if is_command else rest.split()) or [""]
+    lines = [start + first]
+    for word in words:
+        if len(lines[-1]) + 1 + len(word) + len(end) <= width:
+            lines[-1] += f" {word}"
+        else:
+            lines.append(indent + word)
+    return f"{end}\n".join(lines)
 
 
 def drop(stream: TextIO) -> None:

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -10,8 +11,9 @@ import pytest
 
 import roleml
 from roleml.cli.demo.options import TRAINING_DIGITS
-from roleml.cli.main import main
+from roleml.cli.main import main, parser
 from roleml.library.data.digits import DigitsDataset
+from tests.released.flags import parsers
 
 CONFIG = str(Path(__file__).resolve().parents[2] / "examples" / "fedavg" / "config.yaml")
 
@@ -122,3 +124,72 @@ def test_a_broker_that_does_not_run_is_not_taken_for_one_without_management(
     error = capsys.readouterr().err
     assert "check that the broker is running there" in error
     assert "plugin" not in error
+
+
+def test_the_help_lists_each_command_once_and_those_for_beginners_first(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    listed = re.findall(r"^    ([a-z]+)  ", asked_wrongly(capsys), re.MULTILINE)
+    assert sorted(listed) == sorted(each.prog[7:] for each in parsers(parser()) if each.prog.count(" ") == 1)
+    assert listed[:2] == ["demo", "train"]
+
+
+def test_each_help_fits_a_terminal_and_breaks_no_word(monkeypatch: pytest.MonkeyPatch) -> None:
+    for each in parsers(parser()):
+        each.add_all_flags()
+        monkeypatch.setenv("COLUMNS", "1000")
+        words = each.format_help().split()
+        monkeypatch.setenv("COLUMNS", "80")
+        assert each.format_help().split() == words
+        assert [line for line in each.format_help().splitlines() if len(line) > 80] == []
+
+
+@pytest.mark.parametrize(
+    ("line", "command", "end"),
+    [
+        ("trian digits", "", "unknown command 'trian'; did you mean 'train'?"),
+        ("xyzzy", "", "'roleml --help' lists the commands"),
+        ("--verison", "", "did you mean --version?"),
+        ("--seed 3 train", "", "as in 'roleml COMMAND --seed'"),
+        ("broker upp", " broker", "did you mean 'up'?"),
+        ("broker up --prot=1", " broker up", "arguments: --prot=1; did you mean --port?"),
+        ("train digits --roudns 3", " train", "did you mean --rounds?"),
+        ("train digits -rounds 3", " train", "did you mean --rounds?"),
+        ("train digits --batch_size 3", " train", "did you mean --batch-size?"),
+        ("train digits --learning-rate 1", " train", "did you mean --lr?"),
+        ("train digits --xyzzy", " train", "'roleml train --help' lists the options"),
+        ("train digits --rounds 3 4", " train", "unrecognized arguments: 4"),
+        ("predict --modle mlp", " predict", "did you mean --model?"),
+        ("simulate a.yaml --rounds 3", " simulate", "write --set rounds=VALUE"),
+    ],
+)
+def test_a_misspelt_word_gets_a_suggestion_and_the_usage_of_its_own_command(
+    line: str, command: str, end: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    first, *_, last = asked_wrongly(capsys, *line.split()).splitlines()
+    assert first.startswith(f"usage: roleml{command} ")
+    assert last.startswith(f"roleml{command}: error: ")
+    assert last.endswith(end)
+
+
+@pytest.mark.parametrize("command", ["train digits --model mlp", "stats rows.csv"])
+def test_a_training_shows_a_sign_of_life_before_it_imports_numpy(command: str) -> None:
+    code = (
+        "import sys; from roleml.cli.main import main\n"
+        "sys.addaudithook(lambda event, of: event == 'import' and of[0] == 'numpy' and sys.exit(7))\n"
+        f"main({command.split()})"
+    )
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (7, "reading the data ...\n")
+
+
+def test_the_broker_of_a_training_is_an_option(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        url = f"amqp://me@127.0.0.1:{closed.getsockname()[1]}"
+        monkeypatch.setenv("ROLEML_BROKER", "embedded://")
+        assert main(["train", "digits", "--model", "mlp", "--broker", url.replace("@", ":x@")]) == 3
+    assert f"cannot connect to {url}" in capsys.readouterr().err

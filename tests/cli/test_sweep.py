@@ -9,12 +9,14 @@ from pathlib import Path
 import pytest
 
 from roleml.cli.command import setting
-from roleml.cli.main import main
-from roleml.cli.sweep.command import carry_out
+from roleml.cli.main import main, parser
+from roleml.cli.sweep.command import carry_out, plan
 from roleml.shared.interruptions import StopSignals
+from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import load_yaml
 from roleml.simulation import Experiment
 from roleml.simulation.sweep import pool
+from roleml.simulation.sweep.options import read_sweep
 from roleml.simulation.sweep.plan import PlannedRun, planned
 from tests.programs import Program
 
@@ -207,3 +209,16 @@ def test_each_worker_of_a_run_gets_a_core(
     monkeypatch.setattr(pool, "cores", lambda: cores)
     carry_out(quick_runs, None, StopSignals())
     assert f"4 runs, {jobs} at a time" in capsys.readouterr().err
+
+
+def test_seed_is_the_first_seed_and_not_the_number_of_runs(folder: Path) -> None:
+    def seeds(*flags: str) -> list[int]:
+        arguments = parser().parse_args(["sweep", "config.yaml", *flags])
+        runs = plan(arguments, read_sweep(folder / "config.yaml"))
+        return [each.config["experiment"]["seed"] for each in runs]
+
+    assert seeds("--seed", "3") == [3]
+    assert seeds("--seed", "3", "--seeds", "2") == [3, 4]
+    assert seeds("--see", "3") == [0, 1, 2]
+    with pytest.raises(CommandError, match="--seed has no effect"):
+        seeds("--seed", "3", "--set", "seed=1,2")

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 import sys
+from unittest.mock import Mock
 
 import pytest
 
-from roleml.shared.output import NOBODY_READS, surviving_its_reader
+from roleml.shared.output import NOBODY_READS, fitted, surviving_its_reader
 from tests.actors import DEADLINE_S, in_thread
 
 
@@ -29,3 +30,26 @@ def test_only_the_main_thread_ends_when_nobody_reads(
                 in_thread(print, "lost", flush=buffering < 0).result(DEADLINE_S)
             assert os.path.samestat(os.fstat(writing), os.stat(os.devnull))
         assert sys.stdout is stream
+
+
+@pytest.mark.parametrize(
+    ("line", "lines"),
+    [
+        ("short", ["short"]),
+        ("error: write a name such as my_app.CNN", ["error: write a name such as", "  my_app.CNN"]),
+        (
+            "rounds  3 of fedavg, with well-known clients",
+            ["rounds  3 of fedavg, with", "        well-known clients"],
+        ),
+        (
+            "next  roleml train 'my own data' --model mlp",
+            ["next  roleml train \\", "      'my own data' \\", "      --model mlp"],
+        ),
+    ],
+)
+def test_lines_break_between_words_only_in_a_terminal(
+    line: str, lines: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "28")
+    assert fitted(f"{line}\nend", Mock(isatty=lambda: True)).split("\n") == [*lines, "end"]
+    assert fitted(line, Mock(isatty=lambda: False)) == line

@@ -279,6 +279,7 @@ def test_the_command_line_prints_the_outcome(folder: Path, capsys: pytest.Captur
         (["config.yaml", "--processes"], 2, "--broker"),
         (["config.yaml", "--broker", "amqp://127.0.0.1:9"], 3, "cannot connect"),
         (["config.yaml", "--devices", "nowhere.yaml"], 2, "nowhere.yaml: No such file"),
+        (["config.yaml", "--device", "nowhere.yaml"], 2, "nowhere.yaml: No such file"),
     ],
 )
 def test_errors_are_reported(

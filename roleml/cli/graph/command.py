@@ -40,7 +40,6 @@ def register(commands: Any) -> None:
         help="draw the roles and the connections between them",
         description=DESCRIPTION,
         epilog=EXIT_CODES,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
     add("config", metavar="CONFIG", nargs="?", help="configuration of an actor, a list of actors, or a run")

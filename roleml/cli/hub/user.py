@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import inspect
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -27,7 +28,7 @@ def add_command(
 ) -> argparse.ArgumentParser:
     """Add a command, which the docstring of ``run`` describes."""
     parser: argparse.ArgumentParser = commands.add_parser(
-        name, help=summary, description=run.__doc__, epilog=EXIT_CODES
+        name, help=summary, description=inspect.getdoc(run), epilog=EXIT_CODES
     )
     if of_run:
         parser.add_argument("number", metavar="ID", type=at_least(1), help="the number of the run")

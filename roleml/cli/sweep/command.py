@@ -32,13 +32,16 @@ same command continues: complete runs are not repeated."""
 EPILOG = """\
 examples:
   roleml sweep config.yaml --set trainer.lr=0.02,0.05,0.1 --seeds 3
-  roleml sweep config.yaml --set lr=0.1,0.2 --set 'algorithm=fedavg,{type: fedprox, options: {mu: 0.1}}'
+  roleml sweep config.yaml --set lr=0.1,0.2 \\
+    --set 'algorithm=fedavg,{type: fedprox, options: {mu: 0.1}}'
   roleml sweep search.yaml
 
 search.yaml is a random search that ends bad runs early:
   sweep:
     config: config.yaml
-    settings: {trainer.lr: {low: 0.01, high: 1, log: true}, algorithm: [fedavg, scaffold]}
+    settings:
+      trainer.lr: {low: 0.01, high: 1, log: true}
+      algorithm: [fedavg, scaffold]
     trials: 20
     end_bad_after: 5
 
@@ -56,7 +59,6 @@ def register(commands: Any) -> None:
         help="run an experiment with several values of its settings",
         description=DESCRIPTION,
         epilog=EPILOG,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
     add("config", metavar="CONFIG", help="YAML file with a run configuration, a list of actors, or a sweep")
@@ -68,6 +70,12 @@ def register(commands: Any) -> None:
         default=[],
         type=setting,
         help="setting and its values, such as trainer.lr=0.1,0.2; may be repeated for all combinations",
+    )
+    add(
+        "--seed",
+        type=int,
+        metavar="N",
+        help="seed of the first run of each combination; -1 draws one (default: as configured)",
     )
     add(
         "--seeds",
@@ -147,7 +155,9 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     from roleml.simulation.launching import read_experiment
     from roleml.simulation.sweep.plan import planned
 
-    experiment = read_experiment(options.config, commands=arguments.instructions, track=arguments.track)
+    experiment = read_experiment(
+        options.config, commands=arguments.instructions, track=arguments.track, seed=arguments.seed
+    )
     if experiment.conducted and experiment.commands is None:
         raise CommandError(
             f"{options.config} has no commands, and nobody can type them; add one, as in -c 'start'"
@@ -156,6 +166,11 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     given: dict[str, list[Any]] = {}
     for key, values in arguments.settings:
         given.setdefault(key, []).extend(values)
+    if arguments.seed is not None:
+        if {*options.settings, *given} & {"seed", "experiment.seed", "federated.seed", "statistics.seed"}:
+            raise CommandError("--seed has no effect, since the sweep has the setting 'seed'; remove one")
+        if not experiment.short and (written := experiment.written_seeds()):
+            say(f"--seed does not change the seeds that the configuration has: {', '.join(written)}")
     folder, seeds = arguments.output or RUNS / f"sweep-{name}", arguments.seeds or options.seeds
     try:
         runs = planned(experiment, {**options.settings, **given}, seeds, folder, options.trials)
