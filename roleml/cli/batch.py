@@ -95,7 +95,7 @@ def run(arguments: argparse.Namespace) -> int:
             on_progress=on_progress,
         )
         if own is not None and code:
-            stopped = code - 128 in (signal.SIGINT, signal.SIGTERM)
+            stopped = code - 128 in (signal.SIGINT, signal.SIGTERM, signal.SIGPIPE)
             own.end("interrupted" if stopped else "failed", f"exit code {code}")
     write_report(folder)
     return code

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 from collections.abc import Mapping
 from pathlib import Path
@@ -18,6 +19,8 @@ from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml
 
 __all__ = ["description_in", "load"]
+
+logger = logging.getLogger("roleml.federated")
 
 
 def load(
@@ -45,9 +48,31 @@ def load(
     folder = find_folder(run)
     if folder.is_file():  # the model
         folder = folder.parent
-    description = description_in(folder)
+    description, folder = _last_complete(folder)
     with importing_from([Path.cwd()] if isinstance(model, str) or "transforms" in options else []):
         return predictor_of(folder, description, model, model_args, **options)
+
+
+def _last_complete(folder: Path) -> tuple[dict[str, Any], Path]:
+    """Return the description of a run's model, and the folder with the model, as of its last complete end."""
+    try:
+        run = Run.read(folder)
+    except CommandError:  # the model and its description are enough
+        return description_in(folder), folder
+    if run.state == "complete" or (earlier := run.earlier_files) is None:
+        description = description_in(folder)
+        if run.state != "complete":  # an earlier version has continued it
+            logger.warning(
+                "the run in %s is not complete, but %s; its model may be untested", folder, run.state
+            )
+        return description, folder
+    kept = folder / earlier.name  # it exists during the continuation, and after a kill
+    description = description_in(kept if (kept / PREDICTOR).exists() else folder)
+    text = (
+        "the continuation of %s is not complete, but %s; this is the model with which it was complete before"
+    )
+    logger.warning(text, folder, run.state)
+    return description, kept if any(kept.glob("model.*")) else folder
 
 
 def description_in(folder: Path) -> dict[str, Any]:

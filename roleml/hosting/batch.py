@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.hosting.console import Console
-from roleml.hosting.foreground import require_viztracer
+from roleml.hosting.foreground import FAILED, require_viztracer
 from roleml.hosting.launch import Launch
 from roleml.hosting.processes import (
     NEVER,
@@ -23,8 +23,10 @@ from roleml.hosting.processes import (
 )
 from roleml.hosting.restarts import RestartPolicy
 from roleml.runs.backlog import RunTasks
+from roleml.runs.earlier import destinations
 from roleml.runs.run import Run
 from roleml.shared.interruptions import Interruption, StopSignals
+from roleml.shared.output import NOBODY_READS
 from roleml.shared.system_errors import require_writable
 from roleml.shared.usage import CommandError
 
@@ -46,7 +48,9 @@ def begin(launches: Sequence[Launch], folder: Path) -> Run:
     configs: list[dict[str, Any]] = [dict(launch.config) for launch in launches]
     resumes = [config.pop("resume", False) for config in configs]
     keep = [Path(config["checkpoint"]) for config in configs if config.get("checkpoint")]
-    return Run.begin_or_resume(folder, "batch", {"profiles": configs}, resume=any(resumes), keep=keep)
+    run = Run.begin_or_resume(folder, "batch", {"profiles": configs}, resume=any(resumes), keep=keep)
+    run.keep_earlier(destinations(configs))
+    return run
 
 
 def run_launches(
@@ -82,12 +86,13 @@ def run_launches(
         restart=restart,
     )
     tasks = RunTasks([(launch.config, broker_of(launch)) for launch in launches], report, keep=keep_tasks)
+    cut_off = False
     with StopSignals(again=lambda _: processes.kill()) as signals, ExitStack() as stack:
         try:
             tasks.begin()
             recording = stack.enter_context(recording_of(launches, record, on_progress))
             processes.start(lambda: recording.follow([launch.name for launch in launches]))
-            processes.wait(until_done=exit_when_done)
+            cut_off = not processes.wait(until_done=exit_when_done)
             recording.finish()
         except Interruption:
             report("stopping all actors; a second signal ends them at once")
@@ -100,7 +105,9 @@ def run_launches(
     if processes.failures:
         _, code = processes.failures[0]
         return 128 - code if code < 0 else code
-    return signals.exit_code or 0
+    for text in (texts := [text for texts in processes.unwritten.values() for text in texts]):
+        report(text)
+    return FAILED if texts else signals.exit_code or (NOBODY_READS if cut_off else 0)
 
 
 def recording_of(

@@ -102,8 +102,10 @@ def run_gracefully(
 
     `serve(actor, signals)` starts the actor, and returns when it should stop. By default, it waits until the
     actor was stopped. Return the exit code of the role or signal that ended the actor, or None. Errors from
-    making and running the actor are raised.
+    making and running the actor are raised, and OSError if it could not write an element at its end.
     """
+    from roleml.core.actor.actor import require_written, unwritten
+
     with signals or StopSignals() as signals:
         actor: BaseActor | None = None
         code = 0
@@ -120,7 +122,9 @@ def run_gracefully(
         finally:
             signals.hold()
             if actor is not None and not actor.stop(stop_timeout_s):
-                ending.exit_code = signals.exit_code or code  # some of its threads are still running
+                # some of its threads are still running
+                ending.exit_code = FAILED if unwritten(actor) else signals.exit_code or code
+        require_written(() if actor is None else unwritten(actor))
         chosen = None if actor is None else actor.exit_code
         return signals.exit_code if chosen is None else chosen
 

@@ -10,6 +10,7 @@ The life of a process, from both sides (`in order` means one actor after the oth
                             <-      "done" when run() of all of these has ended
     SIGTERM                 ->      stop the actor; a second SIGTERM ends the process at once
                             <-      "had", with the names of all its roles
+                            <-      "unwritten", with its unsaved elements, before and after the stop
 
 If an actor ends by itself after it was told to start, it may get a new process. A child whose parent has
 ended also stops.
@@ -168,6 +169,8 @@ class ActorProcesses:
         """The actors that failed without a request to end, with their exit codes, in this order."""
         self.roles: dict[str, Sequence[str]] = {}
         """The roles that each actor had when it was stopped, including those deployed by others."""
+        self.unwritten: dict[str, Sequence[str]] = {}
+        """For each actor that was stopped, a sentence for each element that it has not saved."""
 
     def __enter__(self) -> ActorProcesses:
         return self
@@ -193,8 +196,8 @@ class ActorProcesses:
         for actor in self._actors:
             self._start(actor)
 
-    def wait(self, *, until_done: bool = False) -> None:
-        """Return when all processes have ended for good, or the console has lost its reader.
+    def wait(self, *, until_done: bool = False) -> bool:
+        """Return true when all processes have ended for good, or false when the console has lost its reader.
 
         With `until_done`, also return when run() of all `Runnable` roles has ended on each actor that has
         any. Raises CommandError if there is no such actor.
@@ -205,9 +208,10 @@ class ActorProcesses:
         def over() -> bool:
             ended = all(actor.is_gone for actor in self._actors)
             done = all(actor.done or actor.is_gone for actor in self._actors if actor.runnables)
-            return ended or self._console.closed or (until_done and done)
+            return ended or (until_done and done)
 
-        self._wait_for(over)
+        self._wait_for(lambda: over() or self._console.closed)
+        return over()
 
     def stop(self, timeout_s: float = STOP_TIMEOUT_S) -> None:
         """Stop the actors, and wait until their processes have ended. May be called again.
@@ -275,6 +279,8 @@ class ActorProcesses:
             actor.runnables, actor.started = value, True
         elif word == "had":
             self.roles[actor.launch.name] = value
+        elif word == "unwritten":
+            self.unwritten[actor.launch.name] = value
         else:
             if value:
                 self.failures.append((actor.launch.name, FAILED))
@@ -326,10 +332,16 @@ def serve(launch: Launch, control: Connection, output: Connection) -> None:
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     redirect(output)
+    built: list[BaseActor] = []
+
+    def build() -> BaseActor:
+        built.append(prepare(launch))
+        return built[0]
+
     try:
         with importing_from([launch.source]), profiled(launch.name, launch.profiling):
             code = run_gracefully(
-                lambda: prepare(launch),
+                build,
                 lambda actor, signals: obey(actor, control, signals),
                 StopSignals(numbers=(signal.SIGTERM,)),
                 launch.stop_timeout_s,
@@ -337,6 +349,9 @@ def serve(launch: Launch, control: Connection, output: Connection) -> None:
     except Exception as error:  # noqa: BLE001  # the process ends here; a traceback is in the log
         print("\n".join([f"error: {describe(error)}", *notes(error)]), file=sys.stderr)
         code = exit_code(error)
+    for actor in built:
+        with contextlib.suppress(OSError):  # the parent has ended
+            control.send(("unwritten", _unwritten(actor)))
     ending.exit_code = code or 0
     sys.exit(ending.exit_code)
 
@@ -374,6 +389,13 @@ def obey(actor: BaseActor, control: Connection, signals: StopSignals) -> None:
         actor.wait()
     finally:
         tell("had", list(actor.roles))
+        tell("unwritten", _unwritten(actor))  # the process may be killed while it writes them
+
+
+def _unwritten(actor: BaseActor) -> list[str]:
+    from roleml.core.actor.actor import unwritten  # the parent may not need actors
+
+    return unwritten(actor)
 
 
 def follow_parent(control: Connection) -> None:

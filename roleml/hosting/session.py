@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
-from roleml.core.actor.actor import Actor
+from roleml.core.actor.actor import Actor, require_written, unwritten
 from roleml.core.builders.actor import ActorBootstrapSpec, ActorBuilder
 from roleml.core.executions import STOP_TIMEOUT_S
 from roleml.hosting.console import Console
@@ -26,7 +26,7 @@ def running(
     They are stopped in the same order, and have 8 s each. List actors first if others wait for them: those
     others then notice that they are gone, and also end. Errors from building or starting an actor are raised
     after all actors were stopped. `broker` overrides the one of the environment, which overrides the
-    configured ones.
+    configured ones. OSError is raised on exit if an element cannot be written to its destination.
     """
     actors: dict[str, Actor] = {}
     try:
@@ -42,6 +42,7 @@ def running(
     finally:
         for actor in actors.values():
             actor.stop(STOP_TIMEOUT_S)
+    require_written(text for actor in actors.values() for text in unwritten(actor))
 
 
 @contextmanager
@@ -74,3 +75,4 @@ def running_apart(
                 yield actors
             finally:
                 processes.stop()  # before `here`, which may wait for one of them and then notices its end
+    require_written(text for texts in processes.unwritten.values() for text in texts)

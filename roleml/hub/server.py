@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from roleml.core.actor.actor import Actor
+from roleml.core.actor.actor import Actor, require_written, unwritten
 from roleml.core.logs import logged_warnings
 from roleml.hub.journal import last_entries
 from roleml.hub.parts import Job
@@ -23,7 +23,9 @@ from roleml.runs.run import Run
 from roleml.shared.replacing import replace_text, replacing
 from roleml.shared.yaml_files import save_yaml
 from roleml.simulation.experiment import CONDUCTOR
+from roleml.simulation.outcome import Outcome
 from roleml.simulation.session import conduct, conductor_of, total
+from roleml.simulation.unfinished import check_finished
 
 __all__ = ["Server"]
 
@@ -42,6 +44,7 @@ class Server(ExitStack):
         self._experiment = study.experiment(job.assignment.hosts, code)
         self._actors: Mapping[str, Actor] = {}
         self._run: Run
+        self._outcome: Outcome | None = None
 
     def begin(self, actors: Mapping[str, Actor]) -> None:
         """Take over the actors of this process, which are built but not started."""
@@ -62,6 +65,7 @@ class Server(ExitStack):
         }
         run.save()
         save_yaml(self._folder / CONFIG, experiment.config)
+        self.push(self._store_outcome)
         for actor in reversed(list(actors.values())):
             self.callback(actor.stop, STOP_S)
         conductor_of(actors[CONDUCTOR])
@@ -89,22 +93,31 @@ class Server(ExitStack):
             raise
         self._save_model(configs)
         recording.finish(timeout_s)
-        reports = [each for each in recording.actor.reports_of(configs).values() if isinstance(each, dict)]
+        answers = recording.actor.reports_of(configs)
+        check_finished(
+            {name: answers[name] for name in (configs if self._assignment.waits else self._actors)}
+        )
+        reports = [each for each in answers.values() if isinstance(each, dict)]
         sent = total((each["sent"]["messages"], each["sent"]["nbytes"]) for each in reports)
         warnings = logged_warnings.texts()
         if not self._assignment.waits:
             warnings.append("some rounds went on without devices that had failed or were away")
         if missing := sorted(set(self._study.actors) - configs.keys()):
             warnings.append(f"there was no device for {', '.join(missing)}")
-        outcome = replace(
+        self._outcome = replace(
             outcome,
             actors=len(configs),
             messages_sent=sent.messages,
             bytes_sent=sent.nbytes,
             warnings=warnings,
         )
-        self._run.result = outcome.result
-        replace_text(self._folder / OUTCOME, outcome.to_json() + "\n")
+
+    def _store_outcome(self, error: object, *_: object) -> None:
+        """Write the outcome, if the commands have ended and the stopped actors have saved their elements."""
+        if error is None and self._outcome is not None:
+            require_written(text for actor in self._actors.values() for text in unwritten(actor))
+            self._run.result = self._outcome.result
+            replace_text(self._folder / OUTCOME, self._outcome.to_json() + "\n")
 
     def _cancel_tasks(self) -> None:
         """End the roles that are at work, since they would wait for devices that have stopped."""

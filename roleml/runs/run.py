@@ -5,15 +5,18 @@ from __future__ import annotations
 import hashlib
 import json
 import math
+import os
 import secrets
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field, fields
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal, get_args
 
 from roleml.runs import origin
+from roleml.runs.earlier import EarlierFiles
 from roleml.runs.folder import (
     CODE,
     CONFIG,
@@ -30,11 +33,13 @@ from roleml.shared.replacing import replace_text
 from roleml.shared.tracebacks import with_frames
 from roleml.shared.usage import CommandError, reading
 
-__all__ = ["Run", "State", "set_aside"]
+__all__ = ["COMPLETED", "Run", "State", "set_aside"]
 
 State = Literal["running", "complete", "interrupted", "failed"]
 
 FORMAT = 1
+#: The key in `details` of a continued run for the time (`ended`) and the `result` of its last complete end.
+COMPLETED = "completed"
 _LONGEST_RESULT = 20_000
 #: The clock for the times of files is coarser than the one for the time of day.
 _FILE_CLOCK_S = 0.02
@@ -119,6 +124,9 @@ class Run:
         with ExitStack() as stack:
             stack.enter_context(locked(folder))
             run = Run.read(folder.absolute())
+            if run.state == "complete":
+                run._end_keeping(restore=False)  # if its process was killed in between
+                run.details[COMPLETED] = {"ended": run.ended or run.began, "result": run.result}
             run.state, run.reason, run.ended, run.result = "running", None, None, None
             run.settings = run.settings if settings is None else plain(settings)
             run.resumed.append(run._record_origin(sources, modules))
@@ -183,6 +191,32 @@ class Run:
         hashes = [code.get("hash") for code in (self.code, *(each["code"] for each in self.resumed))]
         return "+".join(dict.fromkeys(filter(None, hashes))) or None
 
+    @property
+    def earlier_files(self) -> EarlierFiles | None:
+        """The place for the files of the last complete end, if the run was continued after one."""
+        if not isinstance(completed := self.details.get(COMPLETED), Mapping):
+            return None
+        digest = hashlib.sha256(repr((self.id, completed.get("ended"))).encode()).hexdigest()
+        return EarlierFiles(f".earlier-{digest[:8]}")
+
+    def keep_earlier(self, files: Iterable[Path]) -> None:
+        """If this run was complete before, put these files back unless it ends as complete again."""
+        if (earlier := self.earlier_files) is None:
+            return
+
+        def end(file: Path, kind: object, *_: object) -> None:
+            (earlier.discard if kind is None and self.state == "complete" else earlier.restore)(file)
+
+        for file in dict.fromkeys(Path(os.path.realpath(each)) for each in files):
+            earlier.keep(file)
+            self._held.push(partial(end, file))
+
+    def _end_keeping(self, *, restore: bool) -> None:
+        """Restore or discard the files that a killed process has kept in the folder."""
+        if (earlier := self.earlier_files) is not None:
+            for file in earlier.kept_in(self.folder):
+                (earlier.restore if restore else earlier.discard)(file)
+
     def save(self) -> None:
         """Write `run.json`."""
         replace_text(self.folder / RUN, json.dumps(self.to_json(), indent=2, ensure_ascii=False) + "\n")
@@ -223,6 +257,7 @@ def set_aside(folder: Path, keep: Collection[Path] = ()) -> Path | None:
         run = Run.read(folder)
     except CommandError:
         return move_run(folder, "damaged", (0, 0), keep)
+    run._end_keeping(restore=run.state != "complete")
     began = _seconds(run.began)
     ended = _seconds(run.ended) if run.ended and (folder / RUN).exists() else math.inf
     suffix = datetime.fromtimestamp(began).strftime("%Y%m%d-%H%M%S")

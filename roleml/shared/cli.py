@@ -58,6 +58,8 @@ class RuntimeCLI(Runnable):
         self._essential: set[str] = set()
         #: the essential command that has failed
         self._blocked_by: str | None = None
+        #: true once a command other than `help` has begun
+        self.has_run_command = False
         self._stopping = threading.Event()
         #: called by :meth:`stop`, for the command that runs
         self._on_stop: set[Callable[[], object]] | None = None
@@ -144,6 +146,7 @@ class RuntimeCLI(Runnable):
             raise CommandLineError(
                 f"{name!r} was not run, because {self._blocked_by!r} has failed; correct that, and repeat it"
             )
+        self.has_run_command |= name != "help"
         outer = self._on_stop  # a command may execute others
         self._on_stop = set() if outer is None else outer
         if name in self._essential:

@@ -112,8 +112,15 @@ def _execute(
             others = [RoleInstanceID(name, NATIVE_ROLE_NAME) for name in experiment.actor_names]
             theirs = conductor.call_group(others, "get-sent", on_error=ErrorHandlingStrategy.IGNORE)
             told = conductor.call_group(others, "get-warnings", on_error=ErrorHandlingStrategy.IGNORE)
-            warned.extend(chain(logged_warnings.texts(), *(texts for _, texts in told)))
+            warned.extend(text for _, texts in told for text in texts)
             return total([actors[CONDUCTOR].sent, *(each for _, each in theirs)])
 
-        outcome = conduct(experiment, conductor, sent=end, begin=lambda: recording.follow(names))
-        return replace(outcome, warnings=list(dict.fromkeys(warned)))
+        outcome = conduct(
+            experiment,
+            conductor,
+            sent=end,
+            begin=lambda: recording.follow(names),
+            ask=actors[CONDUCTOR].reports_of,
+            actors=names,
+        )
+        return replace(outcome, warnings=list(dict.fromkeys(chain(logged_warnings.texts(), warned))))

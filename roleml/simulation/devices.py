@@ -11,7 +11,7 @@ import logging
 import math
 import random
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -26,6 +26,8 @@ from roleml.core.builders.value_types import (
     Text,
     without_empty,
 )
+from roleml.core.logs import warn_once
+from roleml.core.role.naming import to_standardized_name
 from roleml.library.conductor.helpers import match_actors
 from roleml.shared.suggestions import nearest
 from roleml.simulation.availability import ALWAYS, Availability, Intervals, OnOff
@@ -34,7 +36,16 @@ from roleml.simulation.ranges import Interval, NumberOrRange, drawn
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath, Marks
 
-__all__ = ["DEVICE", "DEVICES", "Device", "DeviceOptions", "check_devices", "device_of", "warn_of_unmatched"]
+__all__ = [
+    "DEVICE",
+    "DEVICES",
+    "Device",
+    "DeviceOptions",
+    "check_devices",
+    "device_of",
+    "warn_of_unmatched",
+    "warn_of_unused",
+]
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -188,13 +199,52 @@ def check_devices(devices: Any, marks: Marks | None = None) -> None:
     problems.raise_if_any()
 
 
-def warn_of_unmatched(devices: Iterable[str], actors: Sequence[str]) -> None:
-    """Log the patterns that do not match any actor."""
-    for pattern in devices:
-        if not match_actors(actors, pattern):
+def warn_of_unmatched(devices: Iterable[str], actors: Sequence[str], conductor: str | None = None) -> None:
+    """Log the patterns that give no actor its device, and the settings that cannot have an effect."""
+    for pattern, own in _actors_by_pattern(devices, actors).items():
+        given = without_empty(devices[pattern] or {}) if isinstance(devices, Mapping) else {}
+        speed = given.get("speed", 1)
+        text = None
+        if not own and match_actors(actors, pattern):
+            text = "has no effect, as an earlier pattern matches each of its actors; move it up"
+        elif not own:
             near = nearest(pattern, actors)
-            hint = f"; the nearest is {near}" if near else ""
-            logger.warning("devices: %r matches none of the %d actors%s", pattern, len(actors), hint)
+            text = f"matches none of the {len(actors)} actors" + (f"; the nearest is {near}" if near else "")
+        elif (max(speed) if isinstance(speed, Sequence) else speed) > 1:
+            text = "has a speed above 1, which counts as 1; slow the other devices instead"
+        elif own == [conductor] and given.keys() & set(RUNNING):
+            text = "only matches the Conductor, which never crashes"
+        if text is not None:
+            warn_once(logger, f"devices: {pattern!r} {text}")
+
+
+def warn_of_unused(
+    devices: Mapping[str, Mapping[str, Any]], actors: Sequence[str], paced: Mapping[str, Collection[str]]
+) -> None:
+    """Log the settings that have slowed nothing in a run. `paced` has the handled channels by actor."""
+    for pattern, own in _actors_by_pattern(devices, actors).items():
+        if not own:
+            continue
+        device, called = device_of(own[0], devices, 0), {each for name in own for each in paced.get(name, ())}
+        if device.speed < 1 and not called:
+            text = "devices: 'speed' of %r slowed nothing: it slows handlers, not run(), and none has run"
+            logger.warning(text, pattern)
+        if unused := [name for name in device.seconds if to_standardized_name(name) not in called]:
+            logger.warning(
+                "devices: 'seconds' of %r slowed nothing for %s, which these actors never handled; %s",
+                pattern,
+                ", ".join(map(repr, unused)),
+                f"they handled {', '.join(sorted(called))}" if called else "none of their handlers ran",
+            )
+
+
+def _actors_by_pattern(patterns: Iterable[str], actors: Sequence[str]) -> dict[str, list[str]]:
+    """Return for each pattern the actors that no earlier one matches."""
+    found, taken = {}, set[str]()
+    for pattern in patterns:
+        found[pattern] = [name for name in match_actors(actors, pattern) if name not in taken]
+        taken.update(found[pattern])
+    return found
 
 
 def device_of(actor: str, devices: Mapping[str, Mapping[str, Any]], seed: int) -> Device:

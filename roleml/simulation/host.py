@@ -10,10 +10,10 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from roleml.core.actor import rng_state
-from roleml.core.actor.actor import Actor
+from roleml.core.actor.actor import Actor, unwritten
 from roleml.core.actor.native import NativeRole
 from roleml.core.actor.reports import Report
 from roleml.core.builders.actor import ActorBuilder
@@ -38,7 +38,7 @@ from roleml.simulation.processes import SimulatedProcess, use_one_thread_of_torc
 from roleml.simulation.task_limit import TaskLimit
 from roleml.simulation.timeline import Timeline
 
-__all__ = ["Host", "Returned", "total"]
+__all__ = ["Host", "Returned", "Stopped", "total"]
 
 T = TypeVar("T")
 
@@ -47,6 +47,14 @@ LEAST_STOP_S = 0.1
 
 #: Called with actor, role and error when `run()` of a `Runnable` role has ended.
 Returned = Callable[[str, str, BaseException | None], object]
+
+
+class Stopped(NamedTuple):
+    """The state of a host after its actors have stopped."""
+
+    #: a sentence for each element that could not be saved
+    unwritten: list[str]
+    warnings: list[str]
 
 
 class Host:
@@ -171,7 +179,7 @@ class Host:
         """End the simulation of devices: deliver all waiting messages immediately."""
         self._timeline.hurry()
 
-    def stop(self, timeout_s: float) -> None:
+    def stop(self, timeout_s: float) -> Stopped:
         """Stop the actors, the last one first, and restore the settings of this process.
 
         They share `timeout_s`. If one uses it up, each of the others still has a moment.
@@ -200,6 +208,11 @@ class Host:
                     steps.callback(stop_woken)
             self._feed.end()
             self.hurry()
+        return Stopped(self.unwritten(), self.warnings())
+
+    def unwritten(self) -> list[str]:
+        """Return a sentence for each element that has a destination, and is not written to it yet."""
+        return [text for process in self._made.values() for text in unwritten(process.actor)]
 
     def _restore(self) -> None:
         self._limit.end()
@@ -231,9 +244,13 @@ class Host:
         """Return the actors with a running handler."""
         return self._feed.busy()
 
-    def reports(self) -> dict[str, Report]:
-        """Return the report of each actor that is not dormant."""
-        return {name: process.report() for name, process in self._made.items()}
+    def reports(self, names: Collection[str] | None = None) -> dict[str, Report]:
+        """Return the report of each actor that is not dormant, or of those that have one of these names."""
+        return {name: each.report() for name, each in self._made.items() if names is None or name in names}
+
+    def paced(self) -> dict[str, set[str]]:
+        """Return the channels whose handlers have run, for the actors whose devices slow them."""
+        return {name: each.paced.copy() for name, each in self._made.items() if each.paced}
 
     def warnings(self) -> list[str]:
         """Return the different warnings that this process has logged in this run."""

@@ -8,7 +8,7 @@ import os
 import queue
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import chain, groupby
@@ -16,6 +16,8 @@ from tempfile import TemporaryDirectory
 from types import TracebackType
 from typing import Any, TypeVar
 
+from roleml.core.actor.actor import require_written
+from roleml.core.actor.reports import Report
 from roleml.core.executions import STOP_TIMEOUT_S
 from roleml.library.data.reading import SHARED_DATA
 from roleml.library.recorder.entries import Entry
@@ -24,14 +26,14 @@ from roleml.library.recorder.record import SURVEY_S, Record
 from roleml.messaging.stats import Sent
 from roleml.shared.tracebacks import add_frames
 from roleml.shared.waiting import first_result
-from roleml.simulation.devices import warn_of_unmatched
+from roleml.simulation.devices import warn_of_unmatched, warn_of_unused
 from roleml.simulation.dormant import choose_dormant
-from roleml.simulation.experiment import Experiment
-from roleml.simulation.host import Host, total
+from roleml.simulation.experiment import CONDUCTOR, Experiment
+from roleml.simulation.host import Host, Stopped, total
 from roleml.simulation.memory import PLENTY_BYTES, available_bytes, refuse_workers
 from roleml.simulation.remote import RemoteWorker, joined_workers
 from roleml.simulation.worker import Setup
-from roleml.simulation.workers import BaseWorker, Worker, WorkerEndedError, spread
+from roleml.simulation.workers import Answer, BaseWorker, Worker, WorkerEndedError, spread
 
 __all__ = ["Hosts"]
 
@@ -47,6 +49,7 @@ class Hosts:
     """A context manager that creates all actors of an experiment, and stops them on exit.
 
     It fills the `record`, and finishes it on exit. Without `keep_metrics`, :meth:`metrics` returns nothing.
+    The exit raises OSError if an element, such as the model, cannot be written to its destination.
     """
 
     def __init__(
@@ -61,10 +64,12 @@ class Hosts:
         #: actor, role and error of each `Runnable` role whose `run()` has ended
         self.returned: queue.SimpleQueue[tuple[str, str, BaseException | None]] = queue.SimpleQueue()
         self._lost: Future[Any] = Future()
+        #: by worker, or None for this process: its state after the stop, or else the last one that is known
+        self._stopped: dict[BaseWorker | None, Stopped] = {}
         every = experiment.configs(logger.warning)
         #: the names of all actors, in the order in which they start
         self.names = list(every)
-        warn_of_unmatched(experiment.devices, self.names)
+        warn_of_unmatched(experiment.devices, self.names, CONDUCTOR if experiment.conducted else None)
         #: true if the actors get their roles from the Conductor, after their start
         self.bare = experiment.conductor_deploys()
         all_here = broker.startswith("embedded:") and experiment.workers + experiment.remote_workers == 1
@@ -107,6 +112,12 @@ class Hosts:
         try:
             self._record.stop_watching()
             if error is None:
+                for worker in self._workers:  # it may end while it writes them
+                    self._stopped[worker] = Stopped(
+                        worker.ask("unwritten").get(), worker.ask("warnings").get()
+                    )
+                if self._experiment.devices:
+                    warn_of_unused(self._experiment.devices, self.names, _merged(self._everywhere("paced")))
                 self._record.finish(_merged(self._everywhere("reports")) if self._record.folder else {})
             elif isinstance(error, Exception):
                 add_frames(error)
@@ -114,6 +125,8 @@ class Hosts:
                 self._record.show()
         finally:
             self._stop(failed=error is not None)
+        if error is None:
+            require_written(text for each in self._stopped.values() for text in each.unwritten)
 
     def start(self) -> None:
         """Start all actors in order. Successive actors in different workers start at the same time."""
@@ -144,8 +157,13 @@ class Hosts:
         return list(chain.from_iterable(self._everywhere("metrics")))
 
     def warnings(self) -> list[str]:
-        """Return the different warnings that were logged in this run."""
-        return list(dict.fromkeys(chain.from_iterable(self._everywhere("warnings"))))
+        """Return the different warnings of this run. After the exit, that includes the stop."""
+        stopped = [self._stopped[each].warnings for each in (None, *self._workers) if each in self._stopped]
+        return list(dict.fromkeys(chain.from_iterable(stopped or self._everywhere("warnings"))))
+
+    def reports_of(self, names: Collection[str]) -> dict[str, Report]:
+        """Return the reports of these actors."""
+        return _merged(self._everywhere("reports", set(names)))
 
     def roles(self) -> dict[str, dict[str, bool]]:
         """Return the roles of each actor, without native ones, and whether each one is `Runnable`."""
@@ -225,10 +243,14 @@ class Hosts:
         timeout_s = BROKEN_OFF_S if failed else STOP_TIMEOUT_S
         with self._stack as steps:  # in reverse order; each runs even if the one before was interrupted
             # The Conductor is last. Actors that wait for others end, since these have left.
-            steps.callback(self.here.stop, timeout_s)
+            steps.callback(lambda: self._stopped.update({None: self.here.stop(timeout_s)}))
             self.here.hurry()
             for worker in self._workers:
-                steps.callback(worker.stop, worker.ask("stop", timeout_s), failed=failed)
+                steps.callback(self._await_stop, worker, worker.ask("stop", timeout_s), failed=failed)
+
+    def _await_stop(self, worker: BaseWorker, answer: Answer, *, failed: bool) -> None:
+        if (stopped := worker.stop(answer, failed=failed)) is not None:
+            self._stopped[worker] = stopped
 
     def _returned(self, name: str, role: str, error: BaseException | None) -> None:
         self.returned.put((name, role, error))

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.role.naming import to_standardized_name
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
@@ -27,7 +28,9 @@ class Pacer:
     processor time is counted only once.
     """
 
-    def __init__(self, device: Device, timeline: Timeline) -> None:
+    def __init__(self, device: Device, timeline: Timeline, seen: set[str] | None = None) -> None:
+        """The channel of each handler that runs is added to `seen`."""
+        self._seen = set() if seen is None else seen
         self._slowdown = max(0.0, 1 / device.speed - 1)
         self._device = device
         self._seconds = {to_standardized_name(name): value for name, value in device.seconds.items()}
@@ -37,7 +40,11 @@ class Pacer:
         self._draws: dict[str, random.Random] = {}
 
     def __call__(self, request: Request, work: Callable[[], Any]) -> Any:
-        if request.kind is Kind.CONTROL or not self._timeline.runs:
+        if request.kind is Kind.CONTROL:
+            return work()
+        if request.target[1] != NATIVE_ROLE_NAME:
+            self._seen.add(request.channel)
+        if not self._timeline.runs:
             return work()
         outermost = not getattr(self._within, "handler", False)
         least_s = self._least_s(request.channel)

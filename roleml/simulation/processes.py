@@ -72,6 +72,8 @@ class SimulatedProcess:
         self._transport: SimulatedTransport | None = None
         self._logged: list[Entry] = []
         self._last_report: Report = {}
+        #: the channels whose handlers have run, in any process, if the device slows them
+        self.paced: set[str] = set()
         self.actor = self._build(config)
 
     @property
@@ -132,6 +134,8 @@ class SimulatedProcess:
         begin_s, _ = self._device.running.interval(time_s)
         self._at(begin_s, self._start_again)
         if begin_s == math.inf:
+            for told in self._last_report["roles"].values():
+                told.pop("run", None)
             for role in roles:
                 self._listener(role, None)
 
@@ -152,7 +156,7 @@ class SimulatedProcess:
             actor = builder.build()
         pace: Pace = partial(in_one_thread, partial(self._idle.pace, actor))
         if self._device.slows_handlers:
-            pace = partial(_both, Pacer(self._device, self._timeline), pace)
+            pace = partial(_both, Pacer(self._device, self._timeline, self.paced), pace)
         actor.pace_with(partial(self._feed.pace, pace))
         actor.when_returned(partial(self._returned, actor))
         actor.when_emitted(self._emitted)

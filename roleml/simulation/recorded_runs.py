@@ -17,7 +17,8 @@ from roleml.core.actor.checkpoints import SUFFIX, CheckpointError
 from roleml.core.builders.value_types import without_empty
 from roleml.runs.code import own_code
 from roleml.runs.defaults import with_defaults, with_run_seed
-from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, holds_run
+from roleml.runs.earlier import destinations
+from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, PREDICTOR, RUN, holds_run
 from roleml.runs.inputs import DATA_CHECKSUM, data_checksum
 from roleml.runs.lock import LOCK, locked
 from roleml.runs.resuming import NOTE, Saved, commands_of
@@ -108,8 +109,11 @@ def as_run(experiment: Experiment, record: Path | Run | None, execute: Execute) 
             shared = _shared_roles(experiment)
             experiment, models = _saving_models(experiment, run, shared)
             stack.enter_context(tracked(run, experiment.track, shared, models))
+        if run.resumed:
+            run.keep_earlier([*destinations(_configs(experiment).values()), run.folder / PREDICTOR])
         outcome = replace(execute(experiment, run.folder), run=run)
         run.result = outcome.result
+        (run.folder / PREDICTOR).unlink(missing_ok=True)  # it describes an earlier model
         save_predictor(experiment, run.folder)
         replace_text(run.folder / OUTCOME, outcome.to_json() + "\n")
         return outcome
@@ -240,10 +244,14 @@ def _paths_in_run(config: Any) -> dict[Any, str]:
     return {each.path: each.value.removeprefix(IN_RUN) for each in settings(config) if _is_in_run(each.value)}
 
 
+def _configs(experiment: Experiment) -> dict[str, dict[str, Any]]:
+    with rng_state.seeded(""):  # restores the generator that the expansion uses
+        return experiment.complete_configs()
+
+
 def _shared_roles(experiment: Experiment) -> set[str]:
     """Return the names of the roles that several actors have."""
-    with rng_state.seeded(""):  # restores the generator that the expansion uses
-        actors = experiment.complete_configs().values()
+    actors = _configs(experiment).values()
     roles = Counter(role for actor in actors for role in actor.get("roles") or ())
     return {role for role, number in roles.items() if number > 1}
 

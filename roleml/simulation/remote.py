@@ -29,7 +29,7 @@ from roleml.shared.usage import CommandError
 from roleml.shared.waiting import take
 from roleml.simulation.experiment import Experiment
 from roleml.simulation.feed import Logged
-from roleml.simulation.host import Host, Returned
+from roleml.simulation.host import Host, Returned, Stopped
 from roleml.simulation.worker import Setup, carry_out_calls
 from roleml.simulation.workers import LAST_S, Answer, BaseWorker, WorkerEndedError, some_of
 
@@ -90,13 +90,15 @@ class RemoteWorker(BaseWorker):
         super().__init__(name, setup, returned, on_lost, logged)
         self._connect(line, setup._replace(broker=""))  # it has its own URL, and needs no password
 
-    def stop(self, stopped: Answer, *, failed: bool) -> None:
+    def stop(self, stopped: Answer, *, failed: bool) -> Stopped | None:
+        value: Stopped | None = None
         try:
             with suppress(queue.Empty, WorkerEndedError):  # it ends by itself when this process leaves
-                stopped.get(LAST_S if failed else None)
+                value = stopped.get(LAST_S if failed else None)
         finally:
             self._control.close()
             self._listener.join()
+        return value
 
     def _reason(self) -> str:
         return f"{self._title} with {some_of(self.names)} has left the broker; its last output may tell why"

@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
 from functools import partial
@@ -27,7 +27,6 @@ from roleml.library.recorder.record import Record
 from roleml.library.recorder.recording import Unrecorded, recorded
 from roleml.messaging.stats import Sent
 from roleml.runs.run import Run
-from roleml.shared.errors import RoleMLError
 from roleml.shared.executors import shared_pool
 from roleml.shared.importing import importing_from
 from roleml.shared.interruptions import Interruptions
@@ -38,6 +37,7 @@ from roleml.simulation.hosts import Hosts
 from roleml.simulation.notebook import in_notebook, progress_in_notebook
 from roleml.simulation.outcome import Outcome
 from roleml.simulation.recorded_runs import as_run
+from roleml.simulation.unfinished import Ask, RunEndedError, await_runs, check_finished, running, settled
 
 __all__ = ["Outcome", "RunEndedError", "Unrecorded", "conduct", "conductor_of", "recorded", "run", "total"]
 
@@ -58,7 +58,7 @@ def run(
 
     The actors use their own embedded broker, or the one at ``broker``. With a Conductor, the run ends with
     the last command. If the experiment has no commands, the Conductor reads them from the standard input.
-    Without a Conductor, the run ends when ``run()`` of all ``Runnable`` roles has returned.
+    Without a Conductor, or without any command, the run ends when ``run()`` of each role has returned.
 
     With ``record``, the run is written to that folder, as described by `begin_run`. Without ``keep_metrics``,
     the outcome has no metrics, and they need no memory. ``on_progress`` is called with the `Progress`: see
@@ -70,9 +70,9 @@ def run(
     Raises:
         ConfigError: there are errors in the configuration, or in a file or class that it names.
         CommandError, CheckpointError: see `begin_run`.
-        RunEndedError: ``run()`` of a role raised an error, in an experiment without a Conductor.
+        RunEndedError: ``run()`` of a role raised an error.
         WorkerEndedError: a worker process ended too early.
-        OSError: a worker process cannot be created, or the record cannot be written.
+        OSError: a worker process cannot be created, or the record or an element cannot be written.
         Exception: the error of a command.
     """
     if workers is not None:
@@ -114,14 +114,20 @@ def _execute(
             if hosts.bare:
                 conductor.take_charge()
                 conductor.deploy(experiment.run_spec())
-            roles = sum(map(len, hosts.roles().values())) - 1  # without the Conductor
+            hosted = hosts.roles()
+            roles = sum(map(len, hosted.values())) - 1  # without the Conductor
+            runners = [name for name, own in hosted.items() if any(own.values())]
             hosts.begin()
-            outcome = hosts.watch(lambda: conduct(experiment, conductor, roles, hosts.sent))
+            outcome = hosts.watch(
+                lambda: conduct(
+                    experiment, conductor, roles, hosts.sent, ask=hosts.reports_of, actors=runners
+                )
+            )
         else:
             outcome = hosts.watch(lambda: run_until_returned(hosts, hosts.begin, hosts.sent))
         entries = sorted(hosts.metrics(), key=lambda entry: entry.time)
         rows = [entry.to_row() for entry in entries]
-        return replace(outcome, metrics=rows, warnings=hosts.warnings())
+    return replace(outcome, metrics=rows, warnings=hosts.warnings())
 
 
 class _Restored(AbstractContextManager[None]):
@@ -168,6 +174,9 @@ def conduct(
     roles: int | None = None,
     sent: Callable[[], Sent] | None = None,
     begin: Callable[[], object] | None = None,
+    *,
+    ask: Ask | None = None,
+    actors: Collection[str] = (),
 ) -> Outcome:
     """Execute the commands, through the Conductor of a running actor. Raises the errors of commands.
 
@@ -175,6 +184,7 @@ def conduct(
         roles: the number of deployed roles. Without it, the Conductor deploys them first.
         sent: returns the traffic after the last command.
         begin: called before the first command.
+        ask: returns the reports of `actors`, whose `run()` is awaited if there is no command.
     """
     third: Any = roles
     if callable(third):  # 33384f8 had no `roles`
@@ -186,7 +196,14 @@ def conduct(
         begin()
     began_s, result = time.monotonic(), None
     conductor.resumes = experiment.commands is not None
+
+    def say(text: str) -> None:
+        if experiment.commands is None:  # a part of the dialogue
+            print(f"[info] {text}", file=sys.stderr, flush=True)  # noqa: T201
+
     if experiment.commands is None:
+        if ask is not None and sys.stdin.isatty() and (names := running(ask(actors))):
+            say(f"run() of {names} has begun; press Ctrl-D to wait for it instead of typing commands")
         conductor.cli.on_eof = lambda: None  # the end of the input is the end of the experiment
         conductor.cli.ends_at_failure = conductor.cli.lines is None and not sys.stdin.isatty()
         conductor.cli.skips_mistyped = True  # as in released versions
@@ -196,8 +213,18 @@ def conduct(
     for line in experiment.commands or ():
         value = conductor.cli.execute(line)
         result = value if value is not None else result
+    commanded = conductor.cli.has_run_command
+    if ask is not None and not commanded:
+        has_work = await_runs(ask, actors, say) or type(conductor).run is not Conductor.run
+        if not has_work and experiment.commands is None:
+            logger.warning(
+                "the roles were deployed, but nothing ran: there was no command, and no role has run(); "
+                "add 'commands' to the section 'experiment', or use --command"
+            )
     seconds = time.monotonic() - began_s
     messages, nbytes = (0, 0) if sent is None else sent()
+    if ask is not None and commanded:  # its messages are not those of the experiment
+        check_finished(settled(ask, actors))
     return Outcome(result, seconds, len(experiment.actor_names) + 1, roles, nbytes, messages)
 
 
@@ -226,9 +253,3 @@ def run_until_returned(hosts: Hosts, begin: Callable[[], object], end: Callable[
     seconds = time.monotonic() - began_s
     messages, nbytes = end()
     return Outcome(None, seconds, len(roles), sum(map(len, roles.values())), nbytes, messages)
-
-
-class RunEndedError(RoleMLError, RuntimeError):
-    """``run()`` of a role raised an error, in an experiment that ends when all roles have returned."""
-
-    code = "RML-D003"

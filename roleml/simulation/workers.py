@@ -36,7 +36,7 @@ from roleml.shared.errors import RoleMLError
 from roleml.shared.waiting import take
 from roleml.simulation.experiment import CONDUCTOR
 from roleml.simulation.feed import Logged
-from roleml.simulation.host import Returned
+from roleml.simulation.host import Returned, Stopped
 from roleml.simulation.worker import LOGGED, RETURNED, Setup
 
 if TYPE_CHECKING:
@@ -175,8 +175,11 @@ class BaseWorker(ABC):
         return answer
 
     @abstractmethod
-    def stop(self, stopped: Answer, *, failed: bool) -> None:
-        """Wait until the host has stopped, and end the process. `stopped` is the answer to that call."""
+    def stop(self, stopped: Answer, *, failed: bool) -> Stopped | None:
+        """Wait until the host has stopped, and end the process. `stopped` is the answer to that call.
+
+        Return its value, or None if the process has ended without it.
+        """
 
     def _listen(self) -> None:
         with contextlib.suppress(EOFError, OSError):
@@ -251,9 +254,10 @@ class Worker(BaseWorker):
             self._connect(ObjectSocket(control), sources, setup)
             stack.pop_all()
 
-    def stop(self, stopped: Answer, *, failed: bool) -> None:
+    def stop(self, stopped: Answer, *, failed: bool) -> Stopped | None:
+        value: Stopped | None = None
         try:
-            stopped.get(LAST_S if failed else None)
+            value = stopped.get(LAST_S if failed else None)
             self._children.wait_for(lambda: not self._children.running, EXIT_S)
         except queue.Empty:
             logger.warning("%s is killed: it does not stop", self._title)
@@ -264,6 +268,7 @@ class Worker(BaseWorker):
             self._listener.join()
             self._control.close()
             self._gateway.close()
+        return value
 
     def _ended(self, _: int) -> None:
         """End the connections to the process. Its own children may hold the other ends."""

@@ -21,6 +21,7 @@ from roleml.cli.main import main
 from roleml.library.data.data import read
 from roleml.library.models.sklearn import MLPClassifierModel
 from roleml.library.short_form.expansion import complete
+from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import save_yaml
 
@@ -301,3 +302,27 @@ def test_the_loss_still_tells_what_the_outputs_mean(kind: str) -> None:
     }[kind]
     run = train(model := nn.Linear(2, y.ndim), (X, y), **options)
     assert federated.load("run", model).predict(X) == run.predict(X)
+
+
+@pytest.mark.parametrize("end", ["interrupted", "failed", "killed"])
+def test_a_continued_run_that_does_not_complete_predicts_as_before(
+    end: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    before = train(checkpoint="saved", resume=True, metric="loss").predict_proba(ROWS)
+    files = {name: Path("run", name).read_bytes() for name in ("model.npz", "predictor.json")}
+
+    def break_off(*_: Any) -> None:
+        assert Path("run/model.npz").read_bytes() != files["model.npz"]
+        shutil.copytree("run", "killed")
+        raise KeyboardInterrupt if end == "interrupted" else OSError("full")
+
+    monkeypatch.setattr("roleml.simulation.recorded_runs.save_predictor", break_off)
+    with pytest.raises((KeyboardInterrupt, OSError)):
+        train(checkpoint="saved", resume=True, metric="loss", rounds=9)
+    folder = Path("killed" if end == "killed" else "run")
+    np.testing.assert_array_equal(federated.load(folder).predict_proba(ROWS), before)
+    assert "this is the model with which it was complete before" in caplog.text
+    with Run.begin(folder) as later:
+        assert later.earlier is not None
+    assert {name: (later.earlier / name).read_bytes() for name in files} == files
+    assert not list(folder.glob(".earlier*"))

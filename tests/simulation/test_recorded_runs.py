@@ -103,7 +103,9 @@ def test_checkpoints_of_an_earlier_version_continue_the_run_in_the_folder(has_ru
         Path("out", OUTCOME).write_text("{}")
         Path("out", CONFIG).write_text("experiment: {commands: [go]}")
     run, _ = executed("out", checkpoint="saved", resume=True)
-    origin = {} if has_run else {"starts_from": "a checkpoint", "after": ["a checkpoint"]}
+    origin: dict[str, Any] = {"starts_from": "a checkpoint", "after": ["a checkpoint"]}
+    if has_run:
+        origin = {"completed": {"ended": run.began, "result": None}}
     assert (len(run.resumed), run.details) == (has_run, {"checkpoint": "saved", **origin})
 
 

@@ -34,7 +34,7 @@ from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import Deadline
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["Actor", "BaseActor"]
+__all__ = ["Actor", "BaseActor", "require_written", "unwritten"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -551,3 +551,15 @@ class Actor(BaseActor):
 
     def _before_stop(self) -> None:
         self.native_role.end()
+
+
+def unwritten(actor: BaseActor) -> list[str]:
+    """Return a sentence for each element that has a `serializer_destination`, and is not written to it."""
+    found = {} if actor.killed else actor._parts.elements.unwritten()
+    return [f"element {actor.profile.name}/{name} is not saved: {reason}" for name, reason in found.items()]
+
+
+def require_written(failures: Iterable[str]) -> None:
+    """Raise OSError if `unwritten` has found elements, after their actors have stopped."""
+    if found := list(failures):
+        raise OSError(found[0] + (f" (and {len(found) - 1} more elements)" if found[1:] else ""))

@@ -24,6 +24,7 @@ from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Stateful
 from roleml.shared.exclusive import Turns
 from roleml.shared.suggestions import did_you_mean
+from roleml.shared.system_errors import explain
 from roleml.shared.types import type_name
 
 if TYPE_CHECKING:
@@ -38,6 +39,8 @@ logger = logging.getLogger("roleml.managers.element")
 #: Stores an object, and returns the function that brings it back. None means that the object was not stored.
 #: The second argument constructs such an object again; it is None if the element cannot do that.
 Put = Callable[[Any, Get | None], Get | None]
+
+_NOT_ENDED = "its role did not come to a regular end"
 
 
 class ElementInstance(Generic[T]):
@@ -304,6 +307,8 @@ class Elements:
         self._lock = threading.Lock()
         self._roles: dict[str, Role] = {}
         self._instances: dict[str, dict[str, ElementInstance[Any]]] = {}
+        #: by element of a role that is ending or has ended: the reason why it is not in its destination
+        self._unwritten: dict[str, str] = {}
 
     def add_role(self, name: str, role: Role) -> None:
         """Add a role, whose elements can be implemented from now on."""
@@ -386,22 +391,35 @@ class Elements:
     def finalize(self, name: str) -> None:
         """Remove the role `name`, after writing its elements to their destinations and destructing them.
 
-        Failures are logged, and do not affect the other elements.
+        Failures are logged, and do not affect the other elements. See :meth:`unwritten`.
         """
         with self._lock:
             self._roles.pop(name, None)
             instances = self._instances.pop(name, {})
+            self._unwritten |= {each.name: _NOT_ENDED for each in instances.values() if each.saves_at_end}
         for instance in instances.values():
             if instance.saves_at_end:
-                self._attempt("serialized", instance, instance.serialize)
+                failure = self._attempt("serialized", instance, instance.serialize)
+                with self._lock:
+                    self._unwritten.pop(instance.name, None)
+                    self._unwritten |= {instance.name: failure} if failure else {}
             self._attempt("destructed", instance, instance.reset)
 
+    def unwritten(self) -> dict[str, str]:
+        """Return the elements that have a destination and are not written to it, each with the reason."""
+        with self._lock:
+            hosted = (each for instances in self._instances.values() for each in instances.values())
+            return {each.name: _NOT_ENDED for each in hosted if each.saves_at_end} | self._unwritten
+
     @staticmethod
-    def _attempt(what: str, instance: ElementInstance[Any], action: Callable[[], object]) -> None:
+    def _attempt(what: str, instance: ElementInstance[Any], action: Callable[[], object]) -> str | None:
+        """Return the reason if the action fails."""
         try:
             action()
-        except Exception:  # the other elements must be finalized too
+        except Exception as error:  # the other elements must be finalized too
             logger.exception("element %s could not be %s", instance.name, what)
+            return explain(error) if isinstance(error, OSError) else f"{type(error).__name__}: {error}"
+        return None
 
 
 def _stateful(obj: Any, what: str) -> Stateful:

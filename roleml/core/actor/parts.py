@@ -114,9 +114,20 @@ def wire(
         events := Events(ctx, mailbox, statuses, dispatch),
         sources := EventSources(ctx, mailbox, statuses, events),
         members := Members(ctx, mailbox, statuses, dispatch, events, sources),
-        Runnables(ctx, mailbox, stats),
+        runnables := Runnables(ctx, mailbox, stats),
         Handshakes(ctx, mailbox),
-        Reports(ctx, mailbox, statuses, events, sources, stats, roles, log_remote, time.monotonic()),
+        Reports(
+            ctx,
+            mailbox,
+            statuses,
+            events,
+            sources,
+            stats,
+            roles,
+            log_remote,
+            time.monotonic(),
+            runnables=runnables,
+        ),
         Inquiry(name, mailbox),
     )
     controls: dict[str, Callable[[Request], Any]] = {

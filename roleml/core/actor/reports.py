@@ -18,6 +18,7 @@ import roleml
 from roleml.core.actor.event_sources import EventSources
 from roleml.core.actor.event_subscribers import Events
 from roleml.core.actor.handler_stats import BUCKETS_S, HandlerStats
+from roleml.core.actor.runnables import Runnables
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context
 from roleml.core.role.base import Role
@@ -27,6 +28,7 @@ from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.requests import Pending
 from roleml.shared.build import build_id
 from roleml.shared.certificates import first_end
+from roleml.shared.interfaces import Runnable
 
 __all__ = ["REPORT", "Inquiry", "Report", "Reports"]
 
@@ -52,6 +54,7 @@ class Reports:
     log_remote: bool
     since_s: float
     build: str = field(default_factory=build_id)  # at the start, since an update may replace the files
+    runnables: Runnables = field(kw_only=True)
 
     def make(self) -> Report:
         """Describe the state of the actor in JSON types. Ages and durations are in seconds.
@@ -95,6 +98,7 @@ class Reports:
             "waiting_for": [
                 {
                     "kind": pending.kind.value,
+                    "role": pending.source[1],
                     "target": str(pending),
                     "accepted": pending.accepted,
                     "for_s": now - pending.since,
@@ -125,6 +129,7 @@ class Reports:
             "services": sorted(cls.services),
             "tasks": sorted(cls.tasks),
             "events": self.sources.emitted(name),
+            **({"run": self.runnables.describe(name, role)} if isinstance(role, Runnable) else {}),
         }
 
     def _last_failure(self, now: float) -> dict[str, Any] | None:

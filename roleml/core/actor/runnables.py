@@ -6,8 +6,9 @@ import logging
 import threading
 from collections.abc import Callable
 from contextlib import nullcontext
+from typing import Any
 
-from roleml.core.actor.handler_stats import HandlerStats
+from roleml.core.actor.handler_stats import MOST_CHARACTERS, HandlerStats
 from roleml.core.context import Context
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import HandlerError
@@ -32,6 +33,8 @@ class Runnables:
         self._mailbox = mailbox
         self._stats = stats
         self._threads: dict[str, tuple[Runnable, threading.Thread]] = {}
+        #: by role whose run() has ended: its error
+        self._ended: dict[str, str | None] = {}
         self._listeners: list[Callable[[str, BaseException | None], None]] = []
 
     def when_returned(self, listener: Callable[[str, BaseException | None], None]) -> None:
@@ -45,6 +48,7 @@ class Runnables:
         if isinstance(role, Runnable):
             # a daemon thread: a role that ignores stop() must not keep the process from ending
             thread = threading.Thread(target=self._run, args=(name, role), name=f"role-{name}", daemon=True)
+            self._ended.pop(name, None)
             self._threads[name] = role, thread
             thread.start()
 
@@ -63,8 +67,16 @@ class Runnables:
                     logger.exception("run() of %s failed; the role stays in service", who)
             except SystemExit as error:  # ends only this thread, as in any other thread
                 failure = error if error.code else None
+        self._ended[name] = (
+            None if failure is None else f"{type(failure).__name__}: {failure}"[:MOST_CHARACTERS]
+        )
         for listener in list(self._listeners):
             listener(name, failure)
+
+    def describe(self, name: str, role: Runnable) -> dict[str, Any]:
+        """Tell whether run() is still `running`, whether the role `stops` it itself, and its `error`."""
+        running = name not in self._ended
+        return {"running": running, "stops": _has_stop(role), "error": self._ended.get(name)}
 
     def runs_here(self) -> bool:
         """Return True if the calling thread runs a role of this actor."""
@@ -93,7 +105,7 @@ class Runnables:
             logger.exception("stop() of role %s failed", name)
         if thread is threading.current_thread():
             return True  # the role ends its own actor: it cannot wait for itself
-        says_how = type(role).stop is not Runnable.stop
+        says_how = _has_stop(role)
         if not says_how:
             thread.join(min(GRACE_S, deadline.next_wait_s() / 2))
         # a role without a stop() of its own may be blocked in a call: abort its calls
@@ -104,3 +116,7 @@ class Runnables:
         if thread.is_alive():
             logger.warning("run() of role %s is still running; stopping the actor without it", name)
         return not thread.is_alive()
+
+
+def _has_stop(role: Runnable) -> bool:
+    return type(role).stop is not Runnable.stop

@@ -1,0 +1,301 @@
+"""A run is complete only if it has done its work and stored its result."""
+
+from __future__ import annotations
+
+import io
+import itertools
+import json
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from roleml.cli.main import main
+from roleml.runs.run import Run
+from roleml.simulation import Experiment, RunEndedError, run, unfinished
+
+ROLES = """
+import errno, os, threading, time
+from dataclasses import dataclass
+from pathlib import Path
+import roleml.essentials as rml
+from roleml.library.conductor import Conductor
+
+@dataclass
+class Update:
+    value: int = 1
+
+def new_model():
+    return {"rounds": 0}
+
+def write(model, file):
+    file.write(str(model["rounds"]))
+    if os.path.exists("full"):
+        raise OSError(errno.ENOSPC, "No space left on device")
+    if os.path.exists("dies"):
+        os._exit(0)
+
+class Client(rml.Role):
+    model = rml.Element(dict, optional=True)
+    news = rml.Event()
+
+    @rml.Service(expand=True)
+    def train(self, _, update=None, answer=False):
+        self.news.emit({"what": Update() if answer == "event" else 1})
+        return Update() if answer is True else 1
+
+class Listener(rml.Role):
+    @rml.EventHandler("client", "news")
+    def on_news(self, *_):
+        pass
+
+class Server(rml.Role):
+    model = rml.Element(dict, optional=True)
+
+    @rml.Task(expand=True)
+    def work(self, _, argument=False, answer=False):
+        for _ in range(3):
+            for client in self.ctx.relationships.get_relationship_view("client"):
+                self.call(client, "train", {"update": Update() if argument else 1, "answer": answer})
+            if self.model.implemented:
+                self.model()["rounds"] += 1
+        if os.path.exists("fails"):
+            raise ValueError("out of paint")
+        return {"rounds": self.model()["rounds"]} if self.model.implemented else None
+
+class Saving(Server):
+    @rml.Task(expand=True, checkpoint=True)
+    def work(self, caller):
+        return super().work(caller)
+
+    def state_dict(self):
+        return {"rounds": self.model()["rounds"]}
+
+    def load_state_dict(self, state):
+        self.model().update(state)
+
+class SavingClient(Client):
+    @rml.Service(expand=True)
+    def train(self, *_, **__):
+        self.save_checkpoint()
+
+    def state_dict(self):
+        return {"seen": True}
+
+    def load_state_dict(self, state):
+        pass
+
+class Looping(Server, rml.Runnable):
+    def run(self):
+        time.sleep(0.3)  # longer than the end of the input takes
+        self.work(None)
+        Path("done").touch()
+
+class Endless(Server, rml.Runnable):
+    ended = threading.Event()
+
+    def run(self):
+        self.ended.wait(1)
+
+    @rml.Task(expand=True)
+    def linger(self, _):
+        self.ended.wait(1)
+
+class Stoppable(Endless):
+    def stop(self):
+        self.ended.set()
+
+class Failing(Server, rml.Runnable):
+    def run(self):
+        raise ValueError("out of paint")
+
+class Keyless(Conductor):
+    def __init__(self):
+        super().__init__()
+        self.cli.add_command("start", lambda: self.call_task("server", "work").result(), True)
+        self.cli.add_command("forget", lambda: self.call_task("server", "linger") and None, True)
+"""
+WORK = ["call server work"]
+numbers = itertools.count()
+
+
+class Application:
+    """A server with two clients, in the current folder."""
+
+    def __init__(self) -> None:
+        self.module = f"complete_roles_{next(numbers)}"
+        Path(f"{self.module}.py").write_text(ROLES)
+
+    def role(self, name: str, destination: str | None = None) -> dict[str, Any]:
+        model = {"constructor": f"{self.module}.new_model", "construct_strategy": "ONCE_EAGER"}
+        if destination:
+            model |= {"serializer": f"{self.module}.write", "serializer_mode": "text"}
+            model |= {"serializer_destination": destination}
+        return {
+            "class": f"{self.module}.{name}",
+            **({} if destination is None else {"impl": {"model": model}}),
+        }
+
+    def write(self, server: Any = "Server", client: Any = "Client", **experiment: Any) -> Experiment:
+        server, client = (self.role(each) if isinstance(each, str) else each for each in (server, client))
+        config = {
+            "profiles": [{"name": "server"}, {"name": "client", "count": 2}],
+            "roles": {
+                "server": {"server": server, "listener": self.role("Listener")},
+                "client.*": {"client": client},
+            },
+            "relationship_rules": {
+                "server": {"client": "client.*/client"},
+                "conductor": {"server": "server/server"},
+            },
+            "experiment": {"conductor": f"{self.module}.Keyless", **experiment},
+        }
+        Path("app.yaml").write_text(json.dumps(config))
+        return Experiment.load("app.yaml")
+
+
+@pytest.fixture
+def app(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Application:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.setattr(sys, "stdin", io.StringIO())
+    monkeypatch.setattr(unfinished, "GRACE_S", 0.05)
+    return Application()
+
+
+@pytest.fixture(params=["here", "workers", pytest.param("processes", marks=pytest.mark.slow)])
+def where(request: pytest.FixtureRequest) -> list[str]:
+    if request.param == "processes":
+        return ["--processes", "--broker", request.getfixturevalue("double_url")]
+    return ["--workers", "2"] if request.param == "workers" else []
+
+
+def simulate(*options: str) -> tuple[int, str]:
+    return main(["simulate", "app.yaml", "-q", "-o", "out", *options]), Run.read(Path("out")).state
+
+
+# run() and tasks
+
+
+def test_without_commands_each_run_is_awaited(app: Application, where: list[str]) -> None:
+    app.write("Looping")
+    assert simulate(*where) == (0, "complete")
+    assert Path("done").exists()
+    outcome = json.loads(Path("out/outcome.json").read_text())
+    assert outcome["warnings"] == []
+
+
+def test_the_error_of_an_awaited_run_fails_the_run(
+    app: Application, where: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
+    app.write(client="Looping")
+    Path("fails").touch()
+    assert simulate(*where) == (1, "failed")
+    assert "/client failed: ValueError: out of paint" in capsys.readouterr().err
+
+
+def test_the_error_of_a_run_also_counts_beside_commands(app: Application, monkeypatch: Any) -> None:
+    monkeypatch.setattr(unfinished, "GRACE_S", 30)
+    with pytest.raises(RunEndedError, match=r"run\(\) of server/server failed: ValueError: out of paint"):
+        run(app.write("Failing", commands=WORK))
+
+
+def test_work_that_the_last_command_cuts_off_is_a_warning(app: Application) -> None:
+    first, second = run(app.write("Endless", commands=["forget"])).warnings
+    assert "before run() of server/server has returned" in first
+    assert "before the task server/server.linger has finished" in second
+
+
+def test_a_role_with_its_own_stop_ends_with_the_last_command(app: Application) -> None:
+    assert run(app.write("Stoppable", commands=WORK)).warnings == []
+
+
+def test_a_run_in_which_nothing_ran_says_so(app: Application, monkeypatch: pytest.MonkeyPatch) -> None:
+    (warning,) = run(app.write()).warnings
+    assert "nothing ran" in warning
+    monkeypatch.setattr(sys, "stdin", io.StringIO("start\n"))
+    assert run(app.write()).warnings == []
+
+
+# storing
+
+
+@pytest.mark.parametrize("role", ["server", "client"])
+def test_an_element_that_cannot_be_written_fails_the_run(
+    app: Application, where: list[str], role: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    app.write(**{role: app.role(role.title(), "$run/model.txt")}, commands=WORK)
+    Path("full").touch()
+    assert simulate(*where) == (1, "failed")
+    assert (
+        f"/{role}.model is not saved: cannot use {Path('out/model.txt').absolute()}"
+        in capsys.readouterr().err
+    )
+    assert not [*Path("out").glob("*model*"), *Path("out").glob("outcome.json")]
+
+
+@pytest.mark.parametrize(
+    "where", ["workers", pytest.param("processes", marks=pytest.mark.slow)], indirect=True
+)
+def test_a_process_that_ends_while_it_writes_fails_the_run(app: Application, where: list[str]) -> None:
+    app.write(client=app.role("Client", "$run/model.txt"), commands=WORK)
+    Path("dies").touch()
+    assert simulate(*where) == (1, "failed")
+    assert not Path("out/model.txt").exists()
+
+
+@pytest.mark.parametrize("command", ["run", pytest.param("batch", marks=pytest.mark.slow)])
+def test_a_single_actor_that_cannot_write_its_element_fails(app: Application, command: str) -> None:
+    actor = {"name": "a", "roles": {"server": app.role("Looping", "model.txt")}}
+    Path("a.yaml").write_text(json.dumps({"profiles": [actor]}))
+    assert main([command, "a.yaml", "--exit-when-done"]) == 0
+    Path("model.txt").write_text("earlier")
+    Path("full").touch()
+    assert main([command, "a.yaml", "--exit-when-done"]) == 1
+    assert Path("model.txt").read_text() == "earlier"
+
+
+# continuing
+
+RESUME = ("--checkpoint", "saved", "--resume")
+
+
+@pytest.mark.parametrize("destination", ["$run/model.txt", "model.txt"])
+def test_a_continued_run_that_fails_leaves_the_earlier_model(app: Application, destination: str) -> None:
+    app.write(app.role("Saving", destination), commands=["start"])
+    model = Path(destination.replace("$run", "out"))
+    assert (simulate(*RESUME), model.read_text()) == ((0, "complete"), "3")
+    Path("fails").touch()
+    for _ in range(2):
+        assert (simulate(*RESUME), model.read_text()) == ((1, "failed"), "3")
+    assert Run.read(Path("out")).details["completed"]["result"] == {"rounds": 3}
+    Path("fails").unlink()
+    assert (simulate(*RESUME), model.read_text()) == ((0, "complete"), "6")
+    assert not list(Path().rglob(".earlier*"))
+
+
+# devices
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_seconds_for_a_channel_that_is_never_called_are_a_warning(app: Application, workers: int) -> None:
+    devices = {"client.*": {"seconds": {"fit": 9, "train": 0.001}}, "server": {"seconds": {"work": 0.001}}}
+    assert run(app.write(commands=WORK, devices=devices), workers=workers).warnings == [
+        "devices: 'seconds' of 'client.*' slowed nothing for 'fit', which these actors never handled; "
+        "they handled train"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("devices", "text"),
+    [
+        ({"client.*": {"speed": 0.5}, "client1": {"speed": 0.1}}, "'client1' has no effect"),
+        ({"client.*": {"speed": [0.5, 2]}}, "speed above 1"),
+        ({"conductor": {"running": [[0, 1]]}}, "never crashes"),
+        ({"conductor": {"speed": 0.5}}, "'speed' of 'conductor' slowed nothing"),
+    ],
+)
+def test_other_settings_of_devices_without_an_effect(app: Application, devices: Any, text: str) -> None:
+    (warning,) = run(app.write(commands=WORK, devices=devices)).warnings
+    assert text in warning
