@@ -44,7 +44,7 @@ class BufferedServer(rml.Role):
         updates: Sequence[Any] = (),
     ) -> None:
         super().__init__()
-        self.updates = Pipeline(updates)
+        self.updates = Pipeline(updates, merges=False)  # refuses steps that need rounds, such as noise
         self.buffer_size, self.concurrency, self.server_lr = buffer_size, concurrency, server_lr
         self.version = 0
         self.untrained: dict[str, Any] = {}  # such as the statistics of batch normalisation

@@ -46,6 +46,10 @@ class Clip(Step):
         self.votes: list[float] = []
         """At the receiver: 1/2 for each short update of this round, -1/2 for each long one, and noise."""
 
+    @property
+    def _needs_merged(self) -> bool:
+        return self.quantile is not None or type(self).merged is not Clip.merged
+
     def encode(self, values: Array, transfer: Transfer) -> tuple[Array, Any]:
         norm = length(values)
         transfer.metrics["clipped"] = float(norm > self.norm)

@@ -28,6 +28,7 @@ class UnpackingMerger(KeyValueMerger[RoleInstanceID, Any, Any]):
         """
         self._merger: KeyValueMerger[RoleInstanceID, Any, Any] = as_kv_merger(merger)
         self._pipeline, self._model, self._role = pipeline, model, role
+        pipeline.merges = True
         self._clients: list[RoleInstanceID] = []
 
     @property

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, ClassVar, Literal
 
 import numpy as np
 
+from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.library.updates.accountant import Accountant, required_multiplier
 from roleml.library.updates.clip import Clip
@@ -77,6 +78,8 @@ class Noise(Step):
         self.together = together
         self._accountant = Accountant(delta, distance=2.0 if at == "clients" else 1.0)
         self._explained = False
+        #: the sum of the noise that `hide_single` has added, and the account before that
+        self.__singles: tuple[Array, dict[str, Any]] | None = None
 
     def connect(self, steps: Sequence[Step]) -> None:
         clip = next((step for step in steps if isinstance(step, Clip)), None)
@@ -92,6 +95,10 @@ class Noise(Step):
         clip.enforced = self.at == "server"
         self._clip, self._clip_position = clip, list(steps).index(clip)
         self._summed = steps[-1].stage == Stage.SUM
+
+    @property
+    def _needs_merged(self) -> bool:
+        return self.at == "server"
 
     @property
     def _alone(self) -> bool:
@@ -147,6 +154,45 @@ class Noise(Step):
                 "'at: clients'"
             )
         return values
+
+    def hide_single(self, change: Array, sender: RoleInstanceID) -> Array:
+        """Return one client's change with all of the server's noise, for a role that may never call `merged`.
+
+        If the role does call it, `merged` replaces this noise by that of the sum.
+
+        Raises:
+            ValueError: there is no multiplier, or the client's budget is spent.
+        """
+        multiplier = self._known_multiplier()
+        total, before = self.__singles or (np.zeros(len(change)), self._accountant.state_dict())
+        self._require_budget(multiplier, [sender])
+        self._accountant.add(multiplier, [sender])
+        noisy = add_noise(change, self._deviations()[0])
+        self.__singles = total + noisy - change, before
+        return noisy
+
+    def _known_multiplier(self) -> float:
+        if self.multiplier is None:
+            raise ValueError(
+                "'noise' has no 'multiplier', and cannot derive one from 'epsilon' without the number of "
+                "rounds; write a 'multiplier', or call Pipeline.end before each round"
+            )
+        return self.multiplier
+
+    def _require_budget(
+        self, multiplier: float, clients: Collection[RoleInstanceID], probability: float | None = None
+    ) -> None:
+        """Raise ValueError if a round would exceed the budget. Only a role that ignores `end` gets there."""
+        if self.budget is None:
+            return
+        after = Accountant(self._accountant.delta, self._accountant.distance)
+        after.load_state_dict(self._accountant.state_dict())
+        after.add(multiplier, clients, probability)
+        if (epsilon := after.epsilon) > self.budget * (1 + ROUNDING):
+            raise ValueError(
+                f"the budget of 'noise' is spent: this would make epsilon {epsilon:.3g}, and the limit is "
+                f"{self.budget:g}; end the training, or begin with a larger 'multiplier'"
+            )
 
     def end(self, cohort: Cohort) -> str | None:
         if self.at == "clients":
@@ -210,15 +256,19 @@ class Noise(Step):
             )
 
     def merged(self, change: Array, cohort: Cohort) -> Array:
-        assert self.multiplier is not None
-        multiplier = self.multiplier
+        multiplier = self._known_multiplier()
         if self.at == "server":
+            total = change.astype(np.float64) * len(cohort.clients)
+            if self.__singles is not None:
+                (added, before), self.__singles = self.__singles, None
+                total -= added
+                self._accountant.load_state_dict(before)
+            self._require_budget(multiplier, cohort.clients, cohort.probability)
             deviation, votes = self._deviations()
             if votes:
                 self._clip.votes.append(_noise(votes))
             # The divisor is fixed: the number of clients in a round may be a secret.
-            total = add_noise(change.astype(np.float64) * len(cohort.clients), deviation)
-            change = (total / cohort.wanted).astype(change.dtype)
+            change = (add_noise(total, deviation) / cohort.wanted).astype(change.dtype)
         elif len(cohort.clients) < self.together:  # a selector can cause this; some noise is missing
             multiplier *= math.sqrt(len(cohort.clients) / self.together)
         # a server that is not trusted may also read updates that arrive too late

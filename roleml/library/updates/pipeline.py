@@ -141,16 +141,23 @@ class Pipeline:
     Both ends must have the same steps. The receiver makes a pipeline from its configuration, and sends
     `request()` with the model. The sender applies the steps with `pack`, and the receiver reverts them with
     `unpack`. Without steps, both return the parameters as they are.
+
+    Some steps act on the mean of a round: noise at the server, `clip` with a `quantile`, and `secure-sum`.
+    For them, the receiver calls `end` before each round, and passes the mean of the round through `merged`.
     """
 
-    def __init__(self, steps: Sequence[Any], *, of_changes: bool = False) -> None:
+    def __init__(self, steps: Sequence[Any], *, of_changes: bool = False, merges: bool | None = None) -> None:
         """
         Args:
             steps: see `read_steps`.
             of_changes: True if the updates are changes already, such as gradients, and not models.
+            merges: True if the receiver calls `merged` in each round. False refuses the steps that need this.
+                With None, until the first call of `merged`, `unpack` gives each update all of the server's
+                noise, and refuses updates of a second model for other such steps.
 
         Raises:
-            ValueError: a step needs changes instead of models. All errors of `read_steps` are also raised.
+            ValueError: a step needs changes instead of models, or needs `merged`. All errors of `read_steps`
+                are also raised.
         """
         self.specs = read_steps(steps)
         for spec in self.specs if not of_changes else ():
@@ -160,6 +167,16 @@ class Pipeline:
         self.steps = [spec.cls(**spec.options) for spec in self.specs]
         for step in self.steps:
             step.connect(self.steps)
+        self.merges = merges
+        """True if the receiver is known to call `merged`, False if it never does, and otherwise None."""
+        for spec, step in zip(self.specs, self.steps, strict=True):
+            if merges is False and (step._needs_merged or step.stage == Stage.SUM):
+                raise ValueError(
+                    f"the step {spec} acts on the mean of a round, and this role takes updates one by one; "
+                    f"{_instead(step)}"
+                )
+        #: the checksum of the model of the first update, while `merges` is unknown
+        self.__first_model: int | None = None
         self._layout: Layout | None = None
         #: the kinds of the model's floats that are not trained, which the receiver tells the senders
         self._untrained: dict[str, Kind] = {}
@@ -218,8 +235,13 @@ class Pipeline:
             model: the model that the receiver had sent to it.
 
         Raises:
-            ValueError: the sender did not use the same steps, or its values are invalid.
+            ValueError: the sender did not use the same steps, or its values are invalid; or a step cannot
+                have its effect, see `merges`.
         """
+        if self.secure:
+            raise ValueError(
+                f"{role.id} unpacks single updates, which 'secure-sum' hides; {_instead(self.secure)}"
+            )
         names = update.steps if isinstance(update, Packed) else []
         if names != self.names:
             raise ValueError(
@@ -231,9 +253,30 @@ class Pipeline:
         transfer = Transfer(role, self.layout_of(model), list(update.extras))
         try:
             values = self._decoded(np.asarray(update.values), transfer, 0, len(self.steps))
-            return transfer.layout.join(values, update.others)
+            params = transfer.layout.join(values, update.others)
         except (ValueError, TypeError, LookupError, ArithmeticError, AttributeError) as error:
             raise ValueError(f"the update cannot be unpacked: {error}") from error
+        return params if self.merges else self._unmerged(params, transfer, sender)
+
+    def _unmerged(self, params: Any, transfer: Transfer, sender: RoleInstanceID) -> Any:
+        """Return an update for a receiver that has never called `merged`. No step may lose its effect."""
+        layout = transfer.layout
+        for spec, step in zip(self.specs, self.steps, strict=True):
+            if not step._needs_merged:
+                continue
+            if isinstance(step, Noise):
+                known = layout.row if self.steps[0].stage == Stage.CHANGE else 0  # or it is a change
+                noisy = step.hide_single(layout.split(params)[0] - known, sender)
+                params = layout.join(known + noisy, layout.others)
+                continue
+            model = zlib.crc32(layout.row.tobytes())
+            if self.__first_model not in (None, model):
+                raise ValueError(
+                    f"the step {spec} has no effect, since {transfer.role.id} has changed its model without "
+                    f"Pipeline.merged; call that with the mean of each round, or {_instead(step)}"
+                )
+            self.__first_model = model
+        return params
 
     def end(self, cohort: Cohort) -> str | None:
         """Return the reason if a step ends the run. Raises ValueError if a step does not fit the rounds."""
@@ -241,6 +284,7 @@ class Pipeline:
 
     def merged(self, params: Any, model: Any, cohort: Cohort) -> Any:
         """Return the parameters merged in a round, after the last changes of the steps."""
+        self.merges = True
         if all(type(step).merged is Step.merged for step in self.steps):
             return params
         layout = self.layout_of(model)
@@ -350,6 +394,13 @@ class Pipeline:
         if self._layout is None or self._layout.model is not model:
             self._layout = Layout(model, self._untrained)
         return self._layout
+
+
+def _instead(step: Step) -> str:
+    """Return the advice for a step that needs rounds, in a role without them."""
+    if isinstance(step, Noise):
+        return "use the role 'coordinator', or let the clients add the noise: {multiplier: 5, at: clients}"
+    return f"use the role 'coordinator', or remove {'its quantile' if type(step) is Clip else 'the step'}"
 
 
 def _listed(names: Sequence[str]) -> str:

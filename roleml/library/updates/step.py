@@ -102,6 +102,11 @@ class Step:
     def connect(self, steps: Sequence[Step]) -> None:
         """Prepare to work with all steps of the pipeline. Raises ValueError if one is missing."""
 
+    @property
+    def _needs_merged(self) -> bool:
+        """True if the step lacks its effect unless the receiver calls `merged`."""
+        return type(self).merged is not Step.merged
+
     # at the sender
 
     def encode(self, values: Array, transfer: Transfer) -> tuple[Array, Any]:
