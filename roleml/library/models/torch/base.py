@@ -20,10 +20,11 @@ from roleml.library.models.arrays import named
 from roleml.library.models.bases import Kind
 from roleml.library.models.torch.devices import choose_device, move
 from roleml.library.models.torch.kinds import module_kinds, origins
-from roleml.library.models.torch.loss_terms import add_gradients, expecting_term
+from roleml.library.models.torch.loss_terms import expecting_term
 from roleml.library.models.torch.memory import FreeableModel
 from roleml.library.models.torch.normalisation import fixed_buffers
 from roleml.library.models.torch.parts import Part, copied, parts_in, restore, save
+from roleml.library.models.torch.step_hooks import StepHooks
 from roleml.shared.suggestions import nearest
 
 __all__ = ["SimpleTorchModel"]
@@ -215,24 +216,15 @@ class SimpleTorchModel(FreeableModel, ABC):
     ) -> Iterator[None]:
         """Call functions before each step of the optimiser: see `bases.HookedModel`.
 
-        This works with any training that uses `optimizer`. Parameters without a gradient are left out.
+        This works with any training that uses `optimizer`, also with a closure or a `GradScaler`: see
+        `StepHooks`. Parameters without a gradient are left out.
         With `keep_graph`, `loss_term` can use outputs of layers, if `default_xy_train` trains the module.
         """
-
-        def before_step(*_: Any) -> None:
-            weights = {name: each for name, each in self.module.named_parameters() if each.grad is not None}
-            if loss_term is not None:
-                with torch.enable_grad():
-                    add_gradients(loss_term(weights))
-            if correct is not None:
-                correct({name: weight.grad for name, weight in weights.items() if weight.grad is not None})
-
-        handle = self.optimizer.register_step_pre_hook(before_step)
-        try:
-            with expecting_term(self.optimizer) if keep_graph else nullcontext():
-                yield
-        finally:
-            handle.remove()
+        with (
+            StepHooks(self.module, loss_term, correct).attached(self.optimizer),
+            expecting_term(self.optimizer) if keep_graph else nullcontext(),
+        ):
+            yield
 
     @contextmanager
     def fixed_statistics(self) -> Iterator[None]:

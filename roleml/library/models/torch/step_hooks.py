@@ -1,0 +1,139 @@
+"""Hooks with which an algorithm changes the gradients, in whatever way a training calls its optimiser."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+
+import torch
+from torch import nn
+from torch.optim import Optimizer
+
+from roleml.library.models.torch.loss_terms import add_gradients
+
+__all__ = ["StepHooks"]
+
+Tensors = Mapping[str, torch.Tensor]
+
+
+class StepHooks:
+    """The `loss_term` and `correct` of `HookedModel`, applied to the gradients that each step really uses.
+
+    With `optimizer.step(closure)`, they run after each call of the closure. With a `GradScaler`, they get
+    unscaled gradients, and do not run for a step that the scaler skips.
+    """
+
+    def __init__(
+        self,
+        module: nn.Module,
+        loss_term: Callable[[Tensors], torch.Tensor] | None,
+        correct: Callable[[Tensors], None] | None,
+    ) -> None:
+        self._module, self._loss_term, self._correct = module, loss_term, correct
+        self._has_stepped = self._is_stepping = False
+
+    @contextmanager
+    def attached(self, optimizer: Optimizer) -> Iterator[None]:
+        """Hook an optimiser. Raises RuntimeError at the end if the module was trained without it."""
+        before = self._checksums()
+        with (
+            optimizer.register_step_pre_hook(self._before_step),
+            optimizer.register_step_post_hook(self._after_step),
+        ):
+            yield
+        if not self._has_stepped and any(
+            not torch.allclose(before[name], now, rtol=0, atol=0, equal_nan=True)
+            for name, now in self._checksums().items()
+            if name in before
+        ):
+            raise RuntimeError(
+                "the algorithm has no effect, since the training has changed the weights without a step of "
+                "the model's optimiser; train with the given 'optimizer', or use the algorithm 'fedavg'"
+            )
+
+    def _checksums(self) -> dict[str, torch.Tensor]:
+        return {
+            name: torch.linalg.vector_norm(weight.detach())
+            for name, weight in self._module.named_parameters()
+            if weight.requires_grad and not isinstance(weight, nn.UninitializedParameter)
+        }
+
+    def _before_step(
+        self, optimizer: Optimizer, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> tuple[tuple[Any, ...], dict[str, Any]] | None:
+        if self._is_stepping:  # a subclass calls `super().step()`, for which torch runs the hooks again
+            return None
+        self._has_stepped = self._is_stepping = True
+        if callable(kwargs.get("closure")):
+            return args, {**kwargs, "closure": self._around(kwargs["closure"])}
+        if len(args) > 1 and callable(args[1]):  # the first is the optimiser
+            return (args[0], self._around(args[1]), *args[2:]), kwargs
+        if _unscale(optimizer):
+            self._add_term()
+            self._correct_gradients()
+        return None
+
+    def _after_step(self, *_: Any) -> None:
+        self._is_stepping = False
+
+    def _around(self, closure: Callable[[], Any]) -> Callable[[], Any]:
+        """Return a closure for one step, whose loss fits the changed gradients, as a line search needs.
+
+        Such a search only compares losses within a step. So the first loss stays as it is, and the training
+        reports the same loss as without a closure.
+        """
+        first_term: Any = None
+        start: dict[str, torch.Tensor] = {}
+
+        def hooked_closure() -> Any:
+            nonlocal first_term
+            loss, term = closure(), self._add_term()
+            if self._correct is not None:
+                weights = self._weights()
+                plain = {name: each.clone() for name, each in self._gradients().items()}
+                self._correct_gradients()
+                for name, gradient in self._gradients().items():  # the linear term with this gradient
+                    weight = weights[name].detach()
+                    moved = weight - start.setdefault(name, weight.clone())
+                    term = term + ((gradient - plain[name]) * moved).sum()
+            if first_term is None or loss is None:
+                first_term = term
+                return loss
+            return loss + (term - first_term)
+
+        return hooked_closure
+
+    def _add_term(self) -> Any:
+        """Add the gradients of the loss term, and return its value."""
+        if self._loss_term is None:
+            return 0.0
+        with torch.enable_grad():
+            add_gradients(term := self._loss_term(self._weights()))
+        return term.detach().reshape(()) if isinstance(term, torch.Tensor) else 0.0
+
+    def _correct_gradients(self) -> None:
+        if self._correct is not None:
+            self._correct(self._gradients())
+
+    def _weights(self) -> dict[str, nn.Parameter]:
+        return {name: each for name, each in self._module.named_parameters() if each.grad is not None}
+
+    def _gradients(self) -> dict[str, torch.Tensor]:
+        return {name: each.grad for name, each in self._module.named_parameters() if each.grad is not None}
+
+
+def _unscale(optimizer: Any) -> bool:
+    """Undo the scale of a `GradScaler`. Return False if the step will be skipped for an overflow.
+
+    A scaler leaves both to a fused optimiser, and tells it in the attributes `grad_scale` and `found_inf`.
+    """
+    if getattr(optimizer, "found_inf", None):
+        return False
+    if (scale := getattr(optimizer, "grad_scale", None)) is not None:
+        for group in optimizer.param_groups:
+            for weight in group["params"]:
+                if weight.grad is not None:
+                    weight.grad.div_(scale.to(weight.grad.device))
+        optimizer.grad_scale = None
+    return True
