@@ -123,8 +123,11 @@ def record_options(plan: Plan, method: Method, model: Mapping[str, Any] | None) 
         )
     plan.refuse({"shuffle", "drop_last", "prefetch"}, "with 'of: records', which draws each batch at random")
     from roleml.library.trainers.dp_sgd import check_model  # needs torch
+    from roleml.library.trainers.independence import check_independence
 
-    check_model(made(model))
+    check_model(example := made(model))
+    if plan.data is not None:  # else each device tests it with its own records
+        check_independence(example, plan.data.batches("train").dataset)
     epochs = options.rounds * options.epochs
     return {"epsilon": options.epsilon, "delta": options.delta, "epochs": epochs, "norm": options.clip or 1.0}
 

@@ -20,7 +20,21 @@ from roleml.library.models.torch.batches import OF_CLASSES, as_batch, fitted
 from roleml.library.models.torch.kinds import BATCH_NORM
 from roleml.library.updates.gaussian import add_noise
 
-__all__ = ["check_model", "train_privately"]
+__all__ = [
+    "UnprotectedError",
+    "check_model",
+    "gradients_of_records",
+    "require_rows",
+    "summed_loss",
+    "train_privately",
+]
+
+
+class UnprotectedError(ValueError):
+    """A model with which clipping would not bound the influence of a record."""
+
+    def __str__(self) -> str:
+        return f"the model cannot protect records: {self.args[0]}"
 
 
 def _opacus() -> Any:
@@ -44,8 +58,8 @@ def check_model(model: Any) -> None:
     ]
     errors += opacus.validators.ModuleValidator.validate(module) + opacus.GradSampleModule.validate(module)
     if errors:
-        raise ValueError(
-            f"the model cannot protect records: {errors[0]}; use nn.GroupNorm for normalisation, or try "
+        raise UnprotectedError(
+            f"{errors[0]}; use nn.GroupNorm for normalisation, or try "
             "opacus.validators.ModuleValidator.fix(model)"
         )
 
@@ -59,7 +73,7 @@ def train_privately(
     use, has the seed of the run, and the server knows it.
     """
     module, size = model.module.train(), len(records)
-    with _gradients_of_records(module):
+    with gradients_of_records(module):
         clipping = _opacus().optimizers.DPOptimizer(
             model.optimizer,
             noise_multiplier=0,
@@ -73,7 +87,8 @@ def train_privately(
             chosen = np.flatnonzero(np.frombuffer(os.urandom(8 * size), np.uint64) % steps == 0)
             if len(chosen):
                 x, y = map(np.stack, zip(*(records[index] for index in chosen.tolist()), strict=True))
-                _summed_loss(model, x, y).backward()
+                summed_loss(module, model.criterion, x, y, model.device)[1].backward()
+                require_rows(module, len(chosen))
                 clipping.pre_step()
             for weight in clipping.params:
                 total = torch.zeros_like(weight) if weight.grad is None else weight.grad.detach()
@@ -84,7 +99,8 @@ def train_privately(
 
 
 @contextmanager
-def _gradients_of_records(module: nn.Module) -> Iterator[None]:
+def gradients_of_records(module: nn.Module) -> Iterator[None]:
+    """Let `backward` give each parameter a `grad_sample`, with a row for each row of its layer's input."""
     in_place: list[Any] = [layer for layer in module.modules() if getattr(layer, "inplace", False)]
     hooked = _opacus().GradSampleModule(module, loss_reduction="sum")
     for layer in in_place:
@@ -97,14 +113,29 @@ def _gradients_of_records(module: nn.Module) -> Iterator[None]:
             layer.inplace = True
 
 
-def _summed_loss(model: SimpleTorchModel, x: Any, y: Any) -> Any:
-    """Add up the loss of each record alone. In a weighted mean, a record would change other gradients."""
-    criterion: Any = model.criterion
-    x, y = as_batch(model.module, criterion, x, y, model.device)
-    outputs = model.module(x.requires_grad_().clone() if x.is_floating_point() else x)  # else the hooks warn
+def require_rows(module: nn.Module, records: int) -> None:
+    """Raise ValueError unless each layer had a row for each record. Opacus clips rows, whatever they are."""
+    for name, weight in module.named_parameters():
+        if (rows := getattr(weight, "grad_sample", None)) is not None and len(rows) != records:
+            raise UnprotectedError(
+                f"the layer of {name!r} does not get the records in the "
+                "first dimension of its input, so their gradients cannot be clipped; give each layer the "
+                "shape (records, ...), without flatten(0, 1) or a transpose, and with batch_first=True"
+            )
+
+
+def summed_loss(module: nn.Module, criterion: Any, x: Any, y: Any, device: Any) -> tuple[Any, Any]:
+    """Return the outputs, and the sum of the loss of each record alone.
+
+    In a weighted mean, or any other loss of a whole batch, a record would change the gradients of others.
+    """
+    x, y = as_batch(module, criterion, x, y, device)
+    outputs = module(x.requires_grad_().clone() if x.is_floating_point() else x)  # else the hooks warn
+    if len(outputs) != len(y):
+        raise UnprotectedError("its outputs do not have the records in their first dimension; transpose them")
     y = fitted(criterion, outputs, y)
     if type(criterion) in OF_CLASSES:
         criterion = copy.copy(criterion)
         criterion.reduction = "sum"
-        return criterion(outputs, y)
-    return sum(map(criterion, outputs.split(1), y.split(1)))
+        return outputs, criterion(outputs, y)
+    return outputs, sum(map(criterion, outputs.split(1), y.split(1)))

@@ -12,6 +12,7 @@ from typing import Any
 from roleml.core.logs import warn_once
 from roleml.library.trainers.dp_sgd import check_model, train_privately
 from roleml.library.trainers.epoch import EpochTrainer
+from roleml.library.trainers.independence import check_independence
 from roleml.library.updates.accountant import Accountant, required_multiplier
 
 __all__ = ["RecordTrainer"]
@@ -23,6 +24,8 @@ class RecordTrainer(EpochTrainer):
     It protects its records from the server, too. It reveals their number, and neither losses nor tests. Its
     `dataset` has the records as `dataset`, and a `batch_size`, like the batches of `data` or a `DataLoader`.
     """
+
+    answers_in_sums = True
 
     def __init__(
         self, epsilon: float, epochs: int, delta: float = 1e-5, norm: float = 1.0, **options: Any
@@ -45,6 +48,7 @@ class RecordTrainer(EpochTrainer):
         self.accountant = Accountant(delta)
         #: the noise multiplier, by the number of steps in an epoch
         self._multipliers: dict[int, float] = {}
+        self.__is_checked = False
 
     def state_dict(self) -> dict[str, Any]:
         return {**super().state_dict(), "accountant": self.accountant.state_dict()}
@@ -71,6 +75,9 @@ class RecordTrainer(EpochTrainer):
             raise TypeError(
                 f"{self.id} draws its own batches; give it the constructor 'data', or a DataLoader"
             )
+        if not self.__is_checked:
+            check_independence(model, batches.dataset)
+            self.__is_checked = True
         steps = math.ceil(len(batches.dataset) / batches.batch_size)
         for hyperparams in islice(self.planner().make_plan(num_epochs, **options), num_epochs):
             began_s = time.perf_counter()

@@ -1,0 +1,237 @@
+"""A test that a torch module treats each record of a batch alone, which DP-SGD relies on.
+
+Clipping bounds the influence of a record only if it has one gradient, and changes no other gradient.
+The test tries copies of the module on a few records. It finds mistakes, but it is not a proof.
+"""
+
+from __future__ import annotations
+
+import copy
+import random
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+import numpy as np
+import torch
+from torch import nn
+from torch.overrides import TorchFunctionMode
+
+from roleml.core.actor import rng_state
+from roleml.library.models.torch.base import SimpleTorchModel
+from roleml.library.models.torch.batches import as_batch, fitted
+from roleml.library.trainers.dp_sgd import UnprotectedError, gradients_of_records, require_rows, summed_loss
+
+__all__ = ["check_independence"]
+
+Records = Sequence[tuple[Any, Any]]
+
+#: the number of real records in the test, and the factor of one more, which makes weak mixing visible
+RECORDS, OUTLIER = 4, 20
+#: the number of seeds with which a random module is tried, since it may mix only some batches
+SEEDS = 8
+_MIXES = (
+    "its result for one record depends on the other records of the batch; remove statistics, "
+    "attention and other operations over the first dimension, and mask any padding"
+)
+_FAILURES = (RuntimeError, ValueError, LookupError, AssertionError, TypeError, AttributeError)
+
+
+def check_independence(model: SimpleTorchModel, dataset: Any) -> None:
+    """Raise ValueError if one record can move the sum of clipped gradients by more than the limit.
+
+    Item `i` of `dataset` is a record `(x, y)`. The model and the random generators stay as they are.
+    """
+    if not len(dataset):
+        return
+    with rng_state.preserved(), torch.enable_grad():
+        places = np.linspace(0, len(dataset) - 1, RECORDS).astype(int).tolist()
+        trial, records = _Trial(model), [dataset[place] for place in places]
+        try:
+            trial.check(records)
+        except UnprotectedError:
+            raise
+        except _FAILURES as error:
+            raise UnprotectedError(f"a trial with a few of them fails: {error}") from error
+
+
+class _WithoutDropout(TorchFunctionMode):
+    """Turns off dropout in this thread, and leaves all else in the mode for training."""
+
+    def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        if args and "dropout" in getattr(func, "__name__", ""):
+            return args[0]
+        return func(*args, **(kwargs or {}))
+
+
+class _Trial:
+    """The experiments with one model. Each begins with a new copy of its module and its loss."""
+
+    def __init__(self, model: SimpleTorchModel) -> None:
+        self._model = model
+        is_exact = all(each.is_cpu and each.element_size() >= 4 for each in model.module.parameters())
+        #: the relative error of outputs; a gradient also jumps if rounding moves a value across a ReLU's kink
+        self._rounding, self._jumps = (1e-3, 1e-2) if is_exact else (0.05, 0.2)
+
+    def check(self, records: Records) -> None:
+        outlier = self._outlier(records[-1])
+        batch = [*records, outlier or records[0]]
+        for size in (len(batch), 2):  # another dimension may happen to have one of these sizes
+            self._gradients(batch[:size], training=True)
+        self._check_loss(records)
+        is_random = self._is_random(batch, training=True)
+        for seed in range(SEEDS if is_random else 1):
+            self._check_companions(records, batch[-1], str(seed))
+        if not is_random or not self._is_random(batch, training=False):
+            self._check_sum(batch, training=not is_random)
+
+    def _outlier(self, record: tuple[Any, Any]) -> tuple[Any, Any] | None:
+        """Return a record with much larger numbers, if the module can read it."""
+        x = np.asarray(record[0])
+        # numbers may be indices, and a wrong one leaves a GPU unusable
+        if x.dtype.kind != "f" or torch.device(self._model.device).type != "cpu":
+            return None
+        outlier = x * OUTLIER, record[1]
+        try:
+            outputs, gradients = self._gradients([outlier, record], training=True)
+        except _FAILURES:
+            return None
+        return outlier if outputs.isfinite().all() and gradients.isfinite().all() else None
+
+    def _check_loss(self, records: Records) -> None:
+        """Refuse a loss that only exists for several records, since each record gets its own."""
+        with self._copies(training=True) as (module, criterion):
+            x, y = as_batch(module, criterion, *_stacked(records), self._model.device)
+            outputs = module(x).detach().requires_grad_()
+            y = fitted(criterion, outputs, y)
+            together = _slope(criterion(outputs, y), outputs)
+            alone = _slope(sum(map(criterion, outputs.split(1), y.split(1))), outputs)
+        _require(
+            not together > 0 or alone > 0,
+            "its loss compares the records of a batch, and gives no gradient for one record; use "
+            "a loss that is a mean over records",
+        )
+
+    def _is_random(self, batch: Records, *, training: bool) -> bool:
+        """Tell whether the module draws random numbers beyond dropout, or changes from call to call."""
+
+        def draws() -> tuple[float, ...]:
+            numbers = (torch.rand(1, device=device).item() for device in ("cpu", self._model.device))
+            return random.random(), np.random.random(), *numbers
+
+        with rng_state.seeded(""):
+            untouched = draws()
+        with rng_state.seeded(""):
+            self._gradients(batch, training=training)
+            if draws() != untouched:
+                return True
+        with self._copies(training=training) as parts:
+            first, second = (self._forward(parts, batch)[0] for _ in range(2))
+        return not self._agree(first, second)
+
+    def _check_companions(self, records: Records, other: tuple[Any, Any], seed: str) -> None:
+        """Give one record other companions, with the same random numbers. Nothing else may change."""
+
+        def observe(batch: Records) -> tuple[list[torch.Tensor], dict[str, torch.Tensor]]:
+            with rng_state.seeded(seed), self._copies(training=True) as parts:
+                output = self._forward(parts, batch)[0][1]
+                state = parts[0].state_dict()
+                kept = {name: each.clone() for name, each in state.items() if isinstance(each, torch.Tensor)}
+                return [output, *self._forward(parts, records[1:])], kept
+
+        usual, changed = [records[1], records[0], records[2]], [other, records[0], other]
+        (before, kept_before), (after, kept_after) = observe(usual), observe(changed)
+        differing = [name for name in kept_before if not _equal(kept_before[name], kept_after[name])]
+        agrees = list(map(self._agree, before, after))
+        if all(agrees) and not differing:
+            return
+        # the seed does not reach a generator of the module's own, and other threads draw numbers too
+        for batch, (seen, kept) in ((usual, (before, kept_before)), (changed, (after, kept_after))):
+            again, kept_again = observe(batch)
+            differing = [name for name in differing if _equal(kept[name], kept_again[name])]
+            agrees = [each or not self._agree(*pair) for each, *pair in zip(agrees, seen, again, strict=True)]
+        _require(agrees[0], _MIXES)
+        _require(
+            all(agrees) and not differing,
+            f"it keeps values of one batch{f' in {differing[0]!r}' if differing else ''}, which get "
+            "no noise; remove running statistics, 'max_norm', and other state that depends on the data",
+        )
+
+    def _check_sum(self, batch: Records, *, training: bool) -> None:
+        """Require that the clipped gradients of a batch add up to those of its records alone."""
+        outputs, gradients = self._gradients(batch, training=training)
+        limit = max(float(gradients.norm(dim=1).nanmedian()) / 2, 0.01)
+        rest = _clipped(gradients, limit).sum(0)
+        for output, record in zip(outputs, batch, strict=True):
+            own, twice = self._gradients([record, record], training=training)  # `squeeze` fails for one
+            _require(self._agree(output, own[0], outputs[:RECORDS]), _MIXES)
+            rest -= _clipped(twice, limit).mean(0)
+        _require(
+            not rest.norm() > self._jumps * limit,
+            "the gradient of one record depends on the other records of the batch; keep the "
+            "records apart, and in the same order in all layers. Packed sequences change that order",
+        )
+
+    def _gradients(self, batch: Records, *, training: bool) -> tuple[torch.Tensor, torch.Tensor]:
+        """Return the outputs, and a row for each record with the gradient that Opacus would clip."""
+        with self._copies(training=training) as (module, criterion), gradients_of_records(module):
+            outputs, loss = summed_loss(module, criterion, *_stacked(batch), self._model.device)
+            loss.backward()
+            require_rows(module, len(batch))
+            rows = (getattr(weight, "grad_sample", None) for weight in module.parameters())
+            flat = [each.reshape(len(batch), -1).float() for each in rows if each is not None]
+            return outputs.detach(), torch.cat(flat, dim=1).detach()
+
+    def _forward(self, parts: tuple[nn.Module, Any], batch: Records) -> list[torch.Tensor]:
+        return [each.detach() for each in summed_loss(*parts, *_stacked(batch), self._model.device)]
+
+    @contextmanager
+    def _copies(self, *, training: bool) -> Iterator[tuple[nn.Module, Any]]:
+        """Provide a module and a loss whose changes are discarded."""
+        module, criterion, state = self._model.module, self._model.criterion, None
+        try:
+            module, criterion = copy.deepcopy((module, criterion))
+        except (TypeError, RuntimeError):  # such as a module with a lock
+            state = copy.deepcopy(module.state_dict())
+        for layer in module.train(training).modules():
+            if list(layer.parameters(recurse=False)):  # Opacus ignores layers that are not in training
+                layer.training = True
+        try:
+            with _WithoutDropout():
+                yield module, criterion
+        finally:
+            if state is not None:
+                module.train().load_state_dict(state)
+                module.zero_grad()
+
+    def _agree(self, first: torch.Tensor, second: torch.Tensor, *of_scale: torch.Tensor) -> bool:
+        """Tell whether values differ only by rounding, in relation to the largest of all given ones."""
+        first, second, *others = (each.float().nan_to_num(0, 0, 0) for each in (first, second, *of_scale))
+        scale = max(0.01, *(float(each.abs().max()) for each in (first, *others)))
+        return first.shape == second.shape and float((first - second).abs().max()) <= self._rounding * scale
+
+
+def _require(condition: bool, reason: str) -> None:
+    if not condition:
+        raise UnprotectedError(reason)
+
+
+def _stacked(records: Records) -> tuple[Any, Any]:
+    x, y = map(np.stack, zip(*records, strict=True))
+    return x, y
+
+
+def _equal(first: torch.Tensor, second: torch.Tensor) -> bool:
+    return first.shape == second.shape and torch.equal(first.nan_to_num(), second.nan_to_num())
+
+
+def _clipped(gradients: torch.Tensor, limit: float) -> torch.Tensor:
+    clipped: torch.Tensor = gradients * (limit / gradients.norm(dim=1, keepdim=True).clamp_min(limit))
+    return clipped
+
+
+def _slope(loss: Any, outputs: torch.Tensor) -> float:
+    """Return the norm of a loss's gradient. It is NaN or 0 if the loss teaches nothing."""
+    if not getattr(loss, "requires_grad", False):
+        return 0.0
+    return float(torch.autograd.grad(loss.sum(), outputs)[0].norm())
