@@ -87,7 +87,16 @@ class _Part:
 class Parts:
     """The supervisor of a machine's parts. One thread calls `tend` regularly; any may call the rest."""
 
-    def __init__(self, name: str, broker: str, folder: Path, settings: Callable[[], DeviceSettings]) -> None:
+    def __init__(
+        self,
+        name: str,
+        broker: str,
+        folder: Path,
+        settings: Callable[[], DeviceSettings],
+        fault: Callable[[], str] = str,
+    ) -> None:
+        """``fault`` returns a text while the settings are not to be relied on. The machine then pauses."""
+        self._fault = fault
         self._name, self._broker, self._folder, self._settings = name, broker, folder, settings
         self._children = Children()
         self._parts: dict[str, _Part] = {}
@@ -112,6 +121,8 @@ class Parts:
 
     def paused(self) -> str:
         """Return the reason why this machine does not work now, or an empty text."""
+        if fault := self._fault():
+            return fault
         settings = self._settings()
         if not settings.is_free(datetime.datetime.now()):
             return f"it works {', '.join(settings.hours)}"

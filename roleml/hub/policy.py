@@ -25,7 +25,7 @@ from roleml.runs.folder import IN_RUN
 from roleml.runs.settings import settings as values_in
 from roleml.simulation.experiment import CONDUCTOR
 
-__all__ = ["Allowed", "is_trusted", "localised", "refusal", "runs_script"]
+__all__ = ["Allowed", "is_trusted", "localised", "refusal", "require_sums", "runs_script"]
 
 _CLASSES = (
     "roleml.library.*",
@@ -108,6 +108,19 @@ def refusal(settings: DeviceSettings, assignment: Assignment, submission: Submis
             return f"{error}, and the signature does not match its key of {owner}"
         return f"{error}, and it has no key of {owner} under 'trusts'"
     return ""
+
+
+def require_sums(roles: Mapping[str, type | None]) -> None:
+    """Raise ValueError unless the class of each role itself declares `answers_in_sums`.
+
+    A device with signing keys asks this of unsigned runs, in the run's process, which has the classes.
+    """
+    for name, cls in roles.items():
+        if cls is None or vars(cls).get("answers_in_sums") is not True:
+            raise ValueError(
+                f"it has signing keys, and the role {name!r} may reveal values outside of secure sums; use a "
+                "role whose class declares 'answers_in_sums = True', such as epoch, or sign the run"
+            )
 
 
 def localised(

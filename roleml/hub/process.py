@@ -28,8 +28,9 @@ from roleml.hub.journal import add_journal
 from roleml.hub.messages import HUB, parsed
 from roleml.hub.network import Network
 from roleml.hub.parts import BROKER, DECLARED, END, JOB, SUBMISSION, Job
-from roleml.hub.policy import Allowed, is_trusted, localised, runs_script
+from roleml.hub.policy import Allowed, is_trusted, localised, require_sums, runs_script
 from roleml.hub.submission import RECORDER, SCRIPT_FILE, Submission
+from roleml.library.secure import KEYS
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.transport import wrapped_transports
 from roleml.shared.importing import guard_names
@@ -46,6 +47,14 @@ STOP_S, START_S = 1.0, 10.0
 
 class _Builder(ActorBuilder):
     """A builder of actors that take no further roles, since the machine has not judged those."""
+
+    #: True if all roles must answer only in secure sums
+    only_sums = False
+
+    def _build_roles(self) -> None:
+        if self.only_sums:
+            require_sums({name: role.role_class for name, role in self.roles.items()})
+        super()._build_roles()
 
     def _create_actor(self, ctx: Context, handshakes: Sequence[str]) -> Actor:
         return Actor(
@@ -65,7 +74,7 @@ class _Process:
         self._configs = self._study.configs(self._hosts)
         self._actors: dict[str, Actor] = {}
         self._awaited: set[str] = set()
-        self._workdir = Path(job.results)
+        self._workdir, self._only_sums = Path(job.results), False
         self._network = Network(
             os.environ.pop(BROKER), job.assignment, [*self._configs, RECORDER], cache(self._declared)
         )
@@ -75,6 +84,7 @@ class _Process:
         settings = self._job.settings
         if not is_trusted(settings, self._job.assignment.owner, self._submission):
             guard_names(Allowed(settings.allow))
+            self._only_sums = settings.name != HUB and bool(os.environ.get(KEYS))
             self._workdir = self._folder / "empty"  # so that it cannot read what it has written
             self._workdir.mkdir(exist_ok=True)
             return
@@ -130,6 +140,7 @@ class _Process:
                 if settings.script and runs_script(config):  # it may have relative paths
                     own["workdir"] = Path(settings.script).parent
                 builder = _Builder()
+                builder.only_sums = self._only_sums
                 builder.load_config({**localised(config, settings, self._study, results), **own})
                 with wrapped_transports(self._network.connect):
                     self._actors[name] = builder.build()

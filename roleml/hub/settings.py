@@ -34,6 +34,8 @@ _DAY, _TIME = f"({'|'.join(_DAYS)})", r"((?:[01]\d|2[0-3]):[0-5]\d|24:00)"
 _HOURS = re.compile(rf"(?=.)(?:{_DAY}(?:-{_DAY})?)? ?(?:{_TIME}-{_TIME})?")
 #: the name of the data that a device gives to all runs
 ANY = "*"
+#: The lists of who is admitted. Only a missing key admits everybody; an empty one admits nobody.
+_ADMITTING = ("works_for", "users", "devices")
 
 
 def _includes(hours: str, moment: datetime.datetime) -> bool:
@@ -101,9 +103,10 @@ class DeviceSettings(Settings):
 
     name: Annotated[str | None, Field(_NAME, "its name; by default the user in the broker's URL")] = None
     labels: Annotated[list[str], "words that runs can ask for"] = field(default_factory=list)
-    works_for: Annotated[list[str] | None, Field(_NAMES, "the users whose runs it takes; by default all")] = (
-        None
-    )
+    works_for: Annotated[
+        list[str] | None,
+        Field(_NAMES, "the users whose runs it takes; all without this key, and nobody if it is empty"),
+    ] = None
     script: Annotated[str | None, "its own training script, for 'federated' runs"] = None
 
 
@@ -111,8 +114,14 @@ class DeviceSettings(Settings):
 class HubSettings(Settings):
     """The file of `roleml hub`. The keys that devices have too apply to the servers of runs."""
 
-    devices: Annotated[list[str] | None, Field(_NAMES, "who may join; by default all but the users")] = None
-    users: Annotated[list[str] | None, Field(_NAMES, "who may submit runs; by default everybody")] = None
+    devices: Annotated[
+        list[str] | None,
+        Field(_NAMES, "who may join; all but the users without this key, and nobody if it is empty"),
+    ] = None
+    users: Annotated[
+        list[str] | None,
+        Field(_NAMES, "who may submit runs; everybody without this key, and only admins if it is empty"),
+    ] = None
     admins: Annotated[list[str], Field(_NAMES, "users who may see, fetch and stop all runs")] = field(
         default_factory=list
     )
@@ -140,7 +149,7 @@ def read_settings(cls: type[S], file: Path | None, **given: Any) -> S:
     if file is not None:
         with reading(file):
             document, marks = load_yaml_with_marks(file)
-        values = _checked(record, document or {}, Problems(marks), file.parent)
+        values = _checked(record, document or {}, Problems(marks), file.parent, is_file=True)
     values |= _checked(record, given, Problems(), Path())
     for path in filter(None, [*values.get("data", {}).values(), values.get("script")]):
         if not Path(path).exists():
@@ -148,7 +157,9 @@ def read_settings(cls: type[S], file: Path | None, **given: Any) -> S:
     return cls(**values)
 
 
-def _checked(record: Record, document: Any, problems: Problems, base: Path) -> dict[str, Any]:
+def _checked(
+    record: Record, document: Any, problems: Problems, base: Path, *, is_file: bool = False
+) -> dict[str, Any]:
     def absolute(path: str) -> str:
         return str((base / Path(path).expanduser()).absolute())
 
@@ -157,8 +168,12 @@ def _checked(record: Record, document: Any, problems: Problems, base: Path) -> d
     if isinstance(document, Mapping) and isinstance(document.get("name"), str):
         document = {**document, "name": with_host(document["name"])}
     record.check(document, (), problems)
+    if is_file and isinstance(document, Mapping) and document.get("hours", True) in (None, []):
+        problems.add(("hours",), "it has no period; name one, or remove the key to work at all times")
     problems.raise_if_any()
     values = without_empty(document)
+    if is_file:
+        values = {key: [] for key in _ADMITTING if key in document} | values
     if "data" in values:
         values["data"] = {name: absolute(path) for name, path in values["data"].items()}
     return values | {key: absolute(values[key]) for key in ("folder", "script") if key in values}

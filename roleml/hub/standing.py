@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+import math
 import threading
+import time
 from collections.abc import Callable
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -30,6 +32,7 @@ from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.shared.interruptions import StopSignals
 from roleml.shared.system_errors import require_writable
 from roleml.shared.usage import CommandError
+from roleml.shared.yaml_files import load_yaml
 
 __all__ = ["run_device", "run_hub"]
 
@@ -37,27 +40,61 @@ logger = logging.getLogger("roleml.hub")
 
 S = TypeVar("S", bound=Settings)
 TEND_S = 0.25
+#: An editor may remove or empty a file for this long while it saves.
+SAVING_S = 1.0
+_EMPTY = "it has no keys; to use all defaults, write {}"
 
 
 class _Current(Generic[S]):
-    """Settings that follow their file. A change that is wrong, or empties the file, is ignored."""
+    """Settings that follow their file. While it is invalid, the earlier ones stay, with a `fault`.
+
+    The owner may have meant to withdraw a permission, so a machine with a fault does not work.
+    """
 
     def __init__(self, cls: type[S], file: Path | None, given: dict[str, Any]) -> None:
         self._file = file
         self._read: Callable[[], S] = lambda: read_settings(cls, file, **given)
         self._changed = file.stat().st_mtime_ns if file and file.exists() else 0
         self._settings = self._read()
+        self._lock = threading.Lock()
+        #: the error in the file, and the time at which it was first seen to be missing or without text
+        self._error, self._gone_s = "", math.inf
 
     def __call__(self) -> S:
-        try:
-            stat = self._file.stat() if self._file and self._file.exists() else None
-            if stat and stat.st_size and stat.st_mtime_ns != self._changed:
-                self._changed = stat.st_mtime_ns
-                self._settings = self._read()
-                logger.info("read %s again", self._file)
-        except (OSError, CommandError, ConfigError) as error:
-            logger.warning("keeping the earlier settings: %s", error)
+        if self._file is None:
+            return self._settings
+        with self._lock:
+            before = self._error, self._changed
+            try:
+                self._follow(self._file)
+            except (OSError, CommandError, ConfigError) as error:
+                self._error = str(error)
+            fault, is_news = self._error, (self._error, self._changed) != before
+        if is_news and fault:
+            logger.warning("pausing until %s is valid: %s", self._file, fault)
+        elif is_news:
+            logger.info("read %s again", self._file)
         return self._settings
+
+    def fault(self) -> str:
+        """Return the reason for a pause, or an empty text. Others read it, so it quotes nothing."""
+        self()
+        return "its file of settings is invalid" if self._error else ""
+
+    def _follow(self, file: Path) -> None:
+        stat = file.stat() if file.exists() else None
+        if stat and stat.st_mtime_ns == self._changed and not self._error:
+            self._gone_s = math.inf
+        elif stat and stat.st_size:
+            self._changed, self._gone_s = stat.st_mtime_ns, math.inf
+            settings = self._read()
+            if load_yaml(file) is None:
+                raise CommandError(_EMPTY)
+            self._settings, self._error = settings, ""
+        else:
+            self._gone_s = min(self._gone_s, time.monotonic())
+            if time.monotonic() - self._gone_s >= SAVING_S:
+                raise CommandError(_EMPTY if stat else "it does not exist")
 
 
 def run_device(file: Path | None, ready_file: Path | None = None, **given: Any) -> int:
@@ -66,7 +103,9 @@ def run_device(file: Path | None, ready_file: Path | None = None, **given: Any) 
     name, url = login(chosen_broker(given.get("broker"), current().broker or ""), current().name)
     if name in RESERVED:
         raise CommandError(f"a device cannot be named {name}; choose another name with --name")
-    return _stand_by(name, url, lambda: replace(current(), name=name), ready_file, lambda *_: None)
+    return _stand_by(
+        name, url, lambda: replace(current(), name=name), ready_file, lambda *_: None, current.fault
+    )
 
 
 def run_hub(file: Path | None, ready_file: Path | None = None, **given: Any) -> int:
@@ -85,7 +124,12 @@ def run_hub(file: Path | None, ready_file: Path | None = None, **given: Any) -> 
         actor.add_role(HUB_ROLE.instance_name, hub)
 
     return _stand_by(
-        HUB, url, lambda: parsed(DeviceSettings, {**asdict(current()), "name": HUB}), ready_file, add_hub
+        HUB,
+        url,
+        lambda: parsed(DeviceSettings, {**asdict(current()), "name": HUB}),
+        ready_file,
+        add_hub,
+        current.fault,
     )
 
 
@@ -95,6 +139,7 @@ def _stand_by(
     settings: Callable[[], DeviceSettings],
     ready_file: Path | None,
     add_roles: Callable[[BaseActor, Path], object],
+    fault: Callable[[], str],
 ) -> int:
     folder = Path(settings().folder or f"roleml-{name}").absolute()
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -103,7 +148,7 @@ def _stand_by(
     if ready_file is not None:
         prepare_ready_file(ready_file)
     configure_logging(name)
-    parts, failed = Parts(name, url, folder, settings), threading.Event()
+    parts, failed = Parts(name, url, folder, settings, fault), threading.Event()
     if not parts.paused():
         require_writable(folder)
 

@@ -19,6 +19,9 @@ from roleml.hub.parts import BROKER, JOB, SUBMISSION, Job
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.submission import SCRIPT_FILE, Study, Submission
 from roleml.library.federated.coordinator import FLCoordinator
+from roleml.library.secure.role import Summand
+from roleml.library.trainers.base import BaseModelMaintainer
+from roleml.library.trainers.epoch import EpochTrainer
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.run import Run
 from roleml.shared.interruptions import Interruption
@@ -117,6 +120,48 @@ def test_a_device_builds_only_its_actor_and_gives_an_unsigned_run_no_code(machin
     assert (machine.now, machine.configs["c2"]["workdir"]) == (0, machine.folder / "empty")
     assert [(machine.folder / name).exists() for name in ("empty", "code")] == [True, False]
     machine.parts.reporter.actors.append.assert_called_once_with(machine.parts.c2)
+
+
+@pytest.mark.parametrize(
+    ("name", "keys", "trusted", "only_sums"),
+    [("north", "keys", False, True), ("north", "", False, False), ("north", "keys", True, False),
+     ("hub", "keys", False, False)],
+)  # fmt: skip
+def test_only_a_device_with_keys_restricts_the_roles_of_an_unsigned_run(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, name: str, keys: str, trusted: bool, only_sums: bool
+) -> None:
+    process.os.environ.get = {"ROLEML_KEYS": keys}.get
+    monkeypatch.setattr(process, "is_trusted", lambda *_: trusted)
+    machine.run(name)
+    assert machine.only_sums is only_sums
+
+
+class Leaking(EpochTrainer):
+    """A subclass, which may have further channels."""
+
+
+class Declaring(EpochTrainer):
+    answers_in_sums = True
+
+
+@pytest.mark.parametrize("cls", ["gradients", "random-selector", BaseModelMaintainer, Summand, Leaking])
+def test_a_role_that_does_not_declare_sums_is_not_built_beside_keys(cls: Any) -> None:
+    builder = process._Builder()
+    builder.load_config({"name": "north", "roles": {"a": "epoch", "b": cls}})
+    builder.check()
+    builder.only_sums = True
+    with pytest.raises(ValueError, match="the role 'b' may reveal values outside of secure sums"):
+        builder._build_roles()
+
+
+@pytest.mark.parametrize("cls", ["epoch", "script", "statistics-client", "tree-client", Declaring])
+def test_a_role_that_declares_sums_is_built_beside_keys(cls: Any) -> None:
+    builder = process._Builder()
+    builder.load_config({"name": "north", "roles": {"a": cls}})
+    builder.check()
+    builder.only_sums = True
+    builder._build_roles()
+    assert isinstance(builder.roles["a"].role, Summand)
 
 
 def test_a_trusted_run_can_import_its_code(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:

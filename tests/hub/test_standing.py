@@ -18,6 +18,7 @@ from roleml.core.builders.errors import ConfigError
 from roleml.hub import activity, standing
 from roleml.hub.activity import Reporter
 from roleml.hub.messages import Activity, parsed
+from roleml.hub.parts import Parts
 from roleml.hub.settings import DeviceSettings, HubSettings, read_settings
 from roleml.shared.usage import CommandError
 
@@ -30,7 +31,7 @@ def stood_by(monkeypatch: pytest.MonkeyPatch) -> Mock:
     return stand_by
 
 
-def test_a_device_follows_its_file_unless_it_is_wrong_or_empty(
+def test_a_device_follows_its_file_and_keeps_its_settings_while_that_is_wrong_or_empty(
     stood_by: Mock, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     file = tmp_path / "device.yaml"
@@ -46,7 +47,38 @@ def test_a_device_follows_its_file_unless_it_is_wrong_or_empty(
         assert [settings().max_runs, settings().max_runs] == [max_runs] * 2
     file.unlink()
     assert settings().labels == ["gpu"]
-    assert sum(each.startswith("keeping the earlier settings") for each in caplog.messages) == 1
+    assert sum(each.startswith("pausing until") for each in caplog.messages) == 1
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["works_for: [bob", "work_for: [bob]", "hours:", "hours: []", "data: absent", "# nothing", "", None],
+)
+def test_a_machine_pauses_while_its_changed_file_is_invalid(
+    stood_by: Mock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str | None
+) -> None:
+    monkeypatch.setattr(standing, "SAVING_S", 0)
+    (file := tmp_path / "device.yaml").write_text("works_for: [alice]\nmin_free_mb: 0")
+    standing.run_device(file, broker=URL)
+    name, url, settings, *_, fault = stood_by.call_args.args
+    parts = Parts(name, url, tmp_path, settings, fault)
+    assert parts.paused() == ""
+    file.write_text(text or "")
+    os.utime(file, (1, 1))
+    if text is None:
+        file.unlink()
+    assert (parts.paused(), settings().works_for) == ("its file of settings is invalid", ["alice"])
+    file.write_text("works_for: [bob]\nmin_free_mb: 0")
+    assert (parts.paused(), settings().works_for) == ("", ["bob"])
+
+
+@pytest.mark.parametrize("empty", ["", " []", " null", "\n#  - alice"])
+def test_an_empty_list_admits_nobody(tmp_path: Path, empty: str) -> None:
+    (file := tmp_path / "file.yaml").write_text(f"works_for:{empty}")
+    assert read_settings(DeviceSettings, file, works_for=None).works_for == []
+    file.write_text(f"users:{empty}\ndevices:{empty}\nadmins: [carol]")
+    hub = read_settings(HubSettings, file)
+    assert (hub.is_user("alice"), hub.is_user("carol"), hub.is_device("north")) == (False, True, False)
 
 
 def test_a_device_cannot_have_the_name_of_a_part_of_the_hub(stood_by: Mock) -> None:

@@ -140,6 +140,9 @@ class RoleBuilder:
         self.impl_paths: dict[str, KeyPath] = {}
         #: options whose values do not have the declared type, but may work; `build` logs them
         self.warnings = Problems(marks)
+        if "callers" in given and self.callers is None:
+            text = "an empty 'callers' lets everybody call; write [] for nobody, or remove the key"
+            self.warnings.add((*self._path, "callers"), text)
         self._cls: type[Role] | None = None
 
     @property

@@ -27,6 +27,8 @@ __all__ = ["ScriptCoordinator", "ScriptTrainer", "Weights"]
 class ScriptTrainer(EpochTrainer):
     """A trainer whose model is a `Script`. The script reads its data itself."""
 
+    answers_in_sums = True
+
     model: Element[Any] = Element(Script, default_constructor=Script, default_destructor=Script.close)
     dataset: Element[Any] = Element(object, default_impl=("the data of the script",))
 

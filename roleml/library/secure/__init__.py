@@ -14,3 +14,12 @@ clients, each one works with some neighbours only: Bell et al., "Secure Single-S
 
 `client.py` and `server.py` make the decisions, without I/O. `role.py` and `federated/sums.py` make the calls.
 """
+
+from __future__ import annotations
+
+__all__ = ["KEYS", "THRESHOLD"]
+
+KEYS = "ROLEML_KEYS"
+"""The environment variable with the folder of signing keys. An option could come through the broker."""
+THRESHOLD = "ROLEML_THRESHOLD"
+"""The environment variable with the least threshold of the sums in which this machine takes part."""

@@ -144,7 +144,7 @@ def least_threshold(clients: int) -> int:
     """Return two thirds of the clients, rounded down, but at least a majority.
 
     A server gets both secrets of a client if two groups of this size confirm different lists of clients. The
-    clients in both groups must help it. With a bare majority, one such client can be enough.
+    clients in both groups must help it. So a threshold t among n clients withstands 2t - n - 1 of them.
     """
     return max(2 * clients // 3, clients // 2 + 1, 2)
 

@@ -7,13 +7,14 @@ import threading
 from collections.abc import Mapping
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Task
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.helpers import check_cancelled
+from roleml.library.secure import KEYS, THRESHOLD
 from roleml.library.secure.messages import Alarm, ForgeryError, Receipt, request_digest, require_cryptography
 from roleml.library.secure.vector import BITS, Arrays, checked, fields_of
 
@@ -21,9 +22,6 @@ if TYPE_CHECKING:
     from roleml.library.secure.client import ClientSide
 
 __all__ = ["KEYS", "Held", "Summand"]
-
-KEYS = "ROLEML_KEYS"
-"""The environment variable with the folder of signing keys. An option could come through the broker."""
 
 
 class Held:
@@ -38,6 +36,11 @@ class Held:
 
 class Summand(Role):
     """A client of `SecureSums`. Its handlers return `self.hold(caller, values)` instead of the values."""
+
+    answers_in_sums: ClassVar[bool] = False
+    """True if, with `has_keys`, no channel of this very class reveals values outside of secure sums.
+    In unsigned runs, a standing device with keys admits only such roles. A subclass has to declare it again.
+    """
 
     @property
     def has_keys(self) -> bool:
@@ -62,10 +65,11 @@ class Summand(Role):
                 form a sum only if all have the same: a forger could ask all but one for zeros.
             bits: the size of the signed integers. A client leaves the sum if one of its integers, times the
                 number of clients, does not fit.
-            threshold: the least number of clients in the sum.
+            threshold: the least number of clients in the sum. The machine's `ROLEML_THRESHOLD` can raise it.
 
         Raises:
-            ValueError: a value is not a finite number, or the signing keys cannot be read.
+            ValueError: a value is not a finite number, the signing keys cannot be read, or `ROLEML_THRESHOLD`
+                is not a number.
         """
         require_cryptography()
         from roleml.library.secure.client import ClientSide
@@ -73,6 +77,7 @@ class Summand(Role):
 
         if bits not in BITS:
             raise ValueError(f"'bits' is {bits!r}; write one of {BITS}")
+        threshold = max(threshold, _threshold_of_machine())
         identity = read_identity(Path(os.environ[KEYS]), self.profile.name) if self.has_keys else None
         arrays, held = checked(values), self._held()
         asked = request_digest([str(caller), request] if identity else None)
@@ -116,3 +121,10 @@ class Summand(Role):
     @cached_property
     def _own_held(self) -> Held:
         return Held()
+
+
+def _threshold_of_machine() -> int:
+    text = os.environ.get(THRESHOLD, "").strip() or "2"
+    if not text.isdecimal():
+        raise ValueError(f"{THRESHOLD} is {text!r}; write a number of clients, such as 4")
+    return int(text)

@@ -20,6 +20,8 @@ __all__ = ["TableClient"]
 class TableClient(Summand):
     """The base class of the clients of a `TableServer`. One with signing keys answers only in secure sums."""
 
+    answers_in_sums = True
+
     dataset: Element[Table] = Element(Table)
 
     def __init__(self) -> None:

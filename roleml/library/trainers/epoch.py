@@ -46,6 +46,8 @@ class EpochTrainer(SummingTrainer):
     A subclass may override `train` or `train2`. Coordinators get the answer of either.
     """
 
+    answers_in_sums = True
+
     def __init_subclass__(cls, **kwargs: Any) -> None:
         nearest = next(each for each in cls.__mro__ if vars(each).keys() & {"train", "train2"})
         if "train2" not in vars(nearest):

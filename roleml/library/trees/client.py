@@ -94,6 +94,8 @@ class _Training:
 class TreeClient(TableClient):
     """The role that answers a `TreeServer` with histograms or, for bagging, with trees of its own."""
 
+    answers_in_sums = True
+
     def __init__(self) -> None:
         super().__init__()
         self._training: _Training | None = None
