@@ -98,7 +98,7 @@ UNSOUND = {
     "running mean": ("in 'mean'", between(running_mean)),
     "carried state": (KEEPS, between(carried)),
     "centred tokens": (MIXES, of_tokens(lambda n, x: n.last((h := n.first(x).mean(1)) - h.mean(0)))),
-    "max_norm": (KEEPS, of_tokens(masked_mean, first=lambda: nn.Embedding(20, 6, max_norm=0.1))),
+    "max_norm": (KEEPS, of_tokens(lambda n, x: n.last(n.first(x).mean(1)), first=lambda: nn.Embedding(20, 6, max_norm=0.1))),
     "pairwise loss": (
         "its loss compares",
         between(lambda _, h: h, loss=lambda out, y: ((out - out.roll(1, 0))[:, 0] - y).square().mean()),
@@ -146,6 +146,12 @@ def test_a_sound_module_passes_and_keeps_its_weights_and_the_random_numbers(name
     assert all(each.grad is None for each in model.module.parameters())
     train_privately(model, records, 1, 1.0, 1.0)
     assert state()[0] != before[0]
+
+
+def test_the_padding_of_an_embedding_stays_zero() -> None:
+    model, records = model_of(**SOUND["trimmed padding"])
+    train_privately(model, records, 2, 1.0, 1.0)
+    assert model.module.first.weight[0].tolist() == [0] * 6
 
 
 def test_a_run_with_such_a_module_does_not_begin() -> None:

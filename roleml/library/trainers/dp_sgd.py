@@ -22,9 +22,9 @@ from roleml.library.updates.gaussian import add_noise
 
 __all__ = [
     "UnprotectedError",
+    "backward",
     "check_model",
     "gradients_of_records",
-    "require_rows",
     "summed_loss",
     "train_privately",
 ]
@@ -87,13 +87,13 @@ def train_privately(
             chosen = np.flatnonzero(np.frombuffer(os.urandom(8 * size), np.uint64) % steps == 0)
             if len(chosen):
                 x, y = map(np.stack, zip(*(records[index] for index in chosen.tolist()), strict=True))
-                summed_loss(module, model.criterion, x, y, model.device)[1].backward()
-                require_rows(module, len(chosen))
+                backward(summed_loss(module, model.criterion, x, y, model.device)[1], module, len(chosen))
                 clipping.pre_step()
             for weight in clipping.params:
                 total = torch.zeros_like(weight) if weight.grad is None else weight.grad.detach()
                 noisy = add_noise(total.cpu().double().numpy().ravel(), multiplier * norm)
                 weight.grad = torch.from_numpy(noisy * steps / size).reshape(weight.shape).to(weight)
+            _clear_padding(module, "grad")
             model.optimizer.step()
         clipping.zero_grad(set_to_none=True)
 
@@ -113,8 +113,14 @@ def gradients_of_records(module: nn.Module) -> Iterator[None]:
             layer.inplace = True
 
 
-def require_rows(module: nn.Module, records: int) -> None:
-    """Raise ValueError unless each layer had a row for each record. Opacus clips rows, whatever they are."""
+def backward(loss: Any, module: nn.Module, records: int) -> None:
+    """Compute the gradient of each record, within `gradients_of_records`.
+
+    Raises:
+        UnprotectedError: a layer had no row for each record. Opacus would clip the rows, whatever they are.
+    """
+    loss.backward()
+    _clear_padding(module, "grad_sample")
     for name, weight in module.named_parameters():
         if (rows := getattr(weight, "grad_sample", None)) is not None and len(rows) != records:
             raise UnprotectedError(
@@ -122,6 +128,15 @@ def require_rows(module: nn.Module, records: int) -> None:
                 "first dimension of its input, so their gradients cannot be clipped; give each layer the "
                 "shape (records, ...), without flatten(0, 1) or a transpose, and with batch_first=True"
             )
+
+
+def _clear_padding(module: nn.Module, attribute: str) -> None:
+    """Keep the `padding_idx` of embeddings untrained, as torch does. Opacus and the noise would change it."""
+    for layer in module.modules():
+        if isinstance(layer, nn.Embedding) and layer.padding_idx is not None:
+            gradient = getattr(layer.weight, attribute, None)
+            if gradient is not None:
+                gradient[..., layer.padding_idx, :] = 0
 
 
 def summed_loss(module: nn.Module, criterion: Any, x: Any, y: Any, device: Any) -> tuple[Any, Any]:

@@ -20,7 +20,7 @@ from torch.overrides import TorchFunctionMode
 from roleml.core.actor import rng_state
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.batches import as_batch, fitted
-from roleml.library.trainers.dp_sgd import UnprotectedError, gradients_of_records, require_rows, summed_loss
+from roleml.library.trainers.dp_sgd import UnprotectedError, backward, gradients_of_records, summed_loss
 
 __all__ = ["check_independence"]
 
@@ -176,8 +176,7 @@ class _Trial:
         """Return the outputs, and a row for each record with the gradient that Opacus would clip."""
         with self._copies(training=training) as (module, criterion), gradients_of_records(module):
             outputs, loss = summed_loss(module, criterion, *_stacked(batch), self._model.device)
-            loss.backward()
-            require_rows(module, len(batch))
+            backward(loss, module, len(batch))
             rows = (getattr(weight, "grad_sample", None) for weight in module.parameters())
             flat = [each.reshape(len(batch), -1).float() for each in rows if each is not None]
             return outputs.detach(), torch.cat(flat, dim=1).detach()
