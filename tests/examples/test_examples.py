@@ -204,6 +204,12 @@ def test_all_reduce_gives_the_mean_of_the_gradients(n: int, monkeypatch: pytest.
         torch.testing.assert_close(source.gradients, copy)  # unchanged, since they are passed by reference
 
 
+def test_fedbuff_refuses_noise_that_it_would_not_add(monkeypatch: pytest.MonkeyPatch) -> None:
+    steps = ["delta", {"clip": {"norm": 1}}, {"noise": {"epsilon": 0.01}}]
+    with pytest.raises(ValueError, match=r"noise.* acts on the mean of a round"):
+        module_of("fedbuff", "fedbuff", monkeypatch).BufferedServer(updates=steps)
+
+
 def test_a_step_of_fedbuff_matches_the_paper(monkeypatch: pytest.MonkeyPatch) -> None:
     fedbuff = module_of("fedbuff", "fedbuff", monkeypatch)
 

@@ -98,7 +98,9 @@ UNSOUND = {
     "running mean": ("in 'mean'", between(running_mean)),
     "carried state": (KEEPS, between(carried)),
     "centred tokens": (MIXES, of_tokens(lambda n, x: n.last((h := n.first(x).mean(1)) - h.mean(0)))),
-    "max_norm": (KEEPS, of_tokens(lambda n, x: n.last(n.first(x).mean(1)), first=lambda: nn.Embedding(20, 6, max_norm=0.1))),
+    "max_norm": (
+        KEEPS, of_tokens(lambda n, x: n.last(n.first(x).mean(1)), first=lambda: nn.Embedding(20, 6, 0, 0.1))
+    ),
     "pairwise loss": (
         "its loss compares",
         between(lambda _, h: h, loss=lambda out, y: ((out - out.roll(1, 0))[:, 0] - y).square().mean()),

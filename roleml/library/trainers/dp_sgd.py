@@ -21,20 +21,18 @@ from roleml.library.models.torch.kinds import BATCH_NORM
 from roleml.library.updates.gaussian import add_noise
 
 __all__ = [
-    "UnprotectedError",
     "backward",
     "check_model",
     "gradients_of_records",
+    "refusal",
     "summed_loss",
     "train_privately",
 ]
 
 
-class UnprotectedError(ValueError):
-    """A model with which clipping would not bound the influence of a record."""
-
-    def __str__(self) -> str:
-        return f"the model cannot protect records: {self.args[0]}"
+def refusal(reason: str) -> ValueError:
+    """Return the error for a model with which clipping would not bound the influence of a record."""
+    return ValueError(f"the model cannot protect records: {reason}")
 
 
 def _opacus() -> Any:
@@ -58,7 +56,7 @@ def check_model(model: Any) -> None:
     ]
     errors += opacus.validators.ModuleValidator.validate(module) + opacus.GradSampleModule.validate(module)
     if errors:
-        raise UnprotectedError(
+        raise refusal(
             f"{errors[0]}; use nn.GroupNorm for normalisation, or try "
             "opacus.validators.ModuleValidator.fix(model)"
         )
@@ -117,13 +115,13 @@ def backward(loss: Any, module: nn.Module, records: int) -> None:
     """Compute the gradient of each record, within `gradients_of_records`.
 
     Raises:
-        UnprotectedError: a layer had no row for each record. Opacus would clip the rows, whatever they are.
+        ValueError: a layer had no row for each record. Opacus would clip the rows, whatever they are.
     """
     loss.backward()
     _clear_padding(module, "grad_sample")
     for name, weight in module.named_parameters():
         if (rows := getattr(weight, "grad_sample", None)) is not None and len(rows) != records:
-            raise UnprotectedError(
+            raise refusal(
                 f"the layer of {name!r} does not get the records in the "
                 "first dimension of its input, so their gradients cannot be clipped; give each layer the "
                 "shape (records, ...), without flatten(0, 1) or a transpose, and with batch_first=True"
@@ -147,7 +145,7 @@ def summed_loss(module: nn.Module, criterion: Any, x: Any, y: Any, device: Any) 
     x, y = as_batch(module, criterion, x, y, device)
     outputs = module(x.requires_grad_().clone() if x.is_floating_point() else x)  # else the hooks warn
     if len(outputs) != len(y):
-        raise UnprotectedError("its outputs do not have the records in their first dimension; transpose them")
+        raise refusal("its outputs do not have the records in their first dimension; transpose them")
     y = fitted(criterion, outputs, y)
     if type(criterion) in OF_CLASSES:
         criterion = copy.copy(criterion)

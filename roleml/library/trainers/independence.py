@@ -20,7 +20,7 @@ from torch.overrides import TorchFunctionMode
 from roleml.core.actor import rng_state
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.batches import as_batch, fitted
-from roleml.library.trainers.dp_sgd import UnprotectedError, backward, gradients_of_records, summed_loss
+from roleml.library.trainers.dp_sgd import backward, gradients_of_records, refusal, summed_loss
 
 __all__ = ["check_independence"]
 
@@ -34,7 +34,7 @@ _MIXES = (
     "its result for one record depends on the other records of the batch; remove statistics, "
     "attention and other operations over the first dimension, and mask any padding"
 )
-_FAILURES = (RuntimeError, ValueError, LookupError, AssertionError, TypeError, AttributeError)
+_FAILURES = (RuntimeError, LookupError, AssertionError, TypeError, AttributeError)
 
 
 def check_independence(model: SimpleTorchModel, dataset: Any) -> None:
@@ -49,10 +49,8 @@ def check_independence(model: SimpleTorchModel, dataset: Any) -> None:
         trial, records = _Trial(model), [dataset[place] for place in places]
         try:
             trial.check(records)
-        except UnprotectedError:
-            raise
         except _FAILURES as error:
-            raise UnprotectedError(f"a trial with a few of them fails: {error}") from error
+            raise refusal(f"a trial with a few of them fails: {error}") from error
 
 
 class _WithoutDropout(TorchFunctionMode):
@@ -94,7 +92,7 @@ class _Trial:
         outlier = x * OUTLIER, record[1]
         try:
             outputs, gradients = self._gradients([outlier, record], training=True)
-        except _FAILURES:
+        except (ValueError, *_FAILURES):
             return None
         return outlier if outputs.isfinite().all() and gradients.isfinite().all() else None
 
@@ -212,7 +210,7 @@ class _Trial:
 
 def _require(condition: bool, reason: str) -> None:
     if not condition:
-        raise UnprotectedError(reason)
+        raise refusal(reason)
 
 
 def _stacked(records: Records) -> tuple[Any, Any]:
