@@ -42,6 +42,7 @@ class ActorsCheck(Check):
     def _add(self, config: Any, path: KeyPath) -> None:
         problems = Problems(self.marks)
         ACTOR.check(config, path, problems)
+        self.check_old_keys(config, path)
         role_builder = RoleBuilder.apart()  # presets belong to the actor's own process
         if isinstance(config, Mapping):
             self._look_up(config, path, problems)
@@ -105,4 +106,7 @@ class ActorsCheck(Check):
             value = config.get(key)
             name = value.get("type") if isinstance(value, Mapping) else value
             if isinstance(name, str) and "." in name:
-                find_component(value, key, problems, within=path)
+                component = find_component(value, key, problems, within=path)
+                if component is not None and component.mode is None:
+                    text = f"{key!r} has no effect, since the broker does this work; remove it"
+                    self.warn((*path, key), text, Code.NO_EFFECT)

@@ -171,7 +171,12 @@ class _Rounds:
                 try:
                     algorithm.require_hooks(cls)
                 except TypeError as error:
-                    self._error(self._coordinator, str(error), "algorithm")
+                    text = (
+                        f"{name} cannot train this model: it changes each step of the optimiser, so it needs "
+                        "a torch module as 'model', such as my_app.CNN. For other models, choose fedavg, "
+                        "fedavgm or fedadam, which work at the server"
+                    )
+                    self._error(self._coordinator, text if self._check.is_short else str(error), "algorithm")
                     return
             if client.cls is EpochTrainer and algorithm.options():
                 trainer = self._tried(client, partial(_made, EpochTrainer, client), "algorithms")

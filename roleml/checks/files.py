@@ -61,11 +61,12 @@ def read(path: str | os.PathLike[str]) -> Check:
 
 
 def _read(config: Mapping[str, Any], marks: Marks, folder: Path) -> Check:
-    if not options.is_short(config):
-        return check_config(config, marks, folder)
-    from roleml.library.short_form.expansion import complete  # needs NumPy
-
     try:
+        options.refuse_misplaced(config, marks)
+        if not options.is_short(config):
+            return check_config(config, marks, folder)
+        from roleml.library.short_form.expansion import complete  # needs NumPy
+
         return check_config(complete(config, folder, marks), marks, folder, short=config)
     except ConfigError as error:
         check = RunCheck(config, marks)
@@ -84,6 +85,7 @@ def check_config(
             check: Check = RunCheck(config, marks)
         else:
             check = ActorsCheck(config, marks)
+        check.is_short = short is not None
         check.check()
         _check_library(check)
     if short is not None:

@@ -12,6 +12,7 @@ from roleml.checks.findings import Code, Findings
 from roleml.core.actor.conditions import parse_conditions
 from roleml.core.actor.native import NATIVE_ROLE_NAME, NativeRole
 from roleml.core.builders.arguments import check_arguments
+from roleml.core.builders.components import refuse_container, unused_keys
 from roleml.core.builders.errors import ConfigError, Problem, Problems
 from roleml.core.builders.resolve import resolve
 from roleml.core.builders.role import RoleBuilder
@@ -71,6 +72,8 @@ class Check:
         self.actors: dict[str, ActorView] = {}
         #: True if the file contains all actors of the application
         self.whole = True
+        #: True if the user has written the short form of this configuration
+        self.is_short = False
 
     def check(self) -> Findings:
         """Check the whole file, and return the findings."""
@@ -81,6 +84,15 @@ class Check:
 
     def warn(self, path: KeyPath, text: str, code: Code, *, at_value: bool = False) -> None:
         self.findings.warnings.append(self._problem(path, text, code, at_value=at_value))
+
+    def check_old_keys(self, actor: Any, path: KeyPath) -> None:
+        """Name the keys of RoleML 0.3 in the configuration of an actor."""
+        if isinstance(actor, Mapping):
+            for key, text in unused_keys(actor).items():
+                self.warn((*path, key), text, Code.NO_EFFECT)
+            problems = Problems(self.marks)
+            refuse_container(actor.get("containerize"), problems, within=path)
+            self.findings.errors.extend(problems)
 
     def _problem(self, path: KeyPath, text: str, code: Code, *, at_value: bool) -> Problem:
         mark = None

@@ -23,6 +23,7 @@ def read_launch(path: str | os.PathLike[str]) -> Launch:
     """Return the actor that a file configures. Raises the same errors as `read_launches`."""
     document, marks = _read(path)
     _require_mapping(document, marks)
+    _refuse_short(document, marks, path)
     return Launch(document, marks)
 
 
@@ -40,6 +41,7 @@ def read_launches(path: str | os.PathLike[str], common: str | os.PathLike[str] |
 
     document, marks = _read(path)
     _require_mapping(document, marks)
+    _refuse_short(document, marks, path)
     found: list[tuple[Mapping[str, Any], Marks]] = [(document, marks)]
     if "profiles" in document:
         profiles = document["profiles"]
@@ -60,6 +62,23 @@ def read_launches(path: str | os.PathLike[str], common: str | os.PathLike[str] |
         _require_mapping(shared, shared_marks)
         found = [({**config, **shared}, marks.overlaid(shared_marks)) for config, marks in found]
     return [Launch(config, marks) for config, marks in found]
+
+
+def _refuse_short(document: Mapping[str, Any], marks: Marks, path: str | os.PathLike[str]) -> None:
+    """Raise CommandError for a whole run in the short form, which configures no single actor."""
+    from roleml.core.builders.errors import ConfigError
+    from roleml.library.short_form.options import form_of, is_short, refuse_misplaced
+
+    simulate = f"run it with 'roleml simulate {path}'"
+    try:
+        refuse_misplaced(document, marks)
+    except ConfigError as error:
+        raise CommandError(f"{error}. Then {simulate}", of=error) from error
+    if is_short(document):
+        raise CommandError(
+            f"{path} has the section {form_of(document).name!r}, so it describes a whole run, not actors; "
+            f"{simulate}, or on standing devices with 'roleml submit {path}'"
+        )
 
 
 def _of_all_actors(document: Mapping[str, Any], marks: Marks) -> Mapping[str, Any]:

@@ -39,6 +39,9 @@ class RunCheck(Check):
         except ConfigError as e:
             self.findings.errors.extend(e.problems)
         self._check_experiment()
+        for key in _PROFILES:
+            for number, profile in enumerate(listed(self.config.get(key))):
+                self.check_old_keys(profile, (key, number))
         if self.findings.errors and not self._roughly_right():
             return self.findings
         patterns = {pattern for pattern, _ in items(self.config.get("roles"))}
@@ -91,6 +94,8 @@ class RunCheck(Check):
                 check_section(section, self.marks)
             except ConfigError as error:
                 self.findings.errors.extend(error.problems)
+        if isinstance(section, Mapping):
+            self.check_old_keys(section.get("actor"), ("experiment", "actor"))
         conductor = section.get("conductor") if isinstance(section, Mapping) else None
         if conductor is not None:
             self._conductor = self.role(CONDUCTOR, conductor, ("experiment", "conductor"))

@@ -56,10 +56,12 @@ def run(arguments: argparse.Namespace) -> int:
     """Print the predictions, and return the exit code."""
     from roleml.federated.loading import load
     from roleml.library.short_form.saved import MissingCodeError
+    from roleml.runs.finding import LAST, find_folder
     from roleml.shared.named import UNSAVED
 
+    folder = find_folder(arguments.folder)
     try:
-        predictor = load(arguments.folder, arguments.model, **given_flags(arguments, _options()))
+        predictor = load(folder, arguments.model, **given_flags(arguments, _options()))
         if arguments.proba and not predictor.classes:
             raise CommandError("--proba needs a run with classes")
         lines = list(_lines(predictor, arguments.sources, arguments.proba, arguments.id))
@@ -75,6 +77,8 @@ def run(arguments: argparse.Namespace) -> int:
         ) from error
     except (OSError, ValueError, TypeError, ImportError, AttributeError, RuntimeError) as error:
         raise CommandError(missing_extra(error) or str(error), of=error) from error
+    if arguments.folder == LAST:  # a training that was refused leaves no run, so this may be an earlier one
+        print(f"the model is that of {folder}", file=sys.stderr)
     writer = csv.writer(sys.stdout, lineterminator="\n")
     classes = predictor.classes if arguments.proba else ()
     writer.writerow(["file", arguments.id or "row", "prediction", *classes])

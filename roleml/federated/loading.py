@@ -11,7 +11,7 @@ from typing import Any
 
 from roleml.library.short_form.predictor import Predictor
 from roleml.library.short_form.saved import described, predictor_of
-from roleml.runs.finding import find_folder
+from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, PREDICTOR
 from roleml.runs.run import Run
 from roleml.shared.importing import importing_from
@@ -85,8 +85,9 @@ def description_in(folder: Path) -> dict[str, Any]:
         if not description.keys() >= {"model", "options"}:
             raise CommandError(f"{file} cannot be read: it does not describe a model")
         return description
-    if (state := Run.read(folder).state) != "complete":
-        raise CommandError(f"the run in {folder} is not complete, but {state}")
+    if (run := Run.read(folder)).state != "complete":
+        why = f" ({run.reason.splitlines()[0]})" if run.reason else ""
+        raise CommandError(f"the run in {folder} is not complete, but {run.state}{why}{_other_run()}")
     found = None
     if (folder / CONFIG).exists():  # a run of standing devices has its schema there
         with reading(folder / CONFIG):
@@ -94,5 +95,12 @@ def description_in(folder: Path) -> dict[str, Any]:
     if found is None:
         raise CommandError(
             f"the run in {folder} has no {PREDICTOR}; only a training with 'model' and 'data' can predict"
+            f"{_other_run()}"
         )
     return found
+
+
+def _other_run() -> str:
+    """Return the end of an error, with the newest run that can predict."""
+    runs = [run for run in runs_in() if run.state == "complete" and (run.folder / PREDICTOR).exists()]
+    return f"; the last run with a model is {runs[-1].folder}" if runs else "; train a model first"

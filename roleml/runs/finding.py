@@ -43,7 +43,10 @@ def find_folder(name: str | os.PathLike[str]) -> Path:
     text, runs = str(name), runs_in()
     if text in (LAST, f"the {LAST}"):
         if not runs:
-            raise CommandError("there are no runs in this folder; 'roleml simulate' records one")
+            raise CommandError(
+                "there are no runs in this folder; 'roleml train' and 'roleml simulate' record one, unless "
+                "they refuse to start"
+            )
         return runs[-1].folder
     found = [run.folder for run in runs if len(text) >= _SHORTEST_ID and run.id.startswith(text)]
     if not found:

@@ -32,7 +32,7 @@ from roleml.shared.module_files import (
 )
 from roleml.shared.waiting import LOOK_S
 
-__all__ = ["hidden_file", "importing_from", "warn_if_hiding"]
+__all__ = ["folders_in_use", "hidden_file", "importing_from", "warn_if_hiding"]
 
 logger = logging.getLogger("roleml.imports")
 
@@ -98,6 +98,11 @@ def _begin(application: _Application) -> None:
             raise RuntimeError(f"{both}, which is in use: rename them, or use another process")
         logger.warning("%s, which is in use: waiting for its end", both)
         told = True
+
+
+def folders_in_use() -> list[str]:
+    """Return the folders from which the modules of applications are imported."""
+    return list(dict.fromkeys(folder for each in _in_use for folder in each.folders))
 
 
 def hidden_file(name: str) -> str:

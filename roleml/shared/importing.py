@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import importlib
+import os
 import pkgutil
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import ModuleType
 from typing import Any
 
 from roleml.names import SHORT_NAMES
-from roleml.shared.applications import hidden_file, importing_from, warn_if_hiding
+from roleml.shared.applications import folders_in_use, hidden_file, importing_from, warn_if_hiding
 from roleml.shared.extras import missing_extra
 from roleml.shared.named import UNSAVED, Named
-from roleml.shared.suggestions import did_you_mean
+from roleml.shared.suggestions import did_you_mean, nearest
 from roleml.shared.types import is_instance, is_subclass, is_type, type_name
 
 __all__ = [
@@ -208,7 +209,9 @@ def _import_module(module_name: str, *, wanted: str) -> ModuleType:
         if missing is None or not (module_name == missing or module_name.startswith(missing + ".")):
             raise
         parent, _, last = missing.rpartition(".")
-        hint = _hiding(missing) or did_you_mean(last, _submodules(parent), list_all_up_to=0)
+        hint = _hiding(missing) or (
+            did_you_mean(last, _submodules(parent), list_all_up_to=0) if parent else _similar_module(missing)
+        )
         raise ModuleNotFoundError(
             f"cannot import {wanted!r}: there is no module {missing!r}{hint}", name=missing, path=error.path
         ) from None
@@ -218,9 +221,15 @@ def _hiding(module_name: str) -> str:
     return f"; {text}" if (text := hidden_file(module_name)) else ""
 
 
+def _similar_module(name: str) -> str:
+    """Suggest a module. Among all installed ones, some look a little similar by chance."""
+    folders = folders_in_use() or [os.getcwd()]
+    own, installed = ([each.name for each in pkgutil.iter_modules(path)] for path in (folders, None))
+    near = nearest(name, own) or nearest(name, installed, likeness=0.8)
+    return "" if near is None else f"; did you mean {near!r}?"
+
+
 def _submodules(package: str) -> Iterable[str]:
-    if not package:
-        return [module.name for module in pkgutil.iter_modules()]
     try:
         path = getattr(importlib.import_module(package), "__path__", None)
     except ImportError:

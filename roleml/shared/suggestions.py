@@ -8,15 +8,16 @@ from difflib import get_close_matches
 __all__ = ["did_you_mean", "nearest"]
 
 
-def nearest(name: str, candidates: Iterable[str]) -> str | None:
+def nearest(name: str, candidates: Iterable[str], *, likeness: float = 0.6) -> str | None:
     """Return the candidate that `name` was probably meant to be, or None if there is none.
 
-    Letter case and the choice between `_` and `-` do not count as differences.
+    Letter case and the choice between `_` and `-` do not count as differences. Among many
+    unrelated candidates, only a higher `likeness`, up to 1, prevents a match by chance.
     """
     plain: dict[str, str] = {}
     for candidate in candidates:
         plain.setdefault(_plain(candidate), candidate)
-    found = get_close_matches(_plain(name), plain, n=1, cutoff=0.6)
+    found = get_close_matches(_plain(name), plain, n=1, cutoff=likeness)
     return plain[found[0]] if found else None
 
 

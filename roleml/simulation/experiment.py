@@ -23,7 +23,7 @@ from roleml.library.conductor.base import Conductor
 from roleml.library.conductor.expansion import expand, outline
 from roleml.library.conductor.helpers import one_by_one
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
-from roleml.library.short_form.options import form_of, is_short
+from roleml.library.short_form.options import form_of, is_short, refuse_misplaced
 from roleml.runs.defaults import with_shared_seeds
 from roleml.runs.settings import SettingError, with_settings
 from roleml.runs.settings import settings as settings_in
@@ -79,6 +79,7 @@ class Experiment:
         actor: Mapping[str, Any] | None = None,
         short: Mapping[str, Any] | None = None,
     ) -> None:
+        refuse_misplaced(config, marks)
         if is_short(config):
             from roleml.library.short_form.expansion import complete  # needs NumPy
 

@@ -326,3 +326,20 @@ def test_a_continued_run_that_does_not_complete_predicts_as_before(
         assert later.earlier is not None
     assert {name: (later.earlier / name).read_bytes() for name in files} == files
     assert not list(folder.glob(".earlier*"))
+
+
+def test_the_last_run_after_a_refused_or_failed_start_is_explained(capsys: Any) -> None:
+    def last() -> tuple[int, str]:
+        capsys.readouterr()
+        return main(["predict", "last", "new.csv"]), capsys.readouterr().err
+
+    refused = ["train", "t.csv", "--model", "cnn"]
+    assert main(refused) == 2
+    assert "unless they refuse to start" in last()[1]
+    train()
+    assert main(refused) == 2
+    assert last() == (0, "the model is that of run\n")
+    Run.begin(Path("second")).end("failed", "no broker")
+    code, error = last()
+    assert code == 2
+    assert "second is not complete, but failed (no broker); the last run with a model is run\n" in error

@@ -14,13 +14,20 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from roleml.core.actor.actor import Actor, BaseActor
 from roleml.core.actor.checkpoints import CheckpointError
-from roleml.core.builders.components import Component, find_component, group_mode, messaging_is_disabled
+from roleml.core.builders.components import (
+    Component,
+    find_component,
+    group_mode,
+    messaging_is_disabled,
+    refuse_container,
+    unused_keys,
+)
 from roleml.core.builders.errors import ConfigError, Problems, outline, placed, require_mapping
 from roleml.core.builders.keys import ACTOR, ActorBootstrapSpec, RoleDescriptor, snapshot
 from roleml.core.builders.role import RoleBuilder, install_role
 from roleml.core.builders.value_types import Record, without_empty
 from roleml.core.context import ActorProfile, Context, RoleInstanceID, check_name
-from roleml.core.logs import LogConsoleType, configure_logging, end_failed_start
+from roleml.core.logs import LogConsoleType, configure_logging, end_failed_start, warn_once
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.transport import check_url
 
@@ -159,6 +166,8 @@ class BaseActorBuilder(ABC, Generic[ActorType]):
         logger.info("working directory is %s, source directory is %s", ctx.workdir, ctx.src)
         try:
             self._resolve(self.profile.name)
+            for text in unused_keys({**vars(self), "address": self.profile.address}).values():
+                warn_once(logger, text)
             self._build_messaging(ctx, logger)
             self._build_roles()
             actor = self.artifacts.actor = self._create_actor(ctx, self.handshakes)
@@ -342,6 +351,7 @@ class BaseActorBuilder(ABC, Generic[ActorType]):
         for builder in self.roles.values():
             builder.resolve(problems)
         self._find_components(problems)
+        refuse_container(self.containerize, problems)
         self._check_broker(actor_name, problems)
         problems.raise_if_any()
 

@@ -20,6 +20,8 @@ __all__ = [
     "find_component",
     "group_mode",
     "messaging_is_disabled",
+    "refuse_container",
+    "unused_keys",
 ]
 
 GroupMode = Literal["parallel", "sequential", "disabled"]
@@ -35,6 +37,12 @@ _KINDS = {
 }
 
 COMPONENT_KEYS = tuple(_KINDS)
+
+# other keys of that version -> the reason why they have no effect
+_UNUSED = {
+    **dict.fromkeys(("address", "contacts"), "actors find each other through the broker"),
+    **dict.fromkeys(("temp_dir", "base_image", "mounts"), "RoleML starts no containers"),
+}
 
 # the remaining effect of a component for group calls, by its mode
 _GROUP_EFFECTS = {
@@ -83,6 +91,24 @@ def find_component(value: Any, key: str, problems: Problems, *, within: KeyPath 
         return component
     problems.add(path, text, WrongTypeError, at_value=True)
     return None
+
+
+def unused_keys(config: Mapping[str, Any]) -> dict[str, str]:
+    """Return a warning for each key of RoleML 0.3 in an actor's configuration that has no effect."""
+    contacts = config.get("contacts")
+    has_addresses = isinstance(contacts, Mapping) and any(contacts.values())  # a Conductor only lists names
+    return {
+        key: f"{key!r} has no effect, since {reason}; remove it"
+        for key, reason in _UNUSED.items()
+        if (has_addresses if key == "contacts" else config.get(key))
+    }
+
+
+def refuse_container(value: Any, problems: Problems, *, within: KeyPath = ()) -> None:
+    """Add a problem if the key `containerize` asks for a container, which the actor would not get."""
+    if value is True:
+        text = "'containerize' is not available; remove it, and run the actor in an image of your own"
+        problems.add((*within, "containerize"), text)
 
 
 def messaging_is_disabled(components: list[Component]) -> bool:

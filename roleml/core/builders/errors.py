@@ -198,6 +198,7 @@ def places_in_code(error: BaseException) -> list[tuple[str, str]]:
         (f"{_shortened(frame.filename)}:{frame.lineno}", frame.name)
         for frame in extract_tb(error.__traceback__)
         if not frame.filename.startswith(("<frozen ", _OURS))
+        and (frame.filename, frame.name) != ("<string>", "__init__")  # generated for a dataclass
         and ("site-packages" in frame.filename or not frame.filename.startswith(_STANDARD))
     ]
 

@@ -312,7 +312,7 @@ class ActorBootstrapSpec(TypedDict, total=False):
     procedure_invoker: Annotated[ComponentSpec, Field(_COMPONENT, "replaced by 'broker'", ignored=True)]
     procedure_provider: Annotated[ComponentSpec, Field(_COMPONENT, "replaced by 'broker'", ignored=True)]
     messaging_component: Annotated[ComponentSpec, Field(_COMPONENT, "replaced by 'broker'", ignored=True)]
-    containerize: Annotated[bool, Field(Flag(), "for the containerised mode; has no effect", ignored=True)]
+    containerize: Annotated[bool, Field(Flag(), "for the containerised mode; true is refused", ignored=True)]
     temp_dir: Annotated[str, Field(Path(), "for the containerised mode; has no effect", ignored=True)]
     base_image: Annotated[str, Field(Text(), "for the containerised mode; has no effect", ignored=True)]
     mounts: Annotated[

@@ -20,13 +20,15 @@ from roleml.library.data.sources import Piece, Source, extra, name_of, some
 from roleml.library.data.tables.formats import FORMATS, as_cell, columns_of, has_images, is_frame, suffix_of
 from roleml.library.data.tables.source import IMAGE_SUFFIXES, read_tables
 from roleml.shared.importing import load_definition
-from roleml.shared.suggestions import did_you_mean
+from roleml.shared.suggestions import did_you_mean, nearest
 
 __all__ = ["open_source"]
 
 #: the parts in a client's tuple, by its length
 _IN_TUPLE = {2: ("train", "test"), 3: ("train", "validation", "test")}
 _UNUSED_IMAGES = "the images beside the table are not used; if a column has their names, name it in 'files'"
+
+_BUILT_IN = ("digits", "mnist")
 
 
 def open_source(source: Any, options: DataOptions) -> Source:
@@ -195,21 +197,35 @@ def _joined(names: list[str], x: Any, y: Any) -> Any:
     return {name: x[name] for name in columns_of(x)} | labels
 
 
+def _instead_of(path: Path, name: str) -> str:
+    """Return advice for data that do not exist. A single word may be the name of a well-known dataset."""
+    beside = os.listdir(path.parent) if path.parent.is_dir() else []
+    if not re.fullmatch(r"[\w-]+", name):
+        return did_you_mean(path.name, beside)
+    if near := nearest(name, _BUILT_IN, likeness=0.85) or nearest(name, beside):
+        return f"; did you mean {near!r}?"
+    return (
+        ". RoleML downloads no data, and only 'digits' and 'mnist' are built in. Name a table, a folder of "
+        "images, or an object such as my_app.dataset, which may be a dataset of torchvision"
+    )
+
+
 def _loaded(path: Path, name: str) -> Any:
     """Return the object that a name or a path stands for, or None if its files have to be read."""
     if not path.exists():
-        if name in ("digits", "mnist"):
+        if name in _BUILT_IN:
             from roleml.library.data.digits import DigitsDataset, MNIST5kDataset
 
             x, y = (DigitsDataset if name == "digits" else MNIST5kDataset).read()
             return x if name == "digits" else x.reshape(-1, 1, 28, 28), y
-        beside = os.listdir(path.parent) if path.parent.is_dir() else []
-        missing = FileNotFoundError(f"there is no folder or file {path}{did_you_mean(path.name, beside)}")
+        missing = FileNotFoundError(f"there is no folder or file {path}{_instead_of(path, name)}")
         if not re.fullmatch(r"\w+(\.\w+)+", name) or suffix_of(path) in (*FORMATS, ".npz", ".zip", ".xls"):
             raise missing
         try:
             return load_definition(name)
         except ImportError as error:
+            if error.name is None or not f"{name}.".startswith(f"{error.name}."):
+                raise  # the module exists, and lacks what it imports
             raise missing from error
     if suffix_of(path) == ".npz":
         with np.load(path) as file:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Annotated, Any, Literal, SupportsIndex, get_args
@@ -108,6 +109,8 @@ class DataOptions(BatchOptions, ReadOptions):
             value = getattr(self, name)
             if value is not None and (not isinstance(value, SupportsIndex) or int(value) < low):
                 raise ValueError(f"{name!r} is {value!r}; write a whole number of at least {low}")
+        if isinstance(self.alpha, int | float) and not 0 < self.alpha < math.inf:
+            raise ValueError(f"'alpha' is {self.alpha}; write a number above 0, such as 0.1, or remove it")
         test, validation = self.share("test"), self.share("validation")
         if min(test, validation) < 0 or test + validation >= 1:
             raise ValueError(

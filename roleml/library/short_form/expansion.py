@@ -81,8 +81,10 @@ def planning(
         own = [place for place, _ in places_in_code(error) if "site-packages" not in place]
         if isinstance(error, ModuleNotFoundError) and error.name in ("peft", "transformers"):
             text = "a pretrained model needs peft and transformers; install RoleML with the extra 'lora'"
-        else:
-            text = missing_extra(error) or text
+        elif extra := missing_extra(error):
+            text = text if "install" in text else extra
+        elif isinstance(error, ModuleNotFoundError) and not own and (error.name or "").isidentifier():
+            text += f" (RoleML looks for {error.name}.py in {folder}, and for an installed package)"
         path = (form.name, named[1]) if named and named[1] in config[form.name] else (form.name,)
         problems.add(path, f"{text} (at {own[-1]})" if own else text, cause=error)
         problems.raise_if_any()

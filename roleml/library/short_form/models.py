@@ -16,11 +16,12 @@ from roleml.library.data.schema import moments
 from roleml.library.data.sources import blocks
 from roleml.library.models.bases import TrainableModel
 from roleml.library.short_form.changes import value_at
+from roleml.library.short_form.hints import instead_of
 from roleml.library.short_form.plan import Plan
 from roleml.names import SHORT_NAMES
+from roleml.shared.extras import missing_extra
 from roleml.shared.importing import as_definition
 from roleml.shared.named import Named, with_objects
-from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["constructed", "is_a", "made", "model_of"]
 
@@ -49,14 +50,16 @@ def model_of(plan: Plan) -> Config:
         # older names at Hugging Face, such as gpt2, have no owner
         if plan.names_pretrained or (_has_texts(plan) and "." not in name):
             return _pretrained(plan, name=plan.located(name))
-        if "." not in name:
-            raise ValueError(
-                f"'model' is {name!r}; write a name such as my_app.CNN, or 'owner/name' of Hugging Face"
-                f"{did_you_mean(name, ['mlp', 'lenet5'], list_all_up_to=0)}"
-            )
+        if "." not in name or ":" in name:
+            raise _unknown(plan)
     if plan.schema.task == "none":
         raise ValueError("'data' have no labels; name their column as 'target', or pass (x, y), or (x, x)")
-    given = as_definition(name)
+    try:
+        given = as_definition(name)
+    except (AttributeError, ModuleNotFoundError) as error:
+        if name.startswith(("sklearn.", "torchvision.")) and not missing_extra(error):
+            raise _unknown(plan) from error
+        raise
     if isinstance(given, type) and issubclass(given, TrainableModel):
         return _own(plan, given)
     if _has_texts(plan) and not hasattr(given, "get_params"):
@@ -77,6 +80,11 @@ def model_of(plan: Plan) -> Config:
         f"'model' is a {type(example).__qualname__}; use a torch module, an estimator, or a class "
         "with train, test, get_params and set_params"
     )
+
+
+def _unknown(plan: Plan) -> ValueError:
+    name = plan.options.model
+    return ValueError(f"'model' is {name!r}, which is unknown; {instead_of(name, plan.folder)}")
 
 
 def made(element: Mapping[str, Any]) -> Any:
@@ -170,6 +178,10 @@ def _own(plan: Plan, cls: type) -> Config:
     plan.refuse(_OF_TORCH - parameters.keys(), f"on {name}, which has no such argument")
     if name in SHORT_NAMES:
         _refuse_texts(plan)
+        if name == "lenet5" and len(plan.schema.shape) == 1:
+            raise ValueError(
+                "'model' is lenet5, which needs images, such as 'mnist'; for these data, try 'mlp'"
+            )
         if plan.schema.task != "classification":
             raise ValueError(
                 f"'model' is {name}, which predicts one class, and the task is {plan.schema.task}; try "

@@ -4,11 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
-from typing import Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
+from roleml.core.builders.errors import Problems, UnknownKeyError
+from roleml.core.builders.keys import ACTOR
 from roleml.core.builders.value_types import Field, Flag, Integer, Number, Record
 from roleml.library.data.options import BatchOptions, DataOptions
 from roleml.library.statistics.options import StatisticsOptions
+from roleml.shared.suggestions import nearest
+
+if TYPE_CHECKING:
+    from roleml.shared.yaml_files import Marks
 
 __all__ = [
     "DATA_KEYS",
@@ -20,6 +26,7 @@ __all__ = [
     "Training",
     "form_of",
     "is_short",
+    "refuse_misplaced",
 ]
 
 #: the name of the section
@@ -170,6 +177,26 @@ STUDY = _study()
 def form_of(config: Mapping[str, Any]) -> Record:
     """Return the options of a configuration in the short form. Their `name` is that of its section."""
     return TRAINING if FEDERATED in config else STUDY
+
+
+def refuse_misplaced(config: Any, marks: Marks | None = None) -> None:
+    """Raise ConfigError if a file has options of the short form, but not within their section."""
+    if not isinstance(config, Mapping) or any(str(key).startswith(("name", "profiles")) for key in config):
+        return
+    problems, short = Problems(marks), is_short(config)
+    form = form_of(config) if short else TRAINING
+    if stray := [key for key in config if key in form.fields and (short or key not in ACTOR.fields)]:
+        if not short and stray == ["data"]:  # the file of a device or a hub
+            return
+        text = (
+            f"{', '.join(map(repr, stray))} {'belong' if stray[1:] else 'belongs'} in the section "
+            f"{form.name!r}; indent the options below a line '{form.name}:'"
+        )
+        problems.add((stray[0],), text, UnknownKeyError)
+    for key in () if short else config:
+        if near := nearest(str(key), (FEDERATED, STUDY.name), likeness=0.7):
+            problems.add((key,), f"unknown section {key!r}; did you mean {near!r}?", UnknownKeyError)
+    problems.raise_if_any()
 
 
 def is_short(config: Any) -> bool:

@@ -1,0 +1,141 @@
+"""The usual mistakes of a beginner get a message that says what to write instead."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from roleml import federated
+from roleml.cli.main import main
+from roleml.core.builders.actor import ActorBuilder
+from roleml.core.builders.errors import ConfigError
+from roleml.shared.yaml_files import save_yaml
+
+pytestmark = pytest.mark.extra
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("own_nets.py").write_text("import absent_package\nclass SmallNet: ...\n")
+
+
+def refusal(capsys: pytest.CaptureFixture[str], *words: str) -> str:
+    assert main(words) == (1 if words[0] == "check" else 2)
+    return "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize(
+    ("options", "advice"),
+    [
+        ({"model": "cnn"}, "my_app.CNN for the class CNN in my_app.py; 'roleml new torch NAME' writes one"),
+        ({"model": "resnet18"}, "write torchvision.models.resnet18"),
+        ({"model": "ResNet-50"}, "write torchvision.models.resnet50"),
+        ({"model": "torchvision.vgg11"}, "write torchvision.models.vgg11"),
+        ({"model": "LogisticRegression"}, "write sklearn.linear_model.LogisticRegression"),
+        ({"model": "sklearn.MLPRegressor"}, "write sklearn.neural_network.MLPRegressor"),
+        ({"model": "xgboost"}, "write 'trees'"),
+        ({"model": "MLP"}, "did you mean 'mlp'?"),
+        ({"model": "smallnet"}, "write own_nets.SmallNet"),
+        ({"model": "own_nets.py:SmallNet"}, "write own_nets.SmallNet"),
+        ({"model": "lenet5"}, "needs images, such as 'mnist'"),
+        ({"model": "my_app.CNN"}, "there is no module 'my_app' (RoleML looks for my_app.py in "),
+        ({"model": "own_net.CNN"}, "did you mean 'own_nets'?"),
+        ({"model": "sklaern.svm.SVC"}, "did you mean 'sklearn'?"),
+        ({"data": "cifar10"}, "only 'digits' and 'mnist' are built in"),
+        ({"data": "MNIST"}, "did you mean 'mnist'?"),
+        ({"data": "own_nets.dataset"}, "No module named 'absent_package'"),
+        ({"algorithm": "fedprox"}, "so it needs a torch module as 'model'"),
+        ({"algorithm": "scaffold", "model": "sklearn.linear_model.SGDClassifier"}, "needs a torch module"),
+        ({"clients": 0}, "'clients' is 0; write a whole number of at least 1"),
+        ({"batch_size": 0}, "'batch_size' is 0; write a whole number of at least 1"),
+        ({"alpha": 0}, "'alpha' is 0; write a number above 0"),
+    ],
+)
+def test_a_wrong_option_gets_the_same_advice_as_a_flag_in_yaml_and_in_python(
+    options: dict[str, Any], advice: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    options = {"data": "digits", "model": "mlp", **options}
+    save_yaml("study.yaml", {"federated": options})
+    flags = [f"--{name.replace('_', '-')}={value}" for name, value in options.items() if name != "data"]
+    with pytest.raises(ConfigError) as raised:
+        federated.train(**options)
+    for text in (
+        str(raised.value),
+        refusal(capsys, "train", options["data"], *flags),
+        refusal(capsys, "simulate", "study.yaml"),
+    ):
+        assert advice in text
+        assert "<string>" not in text
+
+
+@pytest.mark.parametrize("command", ["run", "batch"])
+def test_the_short_form_is_not_taken_for_an_actor(command: str, capsys: pytest.CaptureFixture[str]) -> None:
+    save_yaml("study.yaml", {"federated": {"data": "digits", "model": "mlp"}})
+    assert "run it with 'roleml simulate study.yaml'" in refusal(capsys, command, "study.yaml")
+
+
+@pytest.mark.parametrize("command", ["simulate", "check", "show", "sweep", "run"])
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        ("data: digits\nmodel: mlp", "'data', 'model' belong in the section 'federated'; indent"),
+        ("federated:\ndata: digits\nmodel: mlp", "'data', 'model' belong in the section 'federated'"),
+        ("statistics: {data: a.csv}\nby: clinic", "'by' belongs in the section 'statistics'"),
+        ("federatd: {data: digits}", "did you mean 'federated'?"),
+    ],
+)
+def test_options_outside_of_their_section_are_one_mistake(
+    command: str, text: str, advice: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    Path("study.yaml").write_text(text)
+    said = refusal(capsys, command, "study.yaml")
+    assert advice in said
+    assert "unknown key" not in said
+
+
+@pytest.mark.parametrize(
+    ("config", "key"),
+    [
+        ({"name": "a", "address": "host:1"}, "address"),
+        ({"name": "a", "contacts": {"b": "host:2"}}, "contacts"),
+        ({"profiles": [{"name": "a", "roles": {}, "mounts": ["/a:/b"]}]}, "mounts"),
+        ({"profiles": [{"name": "a", "address": "host:1"}], "roles": {}}, "address"),
+        ({"profiles": [{"name": "a"}], "roles": {}, "experiment": {"actor": {"temp_dir": "t"}}}, "temp_dir"),
+        (
+            {
+                "name": "a",
+                "procedure_invoker": "roleml.extensions.messaging.invokers.requests.RequestsProcedureInvoker",
+            },
+            "procedure_invoker",
+        ),
+    ],
+)
+def test_a_strict_check_names_each_key_of_the_old_engine(
+    config: dict[str, Any], key: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    save_yaml("old.yaml", config)
+    assert main(["check", "old.yaml"]) == 0
+    assert f"{key}: {key!r} has no effect" in refusal(capsys, "check", "--strict", "old.yaml")
+
+
+def test_an_address_is_warned_of_once(capsys: pytest.CaptureFixture[str]) -> None:
+    for name in "ab":
+        builder = ActorBuilder()
+        builder.load_config({"name": name, "address": f"{name}.example:1", "contacts": {"c": ""}})
+        builder.build().stop()
+    said = "".join(capsys.readouterr())
+    assert (said.count("'address' has no effect"), said.count("'contacts'")) == (1, 0)
+
+
+@pytest.mark.parametrize("command", ["check", "run", "simulate"])
+def test_an_actor_that_asks_for_a_container_is_refused(
+    command: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    save_yaml(
+        "old.yaml",
+        {"profiles": [{"name": "a", "containerize": True, "roles": {"r": "roleml.essentials.Role"}}]},
+    )
+    assert "'containerize' is not available" in refusal(capsys, command, "old.yaml")
