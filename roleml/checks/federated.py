@@ -19,9 +19,10 @@ from roleml.library.federated.aggregator import (
 )
 from roleml.library.federated.algorithm import Algorithm, make_algorithm
 from roleml.library.federated.clients import CLIENT
+from roleml.library.federated.compat import mode_warning
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.federated.coordinator import FLCoordinator
-from roleml.library.federated.evaluation import CLIENTS, plain_name
+from roleml.library.federated.evaluation import CLIENTS, mode_of, plain_name
 from roleml.library.federated.schedules import Schedule
 from roleml.library.federated.scores import SCORES
 from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
@@ -210,9 +211,13 @@ class _Rounds:
                 self._error(self._coordinator, text)
                 return
         metric = coordinator.goal.metric
+        if metric is not None and mode_of(metric) is None and self._coordinator.options.get("mode") is None:
+            self._check.warn(
+                (*self._coordinator.path, "options", "metric"), mode_warning(metric), Code.ROUNDS
+            )
         if metric is None or metric.startswith(CLIENTS):
             return
-        if coordinator.algorithm.partial:
+        if coordinator.algorithm.partial is True:
             text = (
                 f"the server cannot measure {metric!r}: with the algorithm "
                 f"{coordinator.algorithm.spec['type']!r}, the clients keep a part of the model; use "

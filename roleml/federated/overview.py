@@ -16,7 +16,7 @@ from roleml.checks.files import check_config
 from roleml.core.builders.errors import ConfigError
 from roleml.federated.loading import description_in
 from roleml.library.data.data import not_warning
-from roleml.library.federated.algorithm import make_algorithm
+from roleml.library.federated.algorithm import Algorithm, make_algorithm
 from roleml.library.federated.evaluation import CLIENTS, plain_name
 from roleml.library.federated.scores import SCORES
 from roleml.library.models.arrays import leaves
@@ -87,7 +87,7 @@ class Overview:
         element, output = self._coordinator["impl"]["model"], self._output
         self.model = made(element)
         """A model like that of the server."""
-        self.partial = make_algorithm(self._options.get("algorithm")).partial
+        self.partial = make_algorithm(self._options.get("algorithm")).partial is True
         start, data = self.plan.options.start_from, self.plan.data
         if start is not None:
             file = model_file(self.plan.located(start))
@@ -102,7 +102,7 @@ class Overview:
     def _try_model(self) -> None:
         """Raise ValueError for mistakes that only the model itself reveals."""
         algorithm, data = make_algorithm(self._options.get("algorithm")), self.plan.data
-        algorithm.entries = Entries.of(self.model)
+        Algorithm.entries.put(algorithm, Entries.of(self.model))
         algorithm.travelling(self.model.get_params())
         metric, scores = self._options.get("metric"), self._options.get("scores") or ()
         if metric is not None and data is not None and not self._changed:

@@ -119,6 +119,10 @@ def test_options_that_cannot_work_are_reported(tmp_path: Path, options: Any, tex
     assert text in reported
 
 
+def warnings_of(folder: Path) -> list[str]:
+    return [each.text for each in check_file(folder / "config.yaml").warnings if each.code == "RML-C113"]
+
+
 class Costly(MLPClassifierModel):
     test_metrics = ("accuracy", "cost")
 
@@ -126,9 +130,11 @@ class Costly(MLPClassifierModel):
 def test_the_direction_of_an_unusual_metric_is_asked_for(tmp_path: Path) -> None:
     model = f"{__name__}.Costly"
     for options in ({"metric": "cost"}, {"metric": "clients.cost", "evaluate_every": 1, "patience": 3}):
-        (reported,) = found(tmp_path, model=model, **options)
-        assert f"'metric' is {options['metric']}, and RoleML does not know whether low" in reported
+        assert found(tmp_path, model=model, **options) == []  # earlier configurations have no `mode`
+        (warning,) = warnings_of(tmp_path)
+        assert f"'metric' is {options['metric']}, and RoleML does not know whether low" in warning
         assert found(tmp_path, model=model, mode="min", **options) == []
+        assert warnings_of(tmp_path) == []
 
 
 def test_a_metric_needs_test_data(tmp_path: Path) -> None:

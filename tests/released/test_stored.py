@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -15,7 +16,6 @@ from tests.released.federation import ALL_STATES, run
 from tests.released.samples import SAMPLES, needs_samples
 
 STORED = Path(__file__).parent / "stored"
-#: more data of the same versions, which is not part of the repository
 
 
 @pytest.mark.parametrize(("version", "options"), [("33384f8", {}), ("f6580d3", ALL_STATES)])
@@ -73,3 +73,22 @@ class TestSamples:
             [sys.executable, "use.py"], cwd=folder, capture_output=True, text=True, check=True
         )
         assert done.stdout.startswith("weights sum")
+
+
+@needs_samples
+@pytest.mark.slow
+@pytest.mark.extra
+@pytest.mark.parametrize(
+    "names",
+    [
+        ["table", "images", "trees", "statistics", "listing"],
+        ["scaffold", "private", "sweep", "keys"],
+        pytest.param(["hub"], marks=pytest.mark.broker),
+    ],
+    ids="-".join,
+)
+def test_the_samples_of_the_last_release_give_their_values(names: list[str]) -> None:
+    environment = {**os.environ, "PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": "1"}
+    command = [sys.executable, SAMPLES / "5c1518a/open.py", *names]
+    done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
+    assert done.stdout.splitlines() == [f"{name}: right" for name in names], done.stderr

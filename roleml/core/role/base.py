@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, ClassVar, Protocol, TypeVar, cast
 
@@ -78,6 +78,7 @@ class RoleHost(Protocol):
     def parameters(
         self, name: str, targets: Iterable[str | RoleInstanceID], channel_name: str
     ) -> list[frozenset[str] | Exception | None]: ...
+    def reports_of(self, actors: Collection[str], timeout_s: float = 5.0) -> Mapping[str, Any]: ...
     @property
     def keeps_checkpoints(self) -> bool: ...
     def save_checkpoint(self) -> None: ...

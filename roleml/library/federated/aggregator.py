@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Any
+from concurrent.futures import Future
+from typing import Any, TypeGuard, cast
 
 from roleml.core.actor.group.util.collections import TaskResultCollector
 from roleml.core.context import RoleInstanceID
@@ -24,6 +25,7 @@ from roleml.library.mergers.server import (
     make_optimizer,
 )
 from roleml.library.models.entries import Entries
+from roleml.library.models.parameters import has_nan
 from roleml.library.updates.merger import UnpackingMerger
 from roleml.library.updates.pipeline import Pipeline
 from roleml.shared.collections.merger import DictKeyValueMerger, as_kv_merger
@@ -34,6 +36,8 @@ __all__ = ["CollectiveAggregator", "WeightedCollectiveAggregator", "objection_to
 TRAIN, DATA_SIZE = "train", "get-data-size"
 #: the services that merge models one by one
 STEPS = ("begin", "add", "merge")
+#: the mergers whose result a single NaN would spoil
+MEANS = (ArrayDictAverager, WeightedArrayDictAverager, DefaultWeightedMerger)
 MERGER_HINT = (
     "use the class 'weighted-aggregator' for the merger 'weighted-average', and 'aggregator' for mergers "
     "without weights"
@@ -51,6 +55,16 @@ def objection_to_sum(merger: type) -> str:
     )
 
 
+def _is_divisible(merger: object) -> TypeGuard[RoundMerger[Any]]:
+    return isinstance(merger, RoundMerger) and merger.is_only_mean_and_step
+
+
+def _failed(error: Exception) -> TaskInvocation:
+    task: Future[Any] = Future()
+    task.set_exception(error)
+    return cast("TaskInvocation", task)
+
+
 class CollectiveAggregator(Role):
     """A role that merges models, with a new `merger` (of values or of pairs) for each round.
 
@@ -62,15 +76,15 @@ class CollectiveAggregator(Role):
     #: the maximum weight of a source
     max_weight = math.inf
 
-    _given_optimizer: ServerOptimizer | None = None
+    __given_optimizer: ServerOptimizer | None = None
     #: the optimiser of this round
-    _optimizer: ServerOptimizer | None = None
+    __optimizer: ServerOptimizer | None = None
     #: True if a coordinator makes the step of the optimiser itself
-    _coordinated = False
+    __coordinated = False
     #: the merger since `begin`; without its optimiser, if the caller makes the step
     _merger: Any = None
-    _entries: Entries | None = None
-    _untrained: frozenset[str] = frozenset()
+    __entries: Entries | None = None
+    __untrained: frozenset[str] = frozenset()
 
     def __init__(
         self, collect_channel: str = TRAIN, updates: Sequence[Any] = (), optimizer: Any = None
@@ -85,7 +99,7 @@ class CollectiveAggregator(Role):
         """
         super().__init__()
         if optimizer is not None:
-            self._given_optimizer = make_optimizer(optimizer)
+            self.__given_optimizer = make_optimizer(optimizer)
         self.collect_channel = collect_channel
         self.updates = Pipeline(updates)
         if self.updates.private:
@@ -102,11 +116,11 @@ class CollectiveAggregator(Role):
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state of the optimiser. An interrupted round starts again from the beginning."""
-        return {} if self._given_optimizer is None else {"optimizer": self._given_optimizer.state_dict()}
+        return {} if self.__given_optimizer is None else {"optimizer": self.__given_optimizer.state_dict()}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
-        if self._given_optimizer is not None and "optimizer" in state_dict:
-            self._given_optimizer.load_state_dict(state_dict["optimizer"])
+        if self.__given_optimizer is not None and "optimizer" in state_dict:
+            self.__given_optimizer.load_state_dict(state_dict["optimizer"])
 
     @Service(expand=True)
     def begin(
@@ -123,8 +137,8 @@ class CollectiveAggregator(Role):
             CallerError: the caller needs the `mean` of the models, and the merger does something else.
         """
         only = self._only_in_aggregate()
-        self._coordinated, self._optimizer = only is not None, self._given_optimizer
-        self._untrained = frozenset(untrained)
+        self.__coordinated, self.__optimizer = only is not None, self.__given_optimizer
+        self.__untrained = frozenset(untrained)
         if only:
             return f"{self.id} has its own {only}"
         self.require(
@@ -134,8 +148,8 @@ class CollectiveAggregator(Role):
         )
         self._sources, self._weights = [], {}
         merger = self._merger = self.make_merger(self._weights)
-        if isinstance(merger, RoundMerger):
-            self._optimizer, merger = self._optimizer or merger.optimizer, merger.mean
+        if _is_divisible(merger):
+            self.__optimizer, merger = self.__optimizer or merger.optimizer, merger.mean
         if mean:
             self.require(
                 isinstance(merger, ArrayDictAverager | WeightedArrayDictAverager),
@@ -148,7 +162,7 @@ class CollectiveAggregator(Role):
                 f"each client sends other numbers of the model, which the merger {type(merger).__name__} of "
                 f"{self.id} cannot compare; use the merger 'average', or steps without 'random-k'",
             )
-            merger.untrained = self._untrained
+            merger.untrained = self.__untrained
         return None
 
     @Service(expand=True)
@@ -157,10 +171,10 @@ class CollectiveAggregator(Role):
 
         For other callers, a merger with an optimiser makes the step in `merge`.
         """
-        self._coordinated = True
-        if isinstance(self._merger, RoundMerger):
+        self.__coordinated = True
+        if _is_divisible(self._merger):
             self._merger = self._merger.mean
-        return self._optimizer is not None
+        return self.__optimizer is not None
 
     @Service(expand=True)
     def merges_any_form(self, _: RoleInstanceID) -> bool:
@@ -168,18 +182,18 @@ class CollectiveAggregator(Role):
         cls = type(self._merger)
         return cls is DefaultWeightedMerger or not cls.__module__.startswith("roleml.library.")
 
-    def _entries_of(self, sources: Sequence[RoleInstanceID]) -> Entries:
+    def __entries_of(self, sources: Sequence[RoleInstanceID]) -> Entries:
         """Return the kinds of the model's entries, as the first source tells them that can."""
-        for source in sources if self._entries is None else ():
+        for source in sources if self.__entries is None else ():
             try:
-                self._entries = Entries(self.call(source, "get-param-kinds"))
+                self.__entries = Entries(self.call(source, "get-param-kinds"))
             except ChannelNotFoundError:  # a trainer of one's own
-                self._entries = Entries()
+                self.__entries = Entries()
             except RoleInteractionError as error:
                 self.logger.warning("%s has not described its model: %s", source, error)
                 continue
             break
-        return self._entries or Entries()
+        return self.__entries or Entries()
 
     def _only_in_aggregate(self) -> str | None:
         """Return the option, or the method of a subclass, that only `aggregate` uses, if there is any."""
@@ -230,7 +244,8 @@ class CollectiveAggregator(Role):
     def merge(self, _: RoleInstanceID) -> Any:
         """Return the model merged from those added since `begin`."""
         if isinstance(self._merger, RoundMerger):
-            self._merger.entries = self._entries_of(self._sources)
+            RoundMerger.entries.put(self._merger, self.__entries_of(self._sources))
+            RoundMerger.model.put(self._merger, None)
         merged, self._merger = self._merger.merge(), None
         self.aggregation_completed.emit(args={"sources": self._sources})
         return merged
@@ -238,9 +253,9 @@ class CollectiveAggregator(Role):
     @Service(expand=True)
     def step(self, _: RoleInstanceID, model: Any, proposal: Any) -> Any:
         """Return the next model of the server's optimiser: see `ServerOptimizer.next_model`."""
-        self.require(self._optimizer is not None, f"{self.id} has no server optimiser")
-        assert self._optimizer is not None
-        return self._optimizer.next_model(model, proposal)
+        self.require(self.__optimizer is not None, f"{self.id} has no server optimiser")
+        assert self.__optimizer is not None
+        return self.__optimizer.next_model(model, proposal)
 
     @Task(expand=True)
     def aggregate(
@@ -262,7 +277,7 @@ class CollectiveAggregator(Role):
             RuntimeError: the task failed at every source.
         """
         self.require(
-            self._given_optimizer is None or self._coordinated,
+            self.__given_optimizer is None or self.__coordinated,
             f"{self.id} has the option 'optimizer', which needs a coordinator that merges models one by one",
         )
         sources = list(sources_and_options)
@@ -272,20 +287,24 @@ class CollectiveAggregator(Role):
             f"the steps {self.updates.names} need the payload 'update', the model to train from",
         )
         merger, steps = self.new_merger(sources), {}
-        self._optimizer = self._given_optimizer
-        if self._coordinated and isinstance(merger, RoundMerger):
-            self._optimizer, merger = self._optimizer or merger.optimizer, merger.mean
+        self.__optimizer = self.__given_optimizer
+        if self.__coordinated and _is_divisible(merger):
+            self.__optimizer, merger = self.__optimizer or merger.optimizer, merger.mean
         elif isinstance(merger, RoundMerger):
-            merger.entries, merger.model = self._entries_of(sources), update
+            RoundMerger.entries.put(merger, self.__entries_of(sources))
+            RoundMerger.model.put(merger, update)
         elif isinstance(merger, RobustMerger):
-            merger.untrained = self._untrained
+            merger.untrained = self.__untrained
+        needs_numbers = self.__coordinated and type(merger) in MEANS
         if self.updates:
             merger = UnpackingMerger(merger, self.updates, update, self)
-            steps = {"updates": self.updates.request(self._entries_of(sources).untrained(update))}
+            steps = {"updates": self.updates.request(self.__entries_of(sources).untrained(update))}
         collector: TaskResultCollector[Any] = TaskResultCollector(sources, merger=merger)
         failures: list[Exception] = []
 
         def collect(source: RoleInstanceID, task: TaskInvocation) -> None:
+            if needs_numbers and task.exception() is None and has_nan(task.result()):
+                task = _failed(ValueError("its model has values that are not numbers"))
             if failure := task.exception():
                 failures.append(failure)
             collector.push(source, task)
@@ -303,7 +322,7 @@ class CollectiveAggregator(Role):
         try:
             aggregated = collector.result()
         except ZeroDivisionError:  # nobody has samples
-            if not self._coordinated:
+            if not self.__coordinated:
                 raise
             aggregated = None
         if len(failures) == len(sources):

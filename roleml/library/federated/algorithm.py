@@ -11,18 +11,20 @@ import copy
 import inspect
 import logging
 import math
+import re
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
-from types import CodeType
 from typing import Any
 from uuid import uuid4
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
+from roleml.library.federated.compat import names_in
 from roleml.library.models.entries import Entries
+from roleml.shared.added import Added
 from roleml.shared.importing import load
 from roleml.shared.suggestions import nearest
 
@@ -98,19 +100,22 @@ class Algorithm:
     """True if the answers of clients have a `state`. Protected clients cannot send one."""
 
     partial = False
-    """True if clients keep a part of the model, so that only they can test it."""
+    """True if clients keep a part of the model, so that only they can test it.
 
-    entries: Entries = Entries()
+    For both flags, only the value True counts. A subclass may use their names for something else.
+    """
+
+    entries = Added(Entries(), Entries)
     """At the server: the kinds of the entries of its model."""
 
-    clients: Collection[RoleInstanceID] | None = None
+    clients: Added[Collection[RoleInstanceID] | None] = Added(None, (frozenset, set, list, tuple))
     """At the server: all clients that can take part, selected or not."""
 
     personal: Any = None
     """The state (`state_dict`) of a client's own model, if the client does not use the server's model."""
 
     #: the attributes after the constructor, each with its length
-    _initial: Mapping[str, tuple[Any, int | None]] | None = None
+    _initial_attributes: Mapping[str, tuple[Any, int | None]] | None = None
 
     def require_hooks(self, model: type) -> None:
         """Raise TypeError if this algorithm cannot train models of the given class."""
@@ -208,14 +213,17 @@ class Scaffold(Algorithm):
     needs_hooks = True
     reports = True
 
+    #: the weights that the counted clients have in the mean
+    weights: Added[Mapping[RoleInstanceID, float]] = Added({})
+    #: the divisor of the mean: the weight of all clients, also of those that have not taken part yet
+    total = Added(0.0)
+    #: True if the run began with a checkpoint of format 2, in whose mean all clients count the same
+    __unweighted = False
+
     def __init__(self) -> None:
         #: at the server: the mean of the control variates of all clients, and the id of each one included
         self.control: Params = {}
         self.counted: dict[RoleInstanceID, str] = {}
-        #: the weights that these clients have in the mean
-        self.weights: dict[RoleInstanceID, float] = {}
-        #: the divisor of the mean: the weight of all clients, also of those that have not taken part yet
-        self.total = 0.0
         #: at a client: the control variates that the server has counted or may still count, by id
         self.own: dict[str, Params] = {}
 
@@ -237,40 +245,44 @@ class Scaffold(Algorithm):
 
     def next_model(self, before: Any, merged: Any, answers: Answers, num_clients: int) -> Any:
         states = {client: answers[client]["state"] for client in sorted(answers)}
-        weights = {client: answers[client].get("weight", 1.0) for client in states}
+        weights = {
+            client: 1.0 if self.__unweighted else answers[client].get("weight", 1.0) for client in states
+        }
         since = {client: state.get("since", self.counted.get(client, "")) for client, state in states.items()}
-        if None in since.values() or self._is_outdated(weights):
-            self.control, self.counted, self.weights = {}, {}, {}
+        if None in since.values() or self.__is_outdated(weights):
+            self.control, self.counted, self.__unweighted = {}, {}, False
+            Scaffold.weights.put(self, {})
             return super().next_model(before, merged, answers, num_clients)
         # a late answer may have the change since a control variate that is no longer in the mean
         states = {
             client: states[client] for client in states if since[client] == self.counted.get(client, "")
         }
-        self.weights = {**weights, **self.weights}
-        total = self._total(num_clients if self.clients is None else len(self.clients))
-        control = {name: value * (self.total / total) for name, value in self.control.items()}
+        weights, clients = {**weights, **Scaffold.weights.of(self)}, Algorithm.clients.of(self)
+        # clients that have not taken part yet count like the others
+        everyone = max(num_clients if clients is None else len(clients), len(weights))
+        total = everyone * math.fsum(weights.values()) / max(1, len(weights))
+        earlier = Scaffold.total.of(self) or total
+        control = {name: value * (earlier / total) for name, value in self.control.items()}
         for client, state in states.items():
-            share = self.weights[client] / total
+            share = weights[client] / total
             for name, change in state["change"].items():
                 control[name] = control.get(name, 0) + change * share
-        self.control, self.total = control, total
+        self.control = control
         self.counted = {**self.counted, **{client: state["id"] for client, state in states.items()}}
+        Scaffold.weights.put(self, weights)
+        Scaffold.total.put(self, total)
         return super().next_model(before, merged, answers, num_clients)
 
-    def _is_outdated(self, weights: Mapping[RoleInstanceID, float]) -> bool:
+    def __is_outdated(self, weights: Mapping[RoleInstanceID, float]) -> bool:
         """Tell whether the mean has clients that have left, or whose weight has changed by a tenth.
 
         Only the clients know their part of the mean, so all of them have to send it again.
         """
-        if self.clients is not None and not self.weights.keys() <= set(self.clients):
+        counted, clients = Scaffold.weights.of(self), Algorithm.clients.of(self)
+        if clients is not None and not counted.keys() <= set(clients):
             return True
-        before = {client: self.weights.get(client, weight) for client, weight in weights.items()}
-        return any(abs(weight - before[client]) > 0.1 * weight for client, weight in weights.items())
-
-    def _total(self, num_clients: int) -> float:
-        """Return the weight of all clients. Those that have not taken part yet count like the others."""
-        return (
-            max(num_clients, len(self.weights)) * math.fsum(self.weights.values()) / max(1, len(self.weights))
+        return any(
+            abs(weight - counted.get(client, weight)) > 0.1 * weight for client, weight in weights.items()
         )
 
     def train(self, local: LocalTraining, state: Any) -> tuple[Any, Any]:
@@ -297,14 +309,19 @@ class Scaffold(Algorithm):
         return local.model.get_params(), {"id": new, "since": since, "change": change}
 
     def state_dict(self) -> dict[str, Any]:
-        server = {"control": self.control, "counted": self.counted, "weights": self.weights}
-        return {**server, "total": self.total, "own": self.own}
+        mean = {"weights": Scaffold.weights.of(self), "total": Scaffold.total.of(self)}
+        state = {"control": self.control, "counted": self.counted, **mean, "own": self.own}
+        return {**state, "unweighted": True} if self.__unweighted else state
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
-        self.own = state_dict["own"]
-        if "total" in state_dict:  # else the mean has no weights, and begins anew
-            self.control, self.counted = state_dict["control"], state_dict["counted"]
-            self.weights, self.total = state_dict["weights"], state_dict["total"]
+        self.control, self.counted, self.own = state_dict["control"], state_dict["counted"], state_dict["own"]
+        # The server cannot give weights to the parts of a mean afterwards, so the run goes on as it began.
+        without_weights = not state_dict.keys() >= {"weights", "total"}
+        self.__unweighted = bool(self.counted) and state_dict.get("unweighted", without_weights)
+        Scaffold.weights.put(
+            self, dict.fromkeys(self.counted, 1.0) if without_weights else state_dict["weights"]
+        )
+        Scaffold.total.put(self, 0.0 if without_weights else state_dict["total"])
 
 
 class Ditto(Algorithm):
@@ -357,10 +374,14 @@ class FedBN(Algorithm):
         self.local = [local] if isinstance(local, str) else list(local)
 
     def travelling(self, params: Any) -> Any:
+        normalisation = Algorithm.entries.of(self).normalisation
+        # a model of plain arrays has only its names to tell
+        layers = tuple(found[1] for name in params if (found := re.fullmatch("(.+)running_mean", str(name))))
         travelling = {
             name: value
             for name, value in params.items()
-            if name not in self.entries.normalisation
+            if name not in normalisation
+            and not str(name).startswith(layers)
             and not any(fnmatchcase(name, pattern) for pattern in self.local)
         }
         if not travelling:
@@ -397,7 +418,8 @@ class FedNova(Algorithm):
         total = math.fsum(weights.values())
         steps = math.fsum(weight * answers[client]["state"] for client, weight in weights.items()) / total
         trained = {
-            name: value.to(before[name].device) for name, value in self.entries.trained(merged).items()
+            name: value.to(before[name].device)
+            for name, value in Algorithm.entries.of(self).trained(merged).items()
         }
         return {**before, **merged, **walked(before, trained, steps)}
 
@@ -463,14 +485,14 @@ def make_algorithm(spec: Any = None) -> Algorithm:
     algorithm: Algorithm = load(spec or "fedavg", Algorithm, builtin_sources=ALGORITHMS)
     options = spec.get("options") if isinstance(spec, Mapping) else None
     algorithm.spec = {"type": name_of(type(algorithm)), "options": dict(options or {})}
-    algorithm._initial = _attributes(algorithm)
+    algorithm._initial_attributes = _attributes(algorithm)
     _warn_of_misspelt_methods(type(algorithm))
     return algorithm
 
 
 def saved_state(algorithm: Algorithm) -> dict[str, Any]:
     """Return the state for a checkpoint. Warn if the algorithm has changed attributes that it would lose."""
-    cls, initial = type(algorithm), algorithm._initial
+    cls, initial = type(algorithm), algorithm._initial_attributes
     lacking = [name for name in ("state_dict", "load_state_dict") if _inherits(cls, name)]
     if lacking and initial is not None:
         changed = [
@@ -492,7 +514,9 @@ def _attributes(algorithm: Algorithm) -> dict[str, tuple[Any, int | None]]:
     return {
         name: (value, len(value) if isinstance(value, Mapping | list | set | deque) else None)
         for name, value in vars(algorithm).items()
-        if name not in ("spec", "entries", "clients", "_initial")
+        if name not in ("spec", "_initial_attributes")
+        and value is not Algorithm.entries.of(algorithm)
+        and not (name.endswith("clients") and value is Algorithm.clients.of(algorithm))
     }
 
 
@@ -504,12 +528,9 @@ def _warn_of_misspelt_methods(cls: type[Algorithm]) -> None:
     """Warn of a method that nothing calls, and whose name is like that of a step which the class lacks."""
     methods = {name: each for name, each in inspect.getmembers(cls, inspect.isfunction) if name[0] != "_"}
     steps = [name for name in methods if hasattr(Algorithm, name) and _inherits(cls, name)]
-    used = {name for _, each in inspect.getmembers(cls, inspect.isfunction) for name in _names(each.__code__)}
+    used = {
+        name for _, each in inspect.getmembers(cls, inspect.isfunction) for name in names_in(each.__code__)
+    }
     for name in methods:
         if not hasattr(Algorithm, name) and name not in used and (meant := nearest(name, steps)):
             warn_once(logger, f"nothing calls {cls.__qualname__}.{name}; did you mean {meant!r}?")
-
-
-def _names(code: CodeType) -> set[str]:
-    """Return the names that a function uses, also in the functions within it."""
-    return set(code.co_names).union(*(_names(each) for each in code.co_consts if isinstance(each, CodeType)))

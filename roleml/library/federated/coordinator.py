@@ -20,6 +20,7 @@ from roleml.library.data.bases import IterableDataset
 from roleml.library.federated.algorithm import Algorithm, make_algorithm, saved_state
 from roleml.library.federated.answers import Answer, Answers, messages_for
 from roleml.library.federated.clients import CLIENT, Clients
+from roleml.library.federated.compat import guess_mode, validation_data
 from roleml.library.federated.deadline import RoundDeadline
 from roleml.library.federated.evaluation import (
     CLIENTS,
@@ -35,9 +36,10 @@ from roleml.library.federated.schedules import Schedule, ScheduledNumber
 from roleml.library.federated.stopping import Goal, Progress
 from roleml.library.federated.summed import SummedMerging
 from roleml.library.models.bases import TestableModel
-from roleml.library.models.parameters import size_of
+from roleml.library.models.parameters import not_finite, size_of
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
+from roleml.shared.added import Added
 from roleml.shared.deadline import Deadline
 
 __all__ = ["FLCoordinator"]
@@ -68,6 +70,8 @@ class FLCoordinator(Role):
     round_completed = Event()
     fl_completed = Event()
     metrics = Metrics()
+
+    test_at_clients = Added(False, bool)
 
     def __init__(
         self,
@@ -159,36 +163,40 @@ class FLCoordinator(Role):
         for name, value in {"late_weight": late_weight, **revealing}.items():
             if value and self.updates.private:
                 raise ValueError(f"{name!r} would reveal more of a client than the noise hides; remove it")
-        if self.updates.private and (self.algorithm.reports or self.algorithm.partial):
+        if self.updates.private and (self.algorithm.reports is True or self.algorithm.partial is True):
             text = (
-                "sends more than the noise hides" if self.algorithm.reports else "needs tests at the clients"
+                "sends more than the noise hides"
+                if self.algorithm.reports is True
+                else "needs tests at the clients"
             )
             raise ValueError(
                 f"'algorithm' is {self.algorithm.spec['type']}, which {text}; remove the noise, or use fedavg"
             )
-        self.evaluate_every, self.test_at_clients = evaluate_every, test_at_clients
-        self.goal = Goal(metric, patience, target, max_seconds, max_bytes, mode)
+        self.evaluate_every = evaluate_every
+        if test_at_clients:
+            FLCoordinator.test_at_clients.put(self, True)
+        self.goal = Goal(metric, patience, target, max_seconds, max_bytes, mode or guess_mode(metric))
 
         #: the progress of the current run, or of the run that was active at the last checkpoint
         self._progress: Progress | None = None
         #: the progress of a run that an earlier process did not complete
         self._interrupted: Progress | None = None
         #: the last complete run, which a later process with a larger option `rounds` continues
-        self._finished: dict[str, Any] | None = None
+        self.__finished: dict[str, Any] | None = None
         #: the arguments of the last run; None if an earlier version began it
-        self._arguments: list[Any] | None = None
+        self.__arguments: list[Any] | None = None
         self._running = threading.Lock()
-        self._measuring = Measuring(scores)
+        self.__measuring = Measuring(scores)
         self._clients = Clients(self)
-        self._neighbours = Neighbours(self)
+        self.__neighbours = Neighbours(self)
         merging = SummedMerging if self.updates.secure else Merging
-        self._merging = merging(self, self._neighbours, self.algorithm, self.updates, late_weight)
+        self._merging = merging(self, self.__neighbours, self.algorithm, self.updates, late_weight)
         #: the answers of this round, of the previous one, and of the last tests at the clients
         self._answers, self._late = Answers(self, TRAIN), Answers(self, TRAIN)
         self._evaluations = Answers(self, EVALUATE)
 
     def attach(self, name: str, base: RoleHost) -> None:
-        if "_neighbours" not in vars(self):  # a subclass may omit super().__init__()
+        if "_FLCoordinator__neighbours" not in vars(self):  # a subclass may omit super().__init__()
             own = dict(vars(self))
             FLCoordinator.__init__(self)
             vars(self).update(own)
@@ -198,17 +206,17 @@ class FLCoordinator(Role):
         """Return the progress of the run, and the states of the algorithm and of the steps for updates."""
         return {
             "progress": self._progress and self._progress.to_state(),
-            "finished": self._finished,
-            "arguments": self._arguments,
+            "finished": self.__finished,
+            "arguments": self.__arguments,
             "algorithm": saved_state(self.algorithm),
             "updates": self.updates.state_dict(),
         }
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
-        if "algorithm" in state_dict:  # 33384f8 had neither algorithms nor steps for updates
+        if "algorithm" in state_dict:  # format 1 has neither algorithms nor steps for updates
             self.algorithm.load_state_dict(state_dict["algorithm"])
             self.updates.load_state_dict(state_dict["updates"])
-        self._finished, self._arguments = state_dict.get("finished"), state_dict.get("arguments")
+        self.__finished, self.__arguments = state_dict.get("finished"), state_dict.get("arguments")
         if state_dict["progress"] is not None:
             self._progress = self._interrupted = Progress.of_state(state_dict["progress"])
 
@@ -256,23 +264,23 @@ class FLCoordinator(Role):
         clients.require_rounds(rounds)
         self.require(self._running.acquire(blocking=False), "another run is in progress; wait until it ends")
         try:
-            self._find_earlier_run([num_rounds, select_ratio, count], rounds)
+            self.__find_earlier_run([num_rounds, select_ratio, count], rounds)
             return self._run(rounds, clients)
         finally:
             self._answers.cancel()
             self._progress = None
             self._running.release()
 
-    def _find_earlier_run(self, arguments: list[Any], rounds: int) -> None:
+    def __find_earlier_run(self, arguments: list[Any], rounds: int) -> None:
         """Prepare to continue the run with these arguments, if it was interrupted or had fewer rounds."""
-        finished, self._finished = self._finished, None
-        if self._arguments not in (None, arguments):
+        finished, self.__finished = self.__finished, None
+        if self.__arguments not in (None, arguments):
             self._interrupted = None
         elif finished is not None and rounds > finished["rounds"]:
             self._progress = self._interrupted = Progress.of_state(finished["progress"])
             if finished["params"] is not None:
                 self.model().set_params(finished["params"])
-        self._arguments = arguments
+        self.__arguments = arguments
 
     def _run(self, rounds: int, clients: Schedule) -> dict[str, Any] | None:
         progress, self._interrupted = self._interrupted, None
@@ -280,10 +288,10 @@ class FLCoordinator(Role):
             progress = self._progress = Progress()
             self.save_checkpoint()
         else:
-            self.logger.info("continuing with round %d", progress.rounds_done)
-        self._neighbours.ask()
+            self.logger.info("continuing with round %d", progress.rounds_done + 1)
+        self.__neighbours.ask()
         self._merging.describe(self.model())
-        if self.dataset.implemented and self.algorithm.partial and not self.evaluate_every:
+        if self.dataset.implemented and self.algorithm.partial is True and not self.evaluate_every:
             self.logger.warning(
                 "the server does not test the model: with the algorithm %s, the clients keep a part of it. "
                 "Test it there, with 'evaluate_every'",
@@ -299,21 +307,23 @@ class FLCoordinator(Role):
                 self.require(progress.rounds_done, f"{self.id} cannot begin a run: {reason}")
                 break
             self._round(this, f"{progress.run}/{progress.rounds_done}")
-            self._measuring.compare_schemas(this.answers, self.logger)
+            self.__measuring.compare_schemas(this.answers, self.logger)
             if progress.add_epsilons([*this.answers.values(), *this.late_answers.values()]):
                 this.cohort.metrics.setdefault("epsilon", progress.epsilon)
             self._test(this)
-            progress.add(this.seconds, this.nbytes, this.measured if self.algorithm.partial else this.result)
-            progress.clients_validate |= self._measuring.clients_validate
+            progress.add(
+                this.seconds, this.nbytes, this.measured if self.algorithm.partial is True else this.result
+            )
+            progress.clients_validate |= self.__measuring.clients_validate
             if self.goal.metric is not None:
                 self.goal.record(progress, this.measured, self.model().get_params())
             self._tell(this)
             self.save_checkpoint()
         if self.keeps_checkpoints:  # with the last model, if the best one replaces it
             params = progress.best and copy.deepcopy(self.model().get_params())
-            self._finished = {"rounds": rounds, "progress": progress.to_state(), "params": params}
-        result = self._choose(progress)
-        if tested := self._test_chosen(progress):
+            self.__finished = {"rounds": rounds, "progress": progress.to_state(), "params": params}
+        result = self.__choose(progress)
+        if tested := self.__test_chosen(progress):
             step = progress.rounds_done if progress.best is None else progress.best.round + 1
             self.metrics.log(progress.rounds_done, **tested, chosen_step=step)
             result = {**(result or {}), **tested, "round": step - 1}
@@ -323,7 +333,7 @@ class FLCoordinator(Role):
         self.logger.info("FL is done!!!! %s", reason or "")
         return result
 
-    def _choose(self, progress: Progress) -> dict[str, Any] | None:
+    def __choose(self, progress: Progress) -> dict[str, Any] | None:
         """Go back to the best model, if there is one. Return the metrics of the chosen round."""
         if progress.best is None:
             if self.goal.metric is not None:
@@ -348,8 +358,8 @@ class FLCoordinator(Role):
         with self._late:  # on exit, cancels the calls of the previous round that still have no answer
             while True:
                 selected = self._select(this)
-                if not this.asked and (reason := self._neighbours.why_aggregate(selected)):
-                    self._aggregate(this, selected, reason, key)
+                if not this.asked and (reason := self.__neighbours.why_aggregate(selected)):
+                    self.__aggregate(this, selected, reason, key)
                     this.seconds = time.perf_counter() - began_s
                     return
                 self._ask(selected, this)
@@ -366,7 +376,9 @@ class FLCoordinator(Role):
         if this.failed and not (this.answers or this.late_answers):
             raise self._failure(this) from this.first_error
         clients = _without(self._clients.all(), self._merging.empty)
-        self.algorithm.clients = clients if self._waits else _without(clients, self._clients.away())
+        Algorithm.clients.put(
+            self.algorithm, clients if self._waits else _without(clients, self._clients.away())
+        )
         self.model().set_params(self._merging.next_model(this, len(clients)))
         for client, seconds in self._answers.missing.items():
             this.late.add(client)
@@ -375,7 +387,7 @@ class FLCoordinator(Role):
             self._answers.cancel()
         this.seconds = time.perf_counter() - began_s
 
-    def _aggregate(self, this: Round, clients: Collection[RoleInstanceID], reason: str, key: str) -> None:
+    def __aggregate(self, this: Round, clients: Collection[RoleInstanceID], reason: str, key: str) -> None:
         """Make the next model with the aggregator's task `aggregate`, which calls the clients itself."""
         other = {
             "algorithm": type(self.algorithm) is not Algorithm,
@@ -388,18 +400,23 @@ class FLCoordinator(Role):
         self.require(
             not names, f"{self.id} cannot use its option {names}, because {reason}; remove one of them"
         )
-        options = self._neighbours.configure(clients, this.number)
+        options = self.__neighbours.configure(clients, this.number)
         this.asked.update(options)
         # if all have the size 0, their trainers may not count samples
-        if (empty := self._neighbours.without_samples(options)) < options.keys():
+        if (empty := self.__neighbours.without_samples(options)) < options.keys():
             options = {client: own for client, own in options.items() if client not in empty}
             for client in sorted(empty):
                 self._merging.leave_out(client, this)
         this.answers.update({client: {} for client in options})
         params = self.model().get_params()  # trainers of one's own may need all names of tied weights
         this.nbytes += len(options) * size_of(params)
-        merged = self._neighbours.aggregate(options, params, key)
+        merged = self.__neighbours.aggregate(options, params, key)
         if merged is not None:  # else nobody has samples
+            if not_finite(merged) - not_finite(params):
+                raise RuntimeError(
+                    f"the merged model of round {this.shown} has values that are not finite numbers, so the "
+                    "training of a client has diverged; use a smaller learning rate"
+                )
             self.model().set_params(self._merging.after(this, merged, {}, len(self._clients.all())))
 
     def _new_round(self, number: int, clients: Schedule, rounds: int) -> tuple[Round, str | None]:
@@ -407,22 +424,22 @@ class FLCoordinator(Role):
         wanted, known, selected = clients(number), len(self._clients.all()), None
         if self.sampling == "poisson" or self.updates.private:
             needed = ("without", "probability") if self.sampling == "poisson" else ("without",)
-            lacks = next((name for name in needed if not self._neighbours.selects_by(name)), None)
+            lacks = next((name for name in needed if not self.__neighbours.selects_by(name)), None)
             self.require(
                 lacks is None,
                 f"{self.id} has 'sampling: poisson', or noise in 'updates'. It needs a selector that selects "
                 f"clients as it is told; that of this actor lacks the argument {lacks!r}",
             )
-        elif self._neighbours.decides_number:
+        elif self.__neighbours.decides_number:
             default = clients is self.clients and wanted == 1
             without = self._answers.missing.keys() | (set() if self._waits else self._clients.away())
-            selected, wanted = self._neighbours.select_first(None if default else wanted, known, without)
+            selected, wanted = self.__neighbours.select_first(None if default else wanted, known, without)
             known = max(known, len(selected))
         try:
             cohort, enough = self.plan(wanted, known, rounds)
             reason = self.updates.end(cohort)
         except ValueError as error:
-            raise CallerError(f"round {number} cannot begin: {error}") from error
+            raise CallerError(f"round {number + 1} cannot begin: {error}") from error
         params = self._merging.entries.sent(self.model().get_params())
         if self.late_weight:  # needed for late answers, which arrive when the model has already changed
             params = copy.deepcopy(params)
@@ -463,7 +480,7 @@ class FLCoordinator(Role):
                 options["count"] = int(this.cohort.wanted) - len(this.answers)
             else:
                 options["probability"] = probability
-            selected, this.selected = this.selected or self._neighbours.select(options), None
+            selected, this.selected = this.selected or self.__neighbours.select(options), None
             clients = [client for client in selected if client not in without]
             nobody_drawn = probability is not None and without < self._clients.all()
             if clients or self._answers.missing or nobody_drawn:
@@ -474,13 +491,13 @@ class FLCoordinator(Role):
                 if len(this.answers) + len(this.empty) >= this.cohort.at_least:
                     return []  # the others have no samples
                 raise self._failure(this) from this.first_error
-            deadline.report(self.logger, "round %d is waiting for clients to return", this.number)
+            deadline.report(self.logger, "round %d is waiting for clients to return", this.shown)
             self._clients.wait(arrivals)
 
     def _failure(self, this: Round) -> Exception:
         first, reason = next(iter(this.failed.items()))
         return RuntimeError(
-            f"round {this.number} needs {max(this.cohort.at_least, 1)} answers and has {len(this.answers)}: "
+            f"round {this.shown} needs {max(this.cohort.at_least, 1)} answers and has {len(this.answers)}: "
             f"{len(this.failed)} of {len(self._clients.all())} clients failed, the first of them {first}: "
             f"{reason}"
         )
@@ -489,7 +506,7 @@ class FLCoordinator(Role):
         """Send the model to clients, with the options of the configurator and the algorithm for each."""
         if not clients:
             return
-        options = self._neighbours.configure(clients, this.number)
+        options = self.__neighbours.configure(clients, this.number)
         clients = [client for client in clients if client in options]
         state = self.algorithm.state()
         payloads = {"update": this.sent} if state is None else {"update": this.sent, "state": state}
@@ -511,25 +528,32 @@ class FLCoordinator(Role):
 
     def _test(self, this: Round) -> None:
         """Test the model on the server's data, and every `evaluate_every` rounds also at the clients."""
-        part = "validation" if self.dataset_validation.implemented else None
-        if (dataset := self.dataset_validation if part else self.dataset).implemented:
-            tested = {} if self.algorithm.partial else self._measuring.here(self.model(), dataset(), part)
+        validation = validation_data(self)
+        part, dataset = (None, self.dataset) if validation is None else ("validation", validation)
+        if dataset.implemented:
+            tested = (
+                {} if self.algorithm.partial is True else self.__measuring.here(self.model(), dataset(), part)
+            )
             this.result = tested | this.cohort.metrics
-            self.logger.info("round %d test result is: %s", this.number, this.result)
+            self.logger.info("round %d test result is: %s", this.shown, this.result)
             if (name := failed_loss(this.result)) is not None:
                 warn_once(self.logger, f"the model of {self.id} has diverged: its {name} is not finite")
         elif this.cohort.metrics:
             this.result = dict(this.cohort.metrics)
-        for_result = self.algorithm.partial and this.number + 1 == this.cohort.rounds
+        for_result = self.algorithm.partial is True and this.number + 1 == this.cohort.rounds
         if self.evaluate_every and (for_result or (this.number + 1) % self.evaluate_every == 0):
             this.evaluation = self._evaluate()
 
-    def _test_chosen(self, progress: Progress) -> dict[str, Any]:
+    def __test_chosen(self, progress: Progress) -> dict[str, Any]:
         """Test the chosen model on the test parts, which the rounds have not used."""
         tested = {}
-        if self.dataset_validation.implemented and self.dataset.implemented and not self.algorithm.partial:
-            tested = self._measuring.here(self.model(), self.dataset(), "test")
-        if self.test_at_clients or progress.clients_validate:
+        if (
+            validation_data(self) is not None
+            and self.dataset.implemented
+            and self.algorithm.partial is not True
+        ):
+            tested = self.__measuring.here(self.model(), self.dataset(), "test")
+        if FLCoordinator.test_at_clients.of(self) or progress.clients_validate:
             try:
                 tested |= self._evaluate("test")
             except RuntimeError as error:  # the trained model is still a result
@@ -539,18 +563,19 @@ class FLCoordinator(Role):
     def _evaluate(self, part: str | None = None) -> dict[str, Any]:
         """Let the clients test the model. Return the means and the spread of their metrics."""
         message = Message(
-            self._measuring.request(part), {"update": self._merging.sent(self.model().get_params())}
+            self.__measuring.request(part), {"update": self._merging.sent(self.model().get_params())}
         )
         clients = self._clients.all() - {*self._clients.away(), *self._answers.missing}
         with Answers(self, EVALUATE_FOR_SUM if self._merging.sums else EVALUATE) as self._evaluations:
             self._call(self._evaluations, dict.fromkeys(sorted(clients), message))
             answers = self._evaluations.until(Deadline(self.deadline.seconds))
             if self._merging.sums:
-                return self._measuring.of_sum(answers, self._merging.sums, self.logger)
-            return self._measuring.of_clients(answers, self.goal, self.logger)
+                return self.__measuring.of_sum(answers, self._merging.sums, self.logger)
+            return self.__measuring.of_clients(answers, self.goal, self.logger)
 
     def _call(self, answers: Answers, messages: Mapping[RoleInstanceID, Message]) -> None:
-        answers.ask(messages)
+        tied = [name for name, kind in self._merging.entries.kinds.items() if kind == "tied"]
+        answers.ask(self.__neighbours.versions.with_tied(messages, self.model(), tied))
         for client in self._clients.away() & messages.keys():  # went offline after it was selected
             answers.lose(client)
 

@@ -46,7 +46,8 @@ class Merging:
 
     def describe(self, model: Any) -> None:
         """Learn what the server's model consists of. Call this at the beginning of a run."""
-        self.entries = self._algorithm.entries = Entries.of(model)
+        self.entries = Entries.of(model)
+        Algorithm.entries.put(self._algorithm, self.entries)
 
     def sent(self, params: Any) -> Any:
         """Return the part of the model's parameters that is sent to the clients."""
@@ -111,11 +112,9 @@ class Merging:
         this.failed[client], this.causes[cause] = str(reason), before + 1
         if before == 1:
             text = "round %d continues without %s, and without any other client that has the same error"
-            log.warning(text, this.number, client)
+            log.warning(text, this.shown, client)
         # the log gets an error itself, and adds its frames
-        (log.info if before else log.warning)(
-            "round %d continues without %s: %s", this.number, client, reason
-        )
+        (log.info if before else log.warning)("round %d continues without %s: %s", this.shown, client, reason)
 
     def _is_own(self, answer: Mapping[str, Any]) -> bool:
         """Tell whether an answer is not a model, but something that a merger of one's own understands."""

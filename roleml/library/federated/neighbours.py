@@ -13,6 +13,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import CallerError, ChannelNotFoundError
 from roleml.core.role.types import ErrorHandlingStrategy
+from roleml.library.federated.compat import ClientVersions
 from roleml.shared.shares import share_of
 
 __all__ = ["Neighbours"]
@@ -34,8 +35,7 @@ class Neighbours:
         self._beginning: Collection[str] | None = None
         self.optimizes = False
         """True if the aggregator has a server optimiser, which then makes the last `step` of each round."""
-        #: the clients that have the task `train2`
-        self._modern: set[RoleInstanceID] = set()
+        self.versions = ClientVersions(role)
         #: the clients that have samples, or cannot tell
         self._filled: set[RoleInstanceID] = set()
 
@@ -43,7 +43,7 @@ class Neighbours:
         """Ask the roles what they accept. Call this at the beginning of a run."""
         self._selecting = self._parameters(SELECTOR, "select-client")
         self._configuring = self._parameters(CONFIGURATOR, "configure")
-        self._only_aggregate = None
+        self._only_aggregate, self.versions = None, ClientVersions(self._role)
         try:
             self._beginning = self._parameters(AGGREGATOR, "begin")
         except ChannelNotFoundError:
@@ -151,15 +151,8 @@ class Neighbours:
         """Return why a round with these clients needs the task `aggregate`; None if it does not."""
         if self._only_aggregate is not None:
             return self._only_aggregate
-        new = [client for client in clients if client not in self._modern]
-        for client, found in zip(
-            new, self._role.base.parameters(self._role.name, new, "train2"), strict=True
-        ):
-            if isinstance(found, ChannelNotFoundError):
-                return f"{client} has no task 'train2'"
-            if not isinstance(found, Exception):
-                self._modern.add(client)
-        return None
+        client = self.versions.first_without_train2(clients)
+        return None if client is None else f"{client} has no task 'train2'"
 
     def without_samples(self, clients: Collection[RoleInstanceID]) -> set[RoleInstanceID]:
         """Return the clients that have no samples, for a round with the task `aggregate`."""

@@ -97,6 +97,11 @@ class Round:
     evaluation: dict[str, float] | None = None
 
     @property
+    def shown(self) -> int:
+        """The number that people see, which counts from 1. Keys and events have `number`, from 0."""
+        return self.number + 1
+
+    @property
     def measured(self) -> dict[str, Any]:
         """All metrics of the model that resulted from the round."""
         return {**(self.result or {}), **(self.evaluation or {})}

@@ -25,7 +25,7 @@ class ClientSelector(Role):
     RELATIONSHIP_NAME = "client"
 
     #: the last view of the relationship, and its members in order
-    _sorted: tuple[object, Sequence[RoleInstanceID]] = (None, ())
+    __sorted: tuple[object, Sequence[RoleInstanceID]] = (None, ())
 
     def __init__(self) -> None:
         super().__init__()
@@ -58,7 +58,7 @@ class ClientSelector(Role):
         With a `probability`, each client is selected independently of the others. This protects their
         privacy, so nobody can predict it: it does not depend on the seed.
         """
-        members = self._members()
+        members = self.__members()
         if probability is not None:
             secret = random.SystemRandom()
             drawn = [member for member in members if secret.random() < probability]
@@ -73,10 +73,10 @@ class ClientSelector(Role):
         candidates = [member for member in members if member not in excluded] if excluded else members
         return list(candidates) if k >= len(candidates) else self._draw(candidates, k)
 
-    def _members(self) -> Sequence[RoleInstanceID]:
-        view, known = self.ctx.relationships.get_relationship_view(self.RELATIONSHIP_NAME), self._sorted
+    def __members(self) -> Sequence[RoleInstanceID]:
+        view, known = self.ctx.relationships.get_relationship_view(self.RELATIONSHIP_NAME), self.__sorted
         if known[0] is not view:
-            known = self._sorted = view, sorted(view)
+            known = self.__sorted = view, sorted(view)
         return known[1]
 
     def _draw(self, candidates: Sequence[RoleInstanceID], k: int) -> list[RoleInstanceID]:

@@ -37,7 +37,7 @@ class SummedMerging(Merging):
         super().__init__(role, neighbours, algorithm, updates, late_weight)
         if late_weight:
             raise ValueError("'late_weight' needs single updates, which 'secure-sum' hides; remove it")
-        if algorithm.reports:
+        if algorithm.reports is True:
             raise ValueError(
                 f"'algorithm' is {algorithm.spec['type']}, which needs a state of each client that "
                 "'secure-sum' would not hide; use fedavg or fedprox"
@@ -87,7 +87,7 @@ class SummedMerging(Merging):
                 raise
             if (reason := self._updates.end(this.cohort)) is not None:
                 raise TooFewClientsError(f"{error}; the round cannot begin again, as {reason}") from error
-            self._role.logger.warning("round %d begins again, with new secrets: %s", this.number, error)
+            self._role.logger.warning("round %d begins again, with new secrets: %s", this.shown, error)
             return False
         self._record(total, this)
         this.update_nbytes += total.received_nbytes

@@ -32,6 +32,7 @@ import numpy.typing as npt
 from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
 from roleml.library.models.arrays import as_array, as_like
 from roleml.library.models.entries import Entries
+from roleml.shared.added import Added
 from roleml.shared.collections.merger import KeyValueMerger, as_kv_merger
 from roleml.shared.importing import load
 
@@ -86,7 +87,7 @@ class ServerOptimizer(ABC):
                 self._model = mean
                 return dict(mean)
             updated = {}
-            for name in mean:  # a state of f6580d3 has statistics, too
+            for name in mean:  # a state of format 2 has statistics, too
                 before = self._model[name]
                 updated[name] = before + self._change(name, mean[name] - before)
             self._model = updated
@@ -120,24 +121,34 @@ class ServerOptimizer(ABC):
 
 
 class RoundMerger(KeyValueMerger[Key, Mapping[str, Any], dict[str, Any]]):
-    """A merger that averages the models of a round as they arrive, and passes the mean to the optimiser."""
+    """A merger that averages the models of a round as they arrive, and passes the mean to the optimiser.
+
+    A coordinator uses only `mean`, and makes the step later. A subclass that overrides `push` or `merge`
+    gets all models, and makes the step itself.
+    """
+
+    entries = Added(Entries(), Entries)
+    """The kinds of the entries of the models. Those that are not trained are only averaged."""
+    model: Added[Mapping[str, Any] | None] = Added(None, Mapping)
+    """The server's model, from which the step counts, if it is known."""
 
     def __init__(self, optimizer: ServerOptimizer, weights: Mapping[Key, float] | None = None) -> None:
         self.optimizer = optimizer
         self.mean = ArrayDictAverager() if weights is None else WeightedArrayDictAverager(weights)
-        """The merger of the mean. A coordinator uses it, and makes the step of the optimiser later."""
-        self.entries = Entries()
-        """The kinds of the entries of the models. Those that are not trained are only averaged."""
-        self.model: Mapping[str, Any] | None = None
-        """The server's model, from which the step counts, if it is known."""
-        self._merger: KeyValueMerger[Any, Any, Any] = as_kv_merger(self.mean)
+        """The merger of the mean."""
+        self.__merger: KeyValueMerger[Any, Any, Any] = as_kv_merger(self.mean)
         #: the names of the floats in the first model; in the mean, integers are floats too
-        self._floats: list[str] | None = None
+        self.__floats: list[str] | None = None
         self._merged: dict[str, Any] | None = None
 
     @property
     def allow_append(self) -> bool:
-        return bool(self._merger.allow_append)
+        return bool(self.__merger.allow_append)
+
+    @property
+    def is_only_mean_and_step(self) -> bool:
+        """True if a caller may use `mean` and `optimizer` in place of this merger."""
+        return type(self).push is RoundMerger.push and type(self).merge is RoundMerger.merge
 
     def push(self, key: Key, value: Mapping[str, Any]) -> None:
         """
@@ -148,9 +159,9 @@ class RoundMerger(KeyValueMerger[Key, Mapping[str, Any], dict[str, Any]]):
         """
         if self._merged is not None:
             raise RuntimeError("this round is already merged; push a late model in the next one")
-        self._merger.push(key, value)
-        if self._floats is None:
-            self._floats = list(Entries().trained(value))
+        self.__merger.push(key, value)
+        if self.__floats is None:
+            self.__floats = list(Entries().trained(value))
 
     def merge(self) -> dict[str, Any]:
         """Return the next model, with the types of the first one that arrived, or `{}` without any.
@@ -158,12 +169,12 @@ class RoundMerger(KeyValueMerger[Key, Mapping[str, Any], dict[str, Any]]):
         Further calls return the same model, since a round is one step.
         """
         if self._merged is None:
-            if not (mean := self._merger.merge()):
+            if not (mean := self.__merger.merge()):
                 return {}
-            trained = self.entries.trained({name: mean[name] for name in self._floats or ()})
+            trained = RoundMerger.entries.of(self).trained({name: mean[name] for name in self.__floats or ()})
             floats = {name: as_array(value).astype(np.float64) for name, value in trained.items()}
-            if self.model is not None and floats.keys() <= self.model.keys():
-                step = self.optimizer.next_model({name: self.model[name] for name in floats}, floats)
+            if (model := RoundMerger.model.of(self)) is not None and floats.keys() <= model.keys():
+                step = self.optimizer.next_model({name: model[name] for name in floats}, floats)
             else:
                 step = self.optimizer.step(floats)
             self._merged = {**mean, **{name: as_like(as_array(step[name]), mean[name]) for name in floats}}

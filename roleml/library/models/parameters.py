@@ -10,9 +10,9 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.models.arrays import as_array, as_like, is_numeric, is_tensor, leaves, named
+from roleml.library.models.arrays import as_array, as_like, is_float, is_numeric, is_tensor, leaves, named
 
-__all__ = ["fitted", "is_unchanged", "moved", "size_of"]
+__all__ = ["fitted", "has_nan", "is_unchanged", "moved", "not_finite", "size_of"]
 
 
 def fitted(update: Any, model: Any, name: str = "", *, unchecked: Collection[str] = ()) -> Any:
@@ -89,6 +89,20 @@ def moved(model: Any, before: Any, after: Any, weight: float, statistics: Collec
     if np.array_equal(as_array(after), as_array(before)):
         return model  # a mask has infinities, whose difference is not a number
     return model + weight * (after - before)
+
+
+def has_nan(params: Any) -> bool:
+    """Tell whether parameters have a NaN. An infinity may be intended, as in an attention mask."""
+    return any(is_float(leaf) and np.isnan(as_array(leaf)).any() for leaf in leaves(params))
+
+
+def not_finite(params: Any) -> set[Any]:
+    """Return the names of the entries with a float that is infinite or NaN."""
+    return {
+        name
+        for name, value in (named(params) or {"": params}).items()
+        if any(is_float(leaf) and not np.isfinite(as_array(leaf)).all() for leaf in leaves(value))
+    }
 
 
 def size_of(value: Any) -> int:

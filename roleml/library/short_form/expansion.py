@@ -16,8 +16,9 @@ from roleml.library.data.data import not_warning
 from roleml.library.federated.algorithm import make_algorithm
 from roleml.library.federated.evaluation import CLIENTS, plain_name
 from roleml.library.federated.scores import SCORES
+from roleml.library.federated.stopping import Goal
 from roleml.library.models.files import model_file
-from roleml.library.short_form.changes import changed
+from roleml.library.short_form.changes import changed, value_at
 from roleml.library.short_form.methods import Method, method_of, record_options, steps_of, takes_optimizer
 from roleml.library.short_form.models import constructed, model_of
 from roleml.library.short_form.options import STUDY, form_of, is_short
@@ -60,7 +61,11 @@ def complete(config: Any, folder: Path, marks: Marks | None = None, *, schema: C
             },
             "experiment": _experiment(plan),
         }
-        return changed(template, {key: value for key, value in config.items() if key != form_of(config).name})
+        result = changed(template, {key: each for key, each in config.items() if key != form_of(config).name})
+        if isinstance(chosen := value_at(result, "roles", "server", "coordinator", "options"), Mapping):
+            metric = chosen.get("metric")
+            Goal(metric if isinstance(metric, str) and "mode" not in chosen else None)  # refuses to guess
+        return result
 
 
 @contextmanager
@@ -171,7 +176,7 @@ def _choice(plan: Plan, method: Method, updates: Pipeline, model: type) -> Confi
         plan.has("validation") or plan.has("test")
     )
     # only the clients have a personal model
-    at_clients = plan.data is None or algorithm.partial or algorithm.spec["type"] == "ditto"
+    at_clients = plan.data is None or algorithm.partial is True or algorithm.spec["type"] == "ditto"
     metric: str | None = options.metric or ("accuracy" if plan.schema.task == "classification" else "loss")
     if not plan.has("validation") or (plan.data is None and not may_ask):
         plan.refuse({"metric", "patience"}, "without a validation part to choose the model")

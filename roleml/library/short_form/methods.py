@@ -117,7 +117,7 @@ def record_options(plan: Plan, method: Method, model: Mapping[str, Any] | None) 
         raise ValueError(
             "'of' is records, which needs a torch module as 'model', and neither 'fit' nor 'script'"
         )
-    if algorithm.partial or algorithm.spec["type"] == "ditto" or method.own:
+    if algorithm.partial is True or algorithm.spec["type"] == "ditto" or method.own:
         raise ValueError(
             "'algorithm' may use records outside of the protected training; try fedavg or fedprox"
         )

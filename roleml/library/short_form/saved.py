@@ -92,7 +92,7 @@ def described(config: Any, *, read: bool = True) -> Config | None:
         return {**found, "options": _data_options(given)}
     algorithm = value_at(config, "roles", "server", "coordinator", "options", "algorithm")
     if read or (value_at(algorithm, "type") or algorithm) in tuple(ALGORITHMS):  # no import for a folder
-        found["partial"] = make_algorithm(algorithm).partial
+        found["partial"] = make_algorithm(algorithm).partial is True
     if given.get("schema"):
         schema, side = Schema.of(given["schema"]), given.get("size", DataOptions.size)
         of_files = len(schema.shape) == 3 and (bool(given.get("transforms")) or schema.shape[1] == side)

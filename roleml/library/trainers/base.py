@@ -18,6 +18,7 @@ from roleml.core.role.types import Stateful
 from roleml.library.data.bases import IterableDataset
 from roleml.library.data.counting import Passes, count_samples
 from roleml.library.data.views import DatasetViewFactory
+from roleml.library.federated.compat import validation_data
 from roleml.library.federated.scores import Tally
 from roleml.library.models.bases import Kind, PartsWriteable, Testable, TrainableModel
 from roleml.library.models.entries import Entries
@@ -129,8 +130,8 @@ class BaseModelMaintainer(Role):
         """
         self.require_public()
         self.require(part in (None, "test"), f"'part' is {part!r}; write test, or leave it out")
-        validates = part is None and self.dataset_validation.implemented
-        data = self.dataset_validation if validates else self.dataset_test
+        validation = None if part else validation_data(self)
+        validates, data = (False, self.dataset_test) if validation is None else (True, validation)
         answer: dict[str, Any] = {"part": part or "validation"} if part or validates else {}
         with self.lock, self._tested(update):
             if data.implemented and count_samples(data()) == 0:
@@ -145,7 +146,7 @@ class BaseModelMaintainer(Role):
         self.test_completed.emit(args=metrics)
 
     @cached_property
-    def _tests(self) -> Passes:
+    def _test_passes(self) -> Passes:
         return Passes()
 
     def _test(self, data: Element[Any]) -> tuple[dict[str, Any], int]:
@@ -157,9 +158,9 @@ class BaseModelMaintainer(Role):
             raise TypeError(
                 f"role {self.name!r} cannot test: {type(model).__qualname__} has no method 'test'"
             )
-        with self._tests.over(data()) as dataset:
+        with self._test_passes.over(data()) as dataset:
             metrics = model.test(dataset)
-        return metrics, 1 if self._tests.samples is None else self._tests.samples
+        return metrics, 1 if self._test_passes.samples is None else self._test_passes.samples
 
     def _receive(self, caller: RoleInstanceID, update: Any) -> frozenset[Any]:
         """Load parameters like `_start_from`, with `apply_update` if a subclass overrides it."""

@@ -91,7 +91,7 @@ class EpochTrainer(SummingTrainer):
             "current_epoch": self.current_epoch,
             "algorithm": algorithm,
             "updates": self.updates.state_dict(),
-            "generators": [generator.get_state() for generator in self._generators()],
+            "generators": [generator.get_state() for generator in self.__generators()],
         }
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
@@ -103,10 +103,10 @@ class EpochTrainer(SummingTrainer):
             self.updates.load_state_dict(updates)
             self.round_memory().updates = self.updates.pipeline
         if states := state_dict.get("generators"):
-            for generator, state in zip(self._generators(), states, strict=False):
+            for generator, state in zip(self.__generators(), states, strict=False):
                 generator.set_state(state)
 
-    def _generators(self) -> list[Any]:
+    def __generators(self) -> list[Any]:
         """Return the random generators with which a `DataLoader` has shuffled. It does not save them."""
         utils = sys.modules.get("torch.utils.data")
         if utils is None or self.current_epoch < 0 or not self.dataset.implemented:
@@ -230,7 +230,7 @@ class EpochTrainer(SummingTrainer):
                 "needs more; use 'fedavg'",
             )
             if isinstance(update, Mapping) and isinstance(trained, Mapping):
-                trained = self._complete(trained, update, model)
+                trained = self.__complete(trained, update, model)
             if self.updates.summed:
                 self.require(
                     told is None, f"'secure-sum' cannot hide the state of {algorithm.spec['type']!r}"
@@ -266,7 +266,7 @@ class EpochTrainer(SummingTrainer):
     def _held(self) -> Held:
         return self.round_memory()
 
-    def _complete(self, trained: Mapping[str, Any], update: Mapping[str, Any], model: Any) -> dict[str, Any]:
+    def __complete(self, trained: Mapping[str, Any], update: Mapping[str, Any], model: Any) -> dict[str, Any]:
         """Return an algorithm's update with all names that the server has sent.
 
         Algorithms of one's own may send changes, or leave out all but the weights. Statistics are always

@@ -38,6 +38,8 @@ class Layout:
         """The shape of each array in a row, in order."""
         self.size = sum(math.prod(shape) for shape in self.shapes)
         """The length of a row."""
+        self.number_of_others = self._in_row.count(False) + len(self._whole)
+        """The number of values that are sent beside a row."""
         sizes = [leaf.element_size() if is_tensor(leaf) else np.asarray(leaf).itemsize for leaf in row]
         self.narrow = min(sizes, default=4) < 4
         """True if the model rounds some numbers of a row to 16 bits or fewer."""
@@ -80,7 +82,7 @@ class Layout:
             raise ValueError(
                 f"the update has {row.size} values of type {row.dtype}, and the model {self.size} numbers"
             )
-        if len(others) != self._in_row.count(False) + len(self._whole):
+        if len(others) != self.number_of_others:
             raise ValueError(f"the update has {len(others)} values beside its trained numbers")
         ends = np.cumsum([0, *(math.prod(shape) for shape in self.shapes)])
         arrays = (

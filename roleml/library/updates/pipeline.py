@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import logging
 import zlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ from roleml.library.models.bases import Kind
 from roleml.library.models.parameters import size_of
 from roleml.library.updates.change import Delta
 from roleml.library.updates.clip import Clip
+from roleml.library.updates.compat import trained_part
 from roleml.library.updates.layout import Array, Layout
 from roleml.library.updates.noise import Noise
 from roleml.library.updates.packing import Zstd
@@ -29,6 +31,8 @@ from roleml.shared.importing import as_class
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["STEPS", "Packed", "Pipeline", "StepSpec", "read_steps"]
+
+logger = logging.getLogger("roleml.updates")
 
 STEPS: dict[str, type[Step]] = {
     "delta": Delta,
@@ -250,13 +254,18 @@ class Pipeline:
             )
         if not isinstance(update, Packed):
             return update
-        transfer = Transfer(role, self.layout_of(model), list(update.extras))
+        layout = self.layout_of(model)
         try:
+            # an earlier release ignores `untrained`, and has all floats in its row
+            earlier = bool(self._untrained) and len(update.others) != layout.number_of_others
+            transfer = Transfer(role, Layout(model) if earlier else layout, list(update.extras))
             values = self._decoded(np.asarray(update.values), transfer, 0, len(self.steps))
             params = transfer.layout.join(values, update.others)
+            if earlier and self.private:  # only trained numbers get noise
+                params = layout.join(layout.split(params)[0], layout.others)
         except (ValueError, TypeError, LookupError, ArithmeticError, AttributeError) as error:
             raise ValueError(f"the update cannot be unpacked: {error}") from error
-        return params if self.merges else self._unmerged(params, transfer, sender)
+        return params if self.merges else self._unmerged(params, Transfer(role, layout), sender)
 
     def _unmerged(self, params: Any, transfer: Transfer, sender: RoleInstanceID) -> Any:
         """Return an update for a receiver that has never called `merged`. No step may lose its effect."""
@@ -354,10 +363,12 @@ class Pipeline:
         model_bytes = values.nbytes + size_of(others)
         lossy = [i for i, step in enumerate(self.steps) if step.stage in (Stage.SELECT, Stage.ROUND)]
         feedback = any(self.steps[i].feedback for i in lossy)
+        if self.lost is not None and len(self.lost) != len(values):
+            self._convert_lost(self.lost, layout, role)
         whole = values
         for i, step in enumerate(self.steps):
             if feedback and i == lossy[0]:
-                if self.lost is not None and len(self.lost) == len(values):  # else it is another model
+                if self.lost is not None and len(self.lost) == len(values):
                     values = values + self.lost
                 whole = values
             values, extra = step.encode(values, transfer)
@@ -368,6 +379,18 @@ class Pipeline:
         self._sent += 1
         self._layout = None  # a client need not keep the server's model
         return values, others, transfer
+
+    def _convert_lost(self, lost: Array, layout: Layout, role: Role) -> None:
+        """Fit the error feedback of a checkpoint of format 2 to a layout, or drop that of another model."""
+        self.lost, positions = trained_part(lost, layout, self._untrained, role) or (None, [])
+        if self.lost is None:
+            logger.warning("the model has changed its size, so %s drops its error feedback", role.id)
+        for step in self.steps:
+            if isinstance(step, LowRank):
+                last = step.state_dict()["last"]
+                step.load_state_dict(
+                    {"last": {new: last[old] for new, old in enumerate(positions) if old in last}}
+                )
 
     # at both
 

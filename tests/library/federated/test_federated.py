@@ -261,7 +261,7 @@ def test_the_rounds_are_reported_and_the_model_improves(host: Host, caplog: pyte
     assert all(len(report["participants"]) == 2 and report["seconds"] > 0 for report in rounds)
     assert rounds[-1]["result"] == result == model.test(digits("test"))
     assert result["accuracy"] > 0.6
-    assert f"round 3 test result is: {result}" in caplog.text
+    assert f"round 4 test result is: {result}" in caplog.text
     assert "FL is done!!!!" in caplog.text
 
 

@@ -175,6 +175,7 @@ def test_an_aggregator_that_cannot_merge_one_by_one_is_asked_again_in_the_next_r
 def test_clients_are_asked_for_their_task_and_their_size_until_they_have_answered() -> None:
     neighbours, role = beside(None)
     role.base.parameters.side_effect = [[[], TimeoutError()], [ChannelNotFoundError("")]]
+    role.base.reports_of = lambda *_: {"b": {"roles": {"trainer": {"tasks": ["train"]}}}}
     assert [neighbours.why_aggregate([A, B]) for _ in range(2)] == [None, "b/trainer has no task 'train2'"]
     role.call_group.return_value = [(A, 5), (B, 0)]
     assert [neighbours.without_samples([A, B]) for _ in range(2)] == [{B}] * 2

@@ -106,8 +106,8 @@ def test_two_clients_with_the_same_error_get_a_warning_and_the_first_error_is_ke
     for client, error in errors.items():
         merging.take(answer(client, error=error), this)
     assert log.warnings == [
-        "round 7 continues without a/trainer: a/trainer is full",
-        "round 7 continues without b/trainer, and without any other client that has the same error",
+        "round 8 continues without a/trainer: a/trainer is full",
+        "round 8 continues without b/trainer, and without any other client that has the same error",
     ]
     assert (this.first_error, this.failed[C]) == (errors[A], "c/trainer is full")
 

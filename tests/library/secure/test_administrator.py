@@ -219,7 +219,7 @@ def test_below_the_threshold_a_round_begins_again_with_others_and_new_secrets(
     administrator.forge = doom
     params = study.run()
     assert (
-        f"round 0 begins again, with new secrets: 2 of 4 clients are left in the phase '{phase}'"
+        f"round 1 begins again, with new secrets: 2 of 4 clients are left in the phase '{phase}'"
         in caplog.text
     )
     first, second = (server.plan.keys for server in administrator.memory)

@@ -1,0 +1,129 @@
+"""Actors of released versions and of this one, together in a run on RabbitMQ."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import tarfile
+from contextlib import ExitStack
+from io import BytesIO
+from pathlib import Path
+
+import pytest
+
+from tests.programs import ROOT, Program, run_program
+
+LAST = "5c1518a"
+MODULE = """
+import json, pathlib, sys
+import numpy as np
+import roleml.essentials as rml
+
+def data(n=0):
+    return [n + 1.0] * (n + 1)
+
+class Model:
+    '''Client N moves the weight by N + 1. The weight has a second name, and there is a statistic.'''
+    def __init__(self):
+        self.w, self.seen = np.zeros(2), np.zeros(1)
+    def param_kinds(self):
+        return {"w": "trained", "seen": "statistics", "same": "tied"}
+    def get_params(self):
+        return {"w": self.w.copy(), "seen": self.seen.copy(), "same": self.w.copy()}
+    def set_params(self, params):
+        self.w, self.seen = np.array(params.get("same", params["w"])), np.array(params["seen"])
+    def train(self, data, **options):
+        self.w, self.seen = self.w + data[0], self.seen + 10 * data[0]
+        return {"loss": 1.0}
+    def test(self, data):
+        return {"accuracy": float(self.w[0]), "seen": float(self.seen[0])}
+
+class Broken(Model):
+    def train(self, data, **options):
+        self.w = np.full(2, np.nan)
+        return {}
+
+if __name__ == "__main__":
+    builder = rml.ActorBuilder()
+    builder.load_config(json.loads(pathlib.Path("server.json").read_text()))
+    actor = builder.build()
+    actor.start()
+    try:
+        task = actor.call_task("coordinator", rml.RoleInstanceID("server", "coordinator"), "run", rml.Message({}, {}))
+        print("RESULT", json.dumps({**task.result(200), "package": rml.__file__}))
+    finally:
+        actor.stop()
+"""  # noqa: E501
+
+
+@pytest.fixture(scope="module")
+def package_of(tmp_path_factory):
+    """Return a function that gives the folder with the package of a version. None is this version."""
+    folder = tmp_path_factory.mktemp("released")
+
+    def checkout(version):
+        if version is not None and not (folder / version).exists():
+            done = subprocess.run(
+                ["git", "-C", ROOT, "archive", version, "roleml"], capture_output=True, check=False
+            )
+            assert done.returncode == 0, (
+                f"this test needs the Git history: git fetch --unshallow\n{done.stderr}"
+            )
+            with tarfile.open(fileobj=BytesIO(done.stdout)) as archive:
+                for member in filter(tarfile.TarInfo.isfile, archive):
+                    (file := folder / version / member.name).parent.mkdir(parents=True, exist_ok=True)
+                    file.write_bytes(archive.extractfile(member).read())
+        return str(ROOT if version is None else folder / version)
+
+    return checkout
+
+
+@pytest.fixture
+def run(tmp_path: Path, broker_url: str, package_of):
+    """Return a function that runs two rounds with a server and clients, each a version and a model."""
+
+    def start(server, clients, **options):
+        (tmp_path / "mine.py").write_text(MODULE)
+        common = {"broker": broker_url, "log_file_path": ""}
+        names = [f"client{n}" for n in range(len(clients))]
+        everyone = {"rounds": 2, "clients": len(clients), "min_clients": len(clients)}
+        roles = {
+            "client-selector": "random-selector",
+            "configurator": "configurator",
+            "aggregator": {"class": "aggregator", "impl": {"merger": "average"}},
+            "coordinator": {
+                "class": "coordinator",
+                "options": {**everyone, **options},
+                "impl": {"model": {"class": "mine.Model"}, "dataset": {"constructor": "mine.data"}},
+            },
+        }
+        relationships = {"client": [f"{name}/trainer" for name in names]}
+        config = {"name": "server", "roles": roles, "relationships": relationships, **common}
+        (tmp_path / "server.json").write_text(json.dumps(config))
+        with ExitStack() as stack:
+            for n, (version, model) in enumerate(clients):
+                data = {"constructor": "mine.data", "constructor_args": {"n": n}}
+                elements = {"model": {"class": f"mine.{model}"}, "dataset": data, "dataset_test": data}
+                config = {"name": names[n], "roles": {"trainer": {"class": "epoch", "impl": elements}}}
+                (tmp_path / f"{n}.yaml").write_text(json.dumps({**config, **common}))
+                stack.enter_context(
+                    Program(tmp_path, "roleml", "run", f"{n}.yaml", PYTHONPATH=package_of(version))
+                )
+            code, text = run_program(tmp_path, "mine", PYTHONPATH=package_of(server))
+        assert code == 0, text
+        result = json.loads(text.partition("RESULT")[2].splitlines()[0])
+        assert result["package"].startswith(package_of(server))
+        return result["accuracy"], result["seen"]
+
+    return start
+
+
+@pytest.mark.parametrize(("server", "client"), [(None, LAST), (LAST, None), (None, "f6580d3")])
+def test_clients_of_two_versions_train_together(run, server, client):
+    options = {"updates": ["delta", "half"], "deadline_s": 600, "evaluate_every": 1, "at_least": 1.0}
+    result = run(server, [(client, "Model"), (server, "Model")], **options)
+    assert result == pytest.approx((2 * 1.5, 2 * 15), rel=1e-3)  # the precision of 16 bits
+
+
+def test_an_earlier_client_does_not_end_the_checks_of_answers(run):
+    assert run(None, [("f6580d3", "Model"), (None, "Broken")]) == (2 * 1, 2 * 10)
