@@ -5,58 +5,108 @@ from __future__ import annotations
 import ast
 import inspect
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from itertools import product
 
 from roleml.core.role.base import Role
 from roleml.core.role.naming import to_standardized_name
 
-__all__ = ["calls_of"]
+__all__ = ["calls_of", "has_computed_calls"]
 
 _CALLS = {"call", "call_task", "call_group", "call_task_group"}
+#: the functions that return members of the relationship, or of the collection, in their first argument
+_MEMBERS = {
+    *("Relationship", "get_relationship", "get_relationship_view", "get_relationship_unsafe"),
+    *("list", "sorted", "set", "frozenset", "tuple", "sample", "choice", "min", "max"),
+}
 
 
 def calls_of(cls: type[Role]) -> set[tuple[str, str]]:
     """Return the calls in the code of a role class and its bases, as pairs of relationship and channel.
 
-    Only literal names are found, as in `self.call("server", "register")` or
-    `self.call_group(Relationship("client").targets, "train")`. Computed names are not found, and neither are
+    Names must be literals or constants, as in `self.call("server", "register")`. Targets may also be members
+    of such a relationship, in a variable of the same method. Computed names are not found, and neither are
     calls without source code.
     """
-    found: set[tuple[str, str]] = set()
+    return {call for call in _all_calls(cls) if call is not None}
+
+
+def has_computed_calls(cls: type[Role]) -> bool:
+    """Tell whether a role class makes calls that `calls_of` cannot name."""
+    return None in _all_calls(cls)
+
+
+def _all_calls(cls: type[Role]) -> set[tuple[str, str] | None]:
+    found: set[tuple[str, str] | None] = set()
     for each in cls.__mro__:
         if issubclass(each, Role) and each is not Role:
             try:
                 tree = ast.parse(textwrap.dedent(inspect.getsource(each)))
             except (OSError, TypeError, SyntaxError):
                 continue
-            found.update(_calls_in(tree, cls))
+            constants = getattr(inspect.getmodule(each), "__dict__", {})
+            for method in ast.walk(tree):
+                if isinstance(method, ast.FunctionDef):
+                    found.update(_Method(method, cls, constants).calls())
     return found
 
 
-def _calls_in(tree: ast.AST, cls: type[Role]) -> Iterator[tuple[str, str]]:
-    for node in ast.walk(tree):
-        if not isinstance(node, ast.Call) or not isinstance(node.func, ast.Attribute):
-            continue
-        on_self = isinstance(node.func.value, ast.Name) and node.func.value.id == "self"
-        if not on_self or node.func.attr not in _CALLS or len(node.args) < 2:
-            continue
-        relationship, channel = _text(node.args[0], cls), _text(node.args[1], cls)
-        if relationship and channel:
-            yield relationship, to_standardized_name(channel)
+class _Method:
+    """The code of a method, with the expressions that its variables get."""
+
+    def __init__(self, tree: ast.FunctionDef, cls: type[Role], constants: Mapping[str, object]) -> None:
+        self._tree, self._cls, self._constants = tree, cls, constants
+        self._values: dict[str, list[ast.expr | None]] = {each.arg: [None] for each in tree.args.args}
+        for node in ast.walk(tree):
+            if isinstance(node, ast.Assign):
+                self._assign(node.targets[0], node.value)
+            elif isinstance(node, ast.AnnAssign | ast.NamedExpr):
+                self._assign(node.target, node.value)
+            elif isinstance(node, ast.For | ast.comprehension):
+                self._assign(node.target, node.iter)
+
+    def _assign(self, target: ast.expr, value: ast.expr | None) -> None:
+        if isinstance(target, ast.Name):
+            self._values.setdefault(target.id, []).append(value)
+
+    def calls(self) -> Iterator[tuple[str, str] | None]:
+        """Yield the relationship and the channel of each call, or None if they are computed."""
+        for node in ast.walk(self._tree):
+            if not isinstance(node, ast.Call) or not isinstance(node.func, ast.Attribute):
+                continue
+            if _is_self(node.func.value) and node.func.attr in _CALLS:
+                given = {each.arg: each.value for each in node.keywords}
+                named = (given[name] for name in ("target", "group", "channel_name") if name in given)
+                target, channel, *_ = (*node.args, *named, None, None)
+                pairs = list(product(self._texts(target), map(to_standardized_name, self._texts(channel))))
+                yield from pairs if pairs else (None,)
+
+    def _texts(self, node: ast.expr | None, seen: frozenset[str] = frozenset()) -> set[str]:
+        """Return the strings, or the relationships, that an expression may stand for."""
+        if isinstance(node, ast.Name) and node.id in self._values:
+            values = () if node.id in seen else self._values[node.id]
+            return {text for each in values for text in self._texts(each, seen | {node.id})}
+        if isinstance(node, ast.Attribute | ast.Subscript) and not _is_self(node.value):
+            return self._texts(node.value, seen) if _selects_members(node) else set()
+        if isinstance(node, ast.ListComp | ast.SetComp | ast.GeneratorExp):
+            return self._texts(node.elt, seen)
+        if isinstance(node, ast.Call) and node.args:
+            name = getattr(node.func, "id", getattr(node.func, "attr", None))
+            return self._texts(node.args[0], seen) if name in _MEMBERS else set()
+        value: object = None
+        if isinstance(node, ast.Constant):
+            value = node.value
+        elif isinstance(node, ast.Name):
+            value = self._constants.get(node.id)
+        elif isinstance(node, ast.Attribute):
+            value = getattr(self._cls, node.attr, None)
+        return {value} if isinstance(value, str) else set()
 
 
-def _text(node: ast.expr, cls: type[Role]) -> str | None:
-    """Return the string that an expression stands for, or None if it is computed.
+def _is_self(node: ast.expr) -> bool:
+    return isinstance(node, ast.Name) and node.id == "self"
 
-    It may be a literal, an attribute of the class, or the name in `Relationship("name", ...)`, also in lists.
-    """
-    if isinstance(node, ast.Constant):
-        return node.value if isinstance(node.value, str) else None
-    if isinstance(node, ast.Attribute):
-        if isinstance(node.value, ast.Name) and node.value.id == "self":
-            value = getattr(cls, node.attr, None)
-            return value if isinstance(value, str) else None
-        return _text(node.value, cls)
-    if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.args:
-        return _text(node.args[0], cls) if node.func.id in ("Relationship", "list", "sorted") else None
-    return None
+
+def _selects_members(node: ast.Attribute | ast.Subscript) -> bool:
+    """Tell whether an expression is like `clients[:3]` or `Relationship("client").targets`."""
+    return isinstance(node, ast.Subscript) or isinstance(node.value, ast.Call)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from roleml.checks.calls import calls_of
+from roleml.checks.calls import calls_of, has_computed_calls
 from roleml.checks.fitting import ActorView
 from roleml.runs import topology
 from roleml.runs.topology import Drawing, Edge, Group, Party
@@ -22,8 +22,10 @@ class Topology(topology.Topology):
         # hundreds of clients have the same classes
         classes = {hosted.cls for actor in actors.values() for hosted in actor.roles.values()}
         calls = {cls: calls_of(cls) for cls in classes if cls is not None}
+        computing = {cls for cls in calls if has_computed_calls(cls)}
         for actor in actors.values():
             explained: set[str] = set()
+            heard: set[str] = set()
             for name, hosted in actor.roles.items():
                 if hosted.cls is None:
                     continue
@@ -34,7 +36,9 @@ class Topology(topology.Topology):
                 for wanted in hosted.cls.event_handlers.values():
                     for target in _targets(actor, wanted.relationship, actors):
                         drawing.add(target, (actor.name, name), wanted.channel_name, "event")
-                        explained.add(actor.links.get(wanted.relationship, (wanted.relationship, ()))[0])
+                        heard.add(actor.links.get(wanted.relationship, (wanted.relationship, ()))[0])
+            if not any(hosted.cls in computing for hosted in actor.roles.values()):
+                explained |= heard  # otherwise, the actor may also call these roles
             for relationship in actor.relationships:
                 if relationship not in explained and relationship != "manager":
                     for target in _targets(actor, relationship, actors):

@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from roleml.checks.calls import calls_of
+import roleml.essentials as rml
+from roleml.checks.calls import calls_of, has_computed_calls
 from roleml.checks.files import read
 from roleml.checks.topology import Topology
 from roleml.cli.graph import draw
@@ -187,4 +188,34 @@ def test_a_configuration_or_a_broker_is_needed(capsys: pytest.CaptureFixture[str
     assert (
         "nothing to draw: name a configuration, or use --live for the running actors"
         in capsys.readouterr().err
+    )
+
+
+TEAM = "team"
+
+
+class Gathering(rml.Role):
+    def all(self) -> None:
+        clients = self.ctx.relationships.get_relationship_view("client")
+        self.call_task_group(clients, "train")
+
+    def some(self) -> None:
+        members = sorted(self.ctx.relationships.get_relationship_view(TEAM))
+        members = [each for each in members[:3] if each != self.id]
+        self.call_group(group=members, channel_name="vote")
+        for member in members:
+            self.call(member, "thank")
+
+
+class Choosing(rml.Role):
+    def ask(self, clients: list[rml.RoleInstanceID]) -> None:
+        self.call_group(clients, "train")
+
+
+def test_the_members_of_a_relationship_are_followed_through_variables() -> None:
+    assert calls_of(Gathering) == {("client", "train"), ("team", "vote"), ("team", "thank")}
+    assert (calls_of(Choosing), has_computed_calls(Choosing), has_computed_calls(Gathering)) == (
+        set(),
+        True,
+        False,
     )
