@@ -68,7 +68,7 @@ class ActiveCoordinator(Trains):
             self.train()
             self.call_task("aggregator", "aggregate").result()
             result = self.test()
-            self.logger.info("round %d aggregation done, test result is %s", i, result)
+            self.logger.info("round %d aggregation done, test result is %s", i + 1, result)
         self.train_completed.emit(args={"result": result})
 
 

@@ -121,7 +121,7 @@ class AllReduceGlobalCoordinator(rml.Role):
             if (i + 1) % 10 == 0 or i == num_rounds - 1:
                 self.model().set_params(self.call(trainers[0], "get-model"))
                 result = self.model().test(self.dataset())
-                self.logger.info("round %d test result is: %s", i, result)
+                self.logger.info("round %d test result is: %s", i + 1, result)
         return result
 
 

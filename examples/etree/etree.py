@@ -81,7 +81,7 @@ class ELCoordinator(rml.Role):
             self.call("root", "dispatch", payloads={"update": self.model().get_params()})
             self.model().set_params(self.call_task("root", "aggregate").result())
             result = self.model().test(self.dataset())
-            self.logger.info("round %d test result is: %s", i, result)
+            self.logger.info("round %d test result is: %s", i + 1, result)
             self.round_completed.emit(args={"round": i, "result": result})
         self.el_completed.emit()
         self.logger.info("EL is done!!!!")

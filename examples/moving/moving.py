@@ -66,7 +66,7 @@ class Cloud(rml.Role):
             with self.between_rounds:
                 updates += self.one_round()
             result = self.model().test(self.dataset())
-            self.logger.info("round %d test result is: %s", i, result)
+            self.logger.info("round %d test result is: %s", i + 1, result)
             self.round_completed.emit(args={"round": i, "result": result})
         return {"rounds": num_rounds, **result, "updates": updates}
 
