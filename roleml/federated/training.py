@@ -21,7 +21,7 @@ from roleml.runs.statistics.result import Statistics
 from roleml.shared.named import as_named, as_plain
 from roleml.shared.output import fitted
 from roleml.simulation import Experiment, Outcome, run
-from roleml.simulation.notebook import in_notebook
+from roleml.simulation.notebook import in_notebook, run_as_html
 from roleml.simulation.recorded_runs import begin_run
 
 __all__ = ["Trained", "experiment_of", "statistics", "train"]
@@ -57,6 +57,9 @@ class Trained(Predictor):
 
     def __repr__(self) -> str:
         return f"<Trained in {self.folder}>"
+
+    def _repr_html_(self) -> str:
+        return run_as_html(self._summary, self.folder)
 
 
 def train(

@@ -7,6 +7,7 @@ import dis
 import hashlib
 import inspect
 import os
+import re
 import sys
 import zipfile
 from collections.abc import Iterator, Mapping, Sequence
@@ -26,17 +27,17 @@ __all__ = ["DEFINITIONS", "changed_modules", "own_code"]
 
 #: The entry for classes and functions that cannot be imported, such as those of a notebook.
 DEFINITIONS = "definitions.txt"
+_COMPUTED_IMPORT = re.compile(rb"\b(importlib|import_module|__import__|runpy|pkgutil)\b")
 
 
 def own_code(sources: Sequence[str], config: Any) -> dict[str, bytes]:
     """Return the content of the user's files, by their paths in Python's terms.
 
-    The files are the modules that were imported from `sources`, the modules and scripts that the
-    configuration names, and all that they import, also within functions. Installed packages are left out.
+    The files are the modules and scripts that the configuration names, and all that they import, also within
+    functions. Installed packages are left out. If a file imports by computed names, any module may be meant,
+    so all count that were imported from `sources`.
     """
     files, definitions = _Files(sources), _Definitions()
-    for path, content in own_modules(sources).items():
-        files.add(path, content)
     for value in (each.value for each in settings(config)):
         if isinstance(value, str) and value.endswith(".py"):
             files.add_script(value)
@@ -46,6 +47,10 @@ def own_code(sources: Sequence[str], config: Any) -> dict[str, bytes]:
             definitions.add(value.value if isinstance(value, Named) else value)
     for name in definitions.modules:
         files.add_module(name)
+    texts = [*files.found.values(), *(each.encode(errors="replace") for each in definitions.texts)]
+    if any(map(_COMPUTED_IMPORT.search, texts)):
+        for path, content in own_modules(sources).items():
+            files.add(path, content)
     text = {DEFINITIONS: "\n".join(definitions.texts).encode(errors="replace")} if definitions.texts else {}
     return dict(sorted({**files.found, **text}.items()))
 

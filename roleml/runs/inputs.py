@@ -1,16 +1,16 @@
-"""The checksum of the data files that a configuration names. Other data under the same name are a change."""
+"""The files that a configuration names. Other data under the same name are a change, and a move is not."""
 
 from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any
 
-from roleml.runs.settings import settings
+from roleml.runs.settings import Setting, replaced, settings
 
-__all__ = ["DATA_CHECKSUM", "data_checksum"]
+__all__ = ["DATA_CHECKSUM", "data_checksum", "with_moved_paths"]
 
 #: the name of the checksum in the settings of a run
 DATA_CHECKSUM = "data_checksum"
@@ -22,12 +22,7 @@ _MOST_BYTES = 64_000_000
 
 def data_checksum(config: Any) -> str | None:
     """Return a checksum of the files and folders of all datasets, or None if they have none here."""
-    texts = (each for each in settings(config) if isinstance(each.value, str) and each.value)
-    paths = [
-        each.value
-        for each in texts
-        if _ARGUMENTS & {*each.names[-2:]} and any(name.startswith("dataset") for name in each.names)
-    ]
+    paths = [each.value for each in settings(config) if _is_data(each)]
     digest, left, found = hashlib.sha256(), _MOST_BYTES, False
     for path in map(Path, sorted(set(paths))):
         for file in _files(path):
@@ -38,6 +33,40 @@ def data_checksum(config: Any) -> str | None:
                 left -= len(content)
             found = True
     return digest.hexdigest()[:8] if found else None
+
+
+def with_moved_paths(before: Any, now: Any, homes: Collection[Path]) -> Any:
+    """Return the configuration `before` with the paths of `now`, if only one folder has another name.
+
+    That folder contains one of the `homes` of the study, or else only data. Compare their checksum, too.
+    """
+    current = {each.path: each.value for each in settings(now) if _is_absolute(each.value)}
+    earlier = (each for each in settings(before) if _is_absolute(each.value) and each.path in current)
+    moves = [(each, _renamed(Path(each.value), Path(current[each.path]))) for each in earlier]
+    moves = [(each, move) for each, move in moves if move[0] != move[1]]
+    if len({move for _, move in moves}) != 1:
+        return before
+    for each, (_, new) in moves:
+        is_study = any(home.absolute().is_relative_to(new) for home in homes)
+        if is_study or (_is_data(each) and new != Path(current[each.path])):
+            before = replaced(before, each.path, current[each.path])
+    return before
+
+
+def _renamed(old: Path, new: Path) -> tuple[Path, Path]:
+    """Return two paths without their common end."""
+    while old.name and old.name == new.name:
+        old, new = old.parent, new.parent
+    return old, new
+
+
+def _is_absolute(value: Any) -> bool:
+    return isinstance(value, str) and os.path.isabs(value)
+
+
+def _is_data(setting: Setting) -> bool:
+    is_file = isinstance(setting.value, str) and setting.value and _ARGUMENTS & {*setting.names[-2:]}
+    return bool(is_file) and any(name.startswith("dataset") for name in setting.names)
 
 
 def _files(path: Path) -> Iterator[Path]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from roleml.runs.compare.comparison import Group, comparable
+from roleml.runs.compare.comparison import Group, as_written, comparable
 from roleml.runs.compare.differences import MISSING, differences
 from roleml.runs.compare.runs import read_run
 from roleml.runs.compare.table import aligned
@@ -50,6 +50,7 @@ def _differences(runs: Sequence[Run]) -> list[str]:
     """Return for each run the settings that differ. If there are many, only its unusual ones."""
     known = {i: run for i, run in enumerate(runs) if run.settings is not None}
     found = differences(list(comparable({run.folder: run.settings for run in known.values()}).values()))
+    found = as_written(list(known.values()), found)
     found |= differences([_origin(run) for run in known.values()])
     many = len(found) > MOST_SETTINGS
     usual = {name: Counter(values).most_common(1)[0][0] if many else None for name, values in found.items()}

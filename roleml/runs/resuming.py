@@ -11,6 +11,7 @@ from typing import Any
 
 from roleml.runs.compare.differences import MISSING, differing, labels, relevant
 from roleml.runs.finding import runs_in, shown_path
+from roleml.runs.inputs import with_moved_paths
 from roleml.runs.run import Run
 from roleml.runs.settings import Setting
 from roleml.shared.replacing import replace_text
@@ -63,19 +64,21 @@ class Saved:
 
     def require_same(self, now: Saved, folder: Path) -> None:
         """Raise CommandError if a run with other settings would continue from the checkpoints in `folder`."""
-        if changes := list(dict.fromkeys(self._changes(now))):
+        if changes := list(dict.fromkeys(self._changes(now, folder))):
             raise CommandError(
                 f"the checkpoints in {shown_path(folder)} were saved with other settings: "
                 f"{'; '.join(changes)}. Restore these settings to resume, or choose another folder for "
                 "checkpoints to begin a new run"
             )
 
-    def _changes(self, now: Saved) -> Iterator[str]:
+    def _changes(self, now: Saved, folder: Path) -> Iterator[str]:
         other_command = commands_of(self.settings) != commands_of(now.settings)
         written = [names for names, _ in differing([self.given, now.given])]
         if self.seed != now.seed:
             yield f"seed was {self.seed}, and is {now.seed}"
-        for names, values in differing([relevant(self.settings), relevant(now.settings)]):
+        settings = relevant(now.settings)
+        earlier = with_moved_paths(relevant(self.settings), settings, [folder, Path.cwd()])
+        for names, values in differing([earlier, settings]):
             is_rounds = names[-2:] in (("options", "rounds"), ("federated", "rounds"))
             if names == _COMMANDS or (is_rounds and (other_command or _grows(values))):
                 continue

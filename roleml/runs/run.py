@@ -94,7 +94,7 @@ class Run:
 
         Args:
             sources: the folders of the application.
-            modules: the code to save; by default, the modules that were imported from `sources`.
+            modules: the code that the run uses; by default, all that was imported from `sources`.
             keep: paths that this run needs, and that must not move with an earlier run.
 
         Raises:
@@ -241,10 +241,11 @@ class Run:
             self.end("failed", with_frames(f"{type(error).__name__}: {error}", error))
 
     def _record_origin(self, sources: Sequence[str], modules: Mapping[str, bytes] | None) -> dict[str, Any]:
-        modules = origin.own_modules(sources) if modules is None else modules
+        imported = origin.own_modules(sources)
+        modules = imported if modules is None else modules
         code = origin.describe_code(sources, modules)
-        if modules:
-            origin.save_code(self.folder / CODE, modules, code["hash"])
+        if imported or modules:  # the archive also has the program that has begun the run
+            origin.save_code(self.folder / CODE, {**imported, **modules}, code["hash"] or "program")
         command, versions = origin.command_line(), origin.versions()
         return {"began": _text(datetime.now()), "command": command, "code": code, "versions": versions}
 

@@ -1,4 +1,4 @@
-"""The progress of a simulation in a notebook, as a picture that is updated in place."""
+"""A simulation in a notebook: its progress, as a picture that is updated in place, and its result."""
 
 from __future__ import annotations
 
@@ -6,14 +6,21 @@ import math
 import sys
 from collections.abc import Sequence
 from html import escape
+from pathlib import Path
 from typing import Any
 
 from roleml.library.recorder.progress import MOST_METRICS, OnProgress, Progress, clock
+from roleml.runs.compare.comparison import main_curves
+from roleml.runs.compare.runs import read_run
+from roleml.runs.folder import holds_run
 from roleml.shared.printable import printable
 
-__all__ = ["in_notebook", "progress_in_notebook"]
+__all__ = ["in_notebook", "progress_in_notebook", "run_as_html"]
 
-MOST_MEMBERS, MOST_WARNINGS = 40, 3
+MOST_MEMBERS, MOST_WARNINGS, MOST_POINTS = 40, 3, 50
+MOST_CHART_POINTS = 240
+#: a name with $ is not a formula
+NO_FORMULAS = "tex2jax_ignore mathjax_ignore"
 BAR, LINE = "#0f766e", "#14b8a6"
 WARNING = "border-left:3px solid #f59e0b;margin:6px 0;padding-left:.6em;white-space:pre-wrap"
 
@@ -51,10 +58,7 @@ def html(progress: Progress) -> str:
             '<div style="background:#8883;border-radius:3px;height:6px;margin:6px 0">'
             f'<div style="background:{BAR};border-radius:3px;height:6px;width:{width:.1f}%"></div></div>'
         )
-    curves = [
-        _curve(name, [step.metrics[name] for step in progress.steps if name in step.metrics])
-        for name in progress.metrics[:MOST_METRICS]
-    ]
+    curves = [_curve(name, progress.curve(name, MOST_POINTS)) for name in progress.metrics[:MOST_METRICS]]
     parts.append(f'<div style="display:flex;flex-wrap:wrap;gap:1.2em">{"".join(curves)}</div>')
     if not progress.finished:
         dots = [
@@ -71,8 +75,48 @@ def html(progress: Progress) -> str:
     parts += warnings[:MOST_WARNINGS]
     if rest := warnings[MOST_WARNINGS:]:
         parts.append(f"<details><summary>more warnings</summary>{''.join(rest)}</details>")
-    plain = "tex2jax_ignore mathjax_ignore"  # a name with $ is not a formula
-    return f'<div class="{plain}" style="max-width:46em;line-height:1.6">{"".join(parts)}</div>'
+    return f'<div class="{NO_FORMULAS}" style="max-width:46em;line-height:1.6">{"".join(parts)}</div>'
+
+
+def run_as_html(summary: str, folder: Path | None) -> str:
+    """Return a finished run as HTML: its summary, and the main curves if it has a record in `folder`."""
+    charts = ""
+    if folder is not None and holds_run(folder):
+        run = read_run(folder)
+        unit = "round" if run.in_rounds else "step"
+        charts = "".join(_chart(name, unit, list(run.curves[name].items())) for name in main_curves([run]))
+    return (
+        f'<div class="{NO_FORMULAS}"><pre style="white-space:pre-wrap">{escape(summary)}</pre>'
+        f'<div style="display:flex;flex-wrap:wrap;gap:1.5em">{charts}</div></div>'
+    )
+
+
+def _chart(name: str, unit: str, points: Sequence[tuple[float, float]]) -> str:
+    finite = [point for point in points if math.isfinite(point[1])]
+    if not finite:
+        return ""
+    (first, _), (last, _) = finite[0], finite[-1]
+    low, high = min(y for _, y in finite), max(y for _, y in finite)
+    drawn = [*finite[: -1 : -(-len(finite) // MOST_CHART_POINTS)], finite[-1]]
+    places = [
+        f"{55 + 240 * (x - first) / (last - first or 1):.1f},{120 - 90 * (y - low) / (high - low or 1):.1f}"
+        for x, y in drawn
+    ]
+    labels = [
+        (55, 14, "start", f"{printable(name)}, last {points[-1][1]:.4g}"),
+        *((49, y + 4, "end", f"{value:.3g}") for y, value in ((30, high), (120, low))),
+        *(
+            (x, 140, at, f"{unit} {value:.10g}")
+            for x, at, value in ((55, "start", first), (295, "end", last))
+        ),
+    ]
+    texts = (f'<text x="{x}" y="{y}" text-anchor="{at}">{escape(text)}</text>' for x, y, at, text in labels)
+    return (
+        '<svg viewBox="0 0 300 145" width="300" height="145" fill="currentColor" font-size="12">'
+        '<path d="M55 30H295M55 120H295" stroke="#8885"/>'
+        f'<polyline points="{places[0]} {" ".join(places)}" fill="none" stroke="{LINE}" stroke-width="2" '
+        f'stroke-linecap="round"/>{"".join(texts)}</svg>'
+    )
 
 
 def _curve(name: str, values: Sequence[float]) -> str:

@@ -7,9 +7,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from roleml.runs.report.data import Reader
+from roleml.runs.report.result import result_of
 from roleml.runs.run import Run
 from roleml.runs.values import plain
 from roleml.shared.printable import printable
+from roleml.simulation.notebook import run_as_html
 
 __all__ = ["Outcome"]
 
@@ -57,6 +60,8 @@ class Outcome:
         ]
         if isinstance(self.result, Mapping):
             shown = {key: each for key, each in self.result.items() if not isinstance(each, Mapping | list)}
+            if "round" in shown and self.run is not None:  # the library's key counts from 0
+                shown["round"] = result_of(Reader(self.run.folder).read()).step or shown["round"]
             lines.append(printable(", ".join(f"{key} {_shown(value)}" for key, value in shown.items())))
         elif self.result is not None:
             lines.append(printable(str(self.result), indent=""))
@@ -64,6 +69,9 @@ class Outcome:
         if (left := len(self.warnings) - MOST_WARNINGS) > 0:
             lines.append(f"and {left} more warnings in the log")
         return "\n  ".join(lines)
+
+    def _repr_html_(self) -> str:
+        return run_as_html(self.summary(), None if self.run is None else self.run.folder)
 
 
 def _shown(value: Any) -> str:

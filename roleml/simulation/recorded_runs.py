@@ -21,6 +21,7 @@ from roleml.runs.earlier import destinations
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, PREDICTOR, RUN, holds_run
 from roleml.runs.inputs import DATA_CHECKSUM, data_checksum
 from roleml.runs.lock import LOCK, locked
+from roleml.runs.options import OPTIONS, short_options
 from roleml.runs.resuming import NOTE, Saved, commands_of
 from roleml.runs.run import Run, set_aside
 from roleml.runs.settings import replaced, settings
@@ -85,6 +86,10 @@ def begin_run(experiment: Experiment, folder: Path | None = None) -> Run:
         if start.resumes and own is None:
             run.details["starts_from"] = (start.saved and start.saved.run) or "a checkpoint"
             run.details["after"] = start.after()
+        if (options := short_options(experiment.short)) is not None:
+            run.details[OPTIONS] = options
+        else:
+            run.details.pop(OPTIONS, None)  # a run may continue with other settings
         run.save()
         if (run.folder / CONFIG).resolve() not in [path.resolve() for path in keep]:
             _save_config(start.experiment, run.folder / CONFIG)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import itertools
 import re
 from collections.abc import Iterator
@@ -12,6 +13,7 @@ import pytest
 
 from roleml.cli.main import main
 from roleml.runs.folder import CONFIG, LOG
+from roleml.shared.yaml_files import load_yaml, save_yaml
 from roleml.simulation.sweep.plan import PlannedRun
 from tests.runs.application import write
 
@@ -66,3 +68,27 @@ def test_failed_runs_are_shown_with_the_end_of_their_logs(capsys: pytest.Capture
     assert main(["sweep", "toy.yaml", "--set=note=fail"]) == 1
     log = Path("runs", "sweep-toy", "note=fail,seed=0", LOG)
     assert said(capsys)[1:] == [f"1/1 note=fail,seed=0 failed; see {log}\n  two\n  three\n  four"]
+
+
+def test_the_csv_has_a_setting_under_its_written_and_its_short_name() -> None:
+    assert main(["sweep", "toy.yaml", "--jobs=1", "--set=boss.value=0.25,0.75", "--csv=table.csv"]) == 0
+    rows = csv.DictReader(Path("table.csv").read_text().splitlines())
+    assert [(row["boss.value"], row["value"]) for row in rows] == [("0.25", "0.25"), ("0.75", "0.75")]
+
+
+def test_the_runs_of_an_earlier_version_are_used(capsys: pytest.CaptureFixture[str]) -> None:
+    """They have no run.json, no seed for the test data, and other names for some folders."""
+    config = load_yaml("digits.yaml")
+    config["roles"]["client.*"]["trainer"]["impl"]["dataset"]["constructor_args"]["seed"] = 0
+    save_yaml(Path("digits.yaml"), config)
+    sweep = ["sweep", "digits.yaml", "--jobs=1", "--set=algorithm={type: fedavg}", "--seeds=2", "-o", "old"]
+    assert main(sweep) == 0
+    for seed, folder in enumerate(sorted(Path("old").glob("*seed*"))):
+        (folder / "run.json").unlink()
+        config = load_yaml(folder / CONFIG)
+        config["roles"]["server"]["coordinator"]["impl"]["dataset"]["constructor_args"].pop("seed", None)
+        save_yaml(folder / CONFIG, config)
+        folder.rename(f"old/algorithm=fedavg(),seed={seed}")
+    capsys.readouterr()
+    assert main(sweep) == 0
+    assert said(capsys)[0].startswith("2 of 2 runs are complete already")

@@ -122,8 +122,8 @@ def test_numbers_that_a_role_has_only_returned_are_metrics(tmp_path: Path) -> No
     (tmp_path / "record.jsonl").write_text(json.dumps(entry) + "\n")
     found = read_run(tmp_path)
     assert (found.main, found.curves["loss"], found.curves["f1"]) == (
-        ["loss", "f1", "norm"],
-        {1: 2},
+        ["loss", "f1", "norm", "r.loss"],
+        {0: 0.5},
         {0: 0.25},
     )
     assert (found.result("loss"), found.result("r.loss"), math.isnan(found.result("name"))) == (0.5, 2, True)
@@ -149,9 +149,9 @@ def test_the_picture_has_a_panel_for_each_metric_and_a_band_for_repetitions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     saved: list[Figure] = []
-    monkeypatch.setattr(Figure, "savefig", lambda figure, _: saved.append(figure))
+    monkeypatch.setattr(Figure, "savefig", lambda figure, _, **__: saved.append(figure))
     curves = [{"x": [value, value], "y": [1.0], "z": [1.0]} for value in (1.0, 2.0, 3.0, 7.0)]
-    plot(compare(runs(*curves, lrs=[1, 1, 1, 2])), tmp_path / "new" / "plot.png")
+    plot(compare(runs(*curves, lrs=[1, 1, 1, 2]), ["x", "y", "z"]), tmp_path / "new" / "plot.png")
     plot(compare(runs({"x": [1.0]})), tmp_path / "plot.png")
     figure, single = saved
     x, y, *_ = shown = [axes for axes in figure.axes if axes.get_visible()]

@@ -48,7 +48,7 @@ def test_the_chosen_model_leads_and_not_the_last(tmp_path: Path) -> None:
     top = words(tmp_path)
     assert "The chosen model: round 2 of 3 on the server's test data: digits, part test 0.875 accuracy" in top
     assert "0.625" not in top
-    assert "may be too good. The result and the log count from 0, and call it round 1." in top
+    assert "may be too good." in top
 
 
 def test_the_test_comes_before_the_validation_and_has_its_classes(tmp_path: Path) -> None:

@@ -85,10 +85,8 @@ def _headline(progress: Progress, width: int) -> RenderableType:
         full = round(size * max(0.0, min(1.0, progress.done / progress.total)))
         cells.append(Text.assemble(("━" * full, "green"), ("─" * (size - full), "dim")))
     for name in progress.metrics[:1]:
-        values = [step.metrics[name] for step in progress.steps if name in step.metrics]
-        cells.append(
-            Text(sparkline(values[-(VISIBLE_SPARKS if width >= WIDE else NARROW_SPARKS) :]), style="green")
-        )
+        values = progress.curve(name, VISIBLE_SPARKS if width >= WIDE else NARROW_SPARKS)
+        cells.append(Text(sparkline(values), style="green"))
         label = f"{printable(name)} " if wide else ""
         cells.append(Text(f"{label}{values[-1]:.4f}", style="bold green"))
     left = progress.left_s is not None and not progress.finished

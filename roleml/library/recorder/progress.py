@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 import threading
 import time
+from bisect import bisect_left
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -66,6 +67,17 @@ class Progress:
     finished: bool = False
     #: the first different warnings in the logs of a simulation
     warnings: Sequence[str] = ()
+    #: some of the steps before `steps`, evenly spread
+    earlier: Sequence[Step] = ()
+
+    def curve(self, metric: str, most: int) -> list[float]:
+        """Return up to `most` values of a metric, evenly spread from the run's first step to its last."""
+        steps = [step for step in (*self.earlier, *self.steps) if metric in step.metrics]
+        if len(steps) > most:
+            numbers = [step.number for step in steps]
+            wanted = (numbers[0] + (numbers[-1] - numbers[0]) * i / (most - 1) for i in range(most - 1))
+            steps = [*(steps[bisect_left(numbers, each)] for each in wanted), steps[-1]]
+        return [step.metrics[metric] for step in steps]
 
     @property
     def metrics(self) -> list[str]:
@@ -122,6 +134,10 @@ class _Logged:
     in_rounds: bool = False
     #: the steps that have not changed since they were summed up
     summed: dict[float, Step] = field(default_factory=dict)
+    #: every `stride`-th of the steps that were dropped, and the number of all of them
+    earlier: list[Step] = field(default_factory=list)
+    stride: int = 1
+    dropped: int = 0
 
     def add(self, entry: Entry) -> None:
         actor = entry.source.actor_name
@@ -129,6 +145,7 @@ class _Logged:
         step = before + 1 if entry.step_number is None else entry.step_number
         if step < before:  # a new run
             self.steps.clear()
+            self.earlier = [each for each in self.earlier if each.number < step]
         self.last[actor] = step
         self.sources.add(actor)
         entries = self.steps.setdefault(step, {})
@@ -136,13 +153,22 @@ class _Logged:
         entries[actor] = entry._replace(values={**earlier.values, **entry.values}) if earlier else entry
         self.summed.pop(step, None)
         if len(self.steps) > 2 * _KEPT_STEPS:
-            self.steps = dict(sorted(self.steps.items())[-_KEPT_STEPS:])
+            self._drop_old_steps()
         if STEPS in entry.values:
             self.total = dict(entry.numbers()).get(STEPS, self.total)
         self.in_rounds = self.in_rounds or PARTICIPANTS in entry.values
 
+    def _drop_old_steps(self) -> None:
+        for number in sorted(self.steps)[:-_KEPT_STEPS]:
+            entries = self.steps.pop(number)
+            if self.dropped % self.stride == 0 and (not self.earlier or self.earlier[-1].number < number):
+                self.earlier.append(self.summed.get(number) or _step(number, entries))
+            self.dropped += 1
+            if len(self.earlier) > _KEPT_STEPS:
+                self.earlier, self.stride = self.earlier[::2], 2 * self.stride
+
     def last_steps(self) -> list[Step]:
-        numbers = sorted(self.steps)[-_KEPT_STEPS:]
+        numbers = sorted(self.steps)
         self.summed = {each: self.summed.get(each) or _step(each, self.steps[each]) for each in numbers}
         return list(self.summed.values())
 
@@ -225,13 +251,15 @@ class Tracker:
             if leading is None:
                 return Progress(elapsed_s, members=members, finished=finished, warnings=warnings)
             done = min(leading.last.values())  # all actors have completed this step
+            steps = [step for step in leading.last_steps() if step.metrics or step.seconds]
             return Progress(
                 elapsed_s,
                 unit="round" if leading.in_rounds else "step",
                 done=done,
                 total=leading.total,
                 left_s=self._left_s(leading, done),
-                steps=[step for step in leading.last_steps() if step.metrics or step.seconds],
+                steps=steps[-_KEPT_STEPS:],
+                earlier=[*leading.earlier, *steps[:-_KEPT_STEPS]],
                 members=members,
                 warnings=warnings,
                 finished=finished,

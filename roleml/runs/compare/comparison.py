@@ -12,13 +12,25 @@ from typing import Any, NamedTuple
 from roleml.library.federated.evaluation import CLIENTS, MODES, Mode, mode_of
 from roleml.library.federated.evaluation import lower_is_better as is_lower_better
 from roleml.runs.compare.differences import differences, identity, relevant, without_seeds
-from roleml.runs.compare.runs import RecordedRun, is_test
+from roleml.runs.compare.runs import RecordedRun, is_test, is_validation
 from roleml.runs.folder import CONFIG, RUN
+from roleml.runs.options import compared_options
+from roleml.runs.run import Run
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml
 
-__all__ = ["Comparison", "Group", "Value", "comparable", "compare", "is_lower_better", "with_mode"]
+__all__ = [
+    "Comparison",
+    "Group",
+    "Value",
+    "as_written",
+    "comparable",
+    "compare",
+    "is_lower_better",
+    "main_curves",
+    "with_mode",
+]
 
 #: With more different settings, runs are called by their folders.
 MOST_SETTINGS = 8
@@ -101,6 +113,10 @@ class Comparison:
     left_out: Sequence[str] = ()
     #: a line for each set of runs that are not the repetitions which their row takes them for
     warnings: Sequence[str] = ()
+    #: the metrics to draw; by default all `metrics`
+    curves: Sequence[str] = ()
+    #: a second name for some settings, with the text of each group. Readers of the CSV file rely on them.
+    other_names: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
 
 def compare(
@@ -130,6 +146,8 @@ def compare(
     # the settings of a sweep have their columns, even if only one combination is complete
     found = {} if None in firsts else differences([*firsts, *(labels or {}).values()])
     found = {name: texts[: len(firsts)] for name, texts in found.items()}
+    if labels is None:
+        found = as_written([each[0].run for each in groups.values()], found)
     if len({code for _, code in groups} - {None}) > 1 or len({key for key, _ in groups}) < len(groups):
         found["code"] = [code or "unknown" for _, code in groups]
     columns = found
@@ -157,7 +175,46 @@ def compare(
         for folder, own in renamed.items()
         if (shown := [name for name in names if name in own])
     ]
-    return Comparison(_sorted(compared), list(columns), names, others, modes, left_out, warnings)
+    compared = _sorted(compared)
+    curves, other_names = names if given else main_curves(runs), _other_names(compared) if labels else {}
+    return Comparison(compared, list(columns), names, others, modes, left_out, warnings, curves, other_names)
+
+
+def as_written(runs: Sequence[Run | None], found: dict[str, list[str]]) -> dict[str, list[str]]:
+    """Return the options in which runs of the short form differ, in place of the settings that were `found`.
+
+    The settings stay if the options cannot tell the same runs apart.
+    """
+    if (options := compared_options(runs)) is not None:
+        written = differences(options) | {name: found[name] for name in ("after",) if name in found}
+        if len(set(zip(*written.values(), strict=True))) >= len(set(zip(*found.values(), strict=True))):
+            return written
+    if "clients" not in found:
+        return found
+    # the number of clients is also in the count of their profile, and in the template of their numbers
+    templates = [f"$c[0-{int(each) - 1}]" if each.isdecimal() else None for each in found["clients"]]
+    implied = (("count", found["clients"]), ("client", templates))
+    return {name: texts for name, texts in found.items() if (name, texts) not in implied}
+
+
+def main_curves(runs: Sequence[RecordedRun]) -> list[str]:
+    """Return the metrics that have several steps, with those of validation data if there are any."""
+    names = list(dict.fromkeys(name for run in runs for name in run.main if len(run.curves[name]) > 1))
+    names = [
+        name for name in names if name == name.removeprefix(CLIENTS) or name[len(CLIENTS) :] not in names
+    ]
+    return ([name for name in names if is_validation(name)] or names)[:MOST_METRICS]
+
+
+def _other_names(groups: Sequence[Group]) -> dict[str, list[str]]:
+    """Return the short names of a sweep's settings, such as `lr` for `trainer.lr`, as `compare` has them."""
+    own = groups[0].settings
+    configs = comparable({group.runs[0].folder: group.runs[0].config for group in groups})
+    found = {} if None in configs.values() else differences(list(configs.values()))
+    ends = {name.rpartition(".")[2] for name in own}
+    return {
+        name: texts for name, texts in found.items() if name not in own and name.rpartition(".")[2] in ends
+    }
 
 
 def _with_common_names(runs: Sequence[RecordedRun]) -> tuple[list[RecordedRun], dict[Path, list[str]]]:
@@ -225,10 +282,10 @@ def comparable(configs: Mapping[Path, Any]) -> dict[Path, Any]:
 
     Earlier versions saved no defaults. With one of their runs, all settings are taken as they were written.
     """
-    as_written = any(not (folder / RUN).exists() for folder in configs)
+    without_defaults = any(not (folder / RUN).exists() for folder in configs)
     found = dict(configs)
     for folder in configs:
-        if as_written and (folder / CONFIG).exists():
+        if without_defaults and (folder / CONFIG).exists():
             with reading(folder / CONFIG):
                 found[folder] = load_yaml(folder / CONFIG)
     return {folder: without_seeds(relevant(config), folder) for folder, config in found.items()}

@@ -25,11 +25,12 @@ PANEL_WIDTH, PANEL_HEIGHT = 5.2, 3.6
 
 @rc_context({"text.parse_math": False})  # names of values may contain dollar signs
 def plot(comparison: Comparison, file: Path) -> None:
-    """Draw a panel for each metric, with the mean of each group, and its standard deviation as a band.
+    """Draw a panel for each curve, with the mean of each group, and its standard deviation as a band.
 
     The suffix of the file is the format, such as png, pdf or svg. Raises ValueError for an unknown one.
     """
-    count = len(comparison.metrics)
+    metrics = comparison.curves or comparison.metrics
+    count = len(metrics)
     columns = min(count, 2)
     rows = -(-count // columns)
     figure = Figure(
@@ -37,16 +38,17 @@ def plot(comparison: Comparison, file: Path) -> None:
     )
     FigureCanvasAgg(figure)
     groups = comparison.groups
+    in_rounds = all(run.in_rounds for group in groups for run in group.runs)
     distinct = len(groups) <= MOST_DISTINCT
     colors = colormaps["tab10" if distinct else "viridis"]
     panels = figure.subplots(rows, columns, squeeze=False).flatten()
-    for axes, metric in zip(panels, comparison.metrics, strict=False):
+    for axes, metric in zip(panels, metrics, strict=False):
         for i, group in enumerate(groups):
             curve = group.curve(metric)
             color = colors(i if distinct else i / len(groups))
             _draw(axes, list(curve), list(curve.values()), color, fill(group.label, 40))
         axes.set_title(metric, loc="left", fontsize=10, color=INK, weight="bold")
-        axes.set_xlabel("step", fontsize=9, color=FAINT)
+        axes.set_xlabel("round" if in_rounds else "step", fontsize=9, color=FAINT)
         axes.xaxis.set_major_locator(MaxNLocator(integer=True, steps=[1, 2, 5, 10]))
         quiet(axes, label_size=9)
     for axes in panels[count:]:

@@ -48,6 +48,9 @@ class RecordedRun:
     run: Run | None = None
     #: the parts that are missing in the record
     gaps: Sequence[str] = ()
+    #: the role whose metrics have names without a role, and True if its steps are rounds
+    role: str = ""
+    in_rounds: bool = False
 
     @property
     def fault(self) -> str | None:
@@ -68,6 +71,10 @@ class RecordedRun:
                 if each in self.curves and (wanted or self.mode_of(each)):
                     return each
         return None
+
+    def logged(self, metric: str) -> Curve:
+        """Return the curve that was logged under a name, even if the run's result has taken that name."""
+        return self.curves.get(f"{self.role}.{metric}") or self.curves.get(metric, {})
 
     def result(self, metric: str) -> float:
         """Return a metric of the model that the run has chosen, or else its last value, or NaN."""
@@ -115,12 +122,25 @@ def read_run(folder: Path) -> RecordedRun:
     except (OSError, ValueError) as error:
         raise CommandError(str(error), of=error) from error
     curves, main = sums.means()
-    for name, value in run.result.items() if isinstance(run.result, Mapping) else ():
-        # a role returned it, and logged nothing
-        if name not in curves and (isinstance(value, float) or value in ("nan", "inf", "-inf")):
-            curves[name] = {0: _mean([float(value)])}
-            main.append(name)
-    return RecordedRun(folder, run.settings, curves, main, run, gaps_of(folder))
+    role, result = sums.role, run.result if isinstance(run.result, Mapping) else {}
+    returned = {
+        name: _mean([float(value)])
+        for name, value in result.items()
+        if isinstance(value, float) or value in ("nan", "inf", "-inf")
+    }
+    # other numbers under the name of a result, such as the training loss beside the loss of a test
+    others = [name for name in main if name in returned and not _has_value(curves[name], returned[name])]
+    new = [name for name in returned if name not in curves or name in others]
+    curves |= {name: {0: returned[name]} for name in new}
+    logged = [f"{role}.{name}" if name in others else name for name in main]
+    main = [*new, *logged] if others else [*logged, *new]
+    return RecordedRun(folder, run.settings, curves, main, run, gaps_of(folder), role, sums.in_rounds)
+
+
+def _has_value(curve: Curve, value: float) -> bool:
+    return any(
+        math.isclose(each, value) or (math.isnan(each) and math.isnan(value)) for each in curve.values()
+    )
 
 
 class Curves:
@@ -137,6 +157,15 @@ class Curves:
         self._tested: dict[tuple[str, str], list[str]] = {}
         self._actors: dict[str, dict[str, int]] = {}
         self._in_rounds: set[str] = set()
+
+    @property
+    def role(self) -> str:
+        """The role whose metrics are those of the run."""
+        return leading_role(self._actors, self._in_rounds)
+
+    @property
+    def in_rounds(self) -> bool:
+        return self.role in self._in_rounds
 
     def add(self, entry: Entry) -> None:
         """Add the numbers of an entry. Entries without a step are counted for each actor."""
@@ -185,7 +214,7 @@ class Curves:
         """Return the curve of each metric, and the names of the main metrics, those of the test first."""
         means = self._means()
         curves = {f"{role}.{name}": curve for (role, name), curve in means.items()}
-        leading = leading_role(self._actors, self._in_rounds)
+        leading = self.role
         main = [name for role, name in means if role == leading]
         curves |= {name: curves[f"{leading}.{name}"] for name in main}
         shown = [

@@ -165,7 +165,10 @@ def _exact_rows(comparison: Comparison, last: int) -> list[list[Any]]:
         if any(fewer):
             counts = (len(each.runs) if n is None else n for each, n in zip(groups, fewer, strict=True))
             columns.append([f"{name} runs", *counts])
-    return [list(row) for row in zip(*columns, ["ids", *map(_ids, groups)], strict=True)]
+    columns.append(["ids", *map(_ids, groups)])
+    taken = {column[0] for column in columns}
+    columns += [[name, *texts] for name, texts in comparison.other_names.items() if name not in taken]
+    return [list(row) for row in zip(*columns, strict=True)]
 
 
 def _ids(group: Group) -> str:

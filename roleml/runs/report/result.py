@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from roleml.library.federated.evaluation import CLIENTS
 from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK
 from roleml.library.short_form.changes import value_at
+from roleml.runs.options import OPTIONS
 from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Run
+from roleml.runs.report.subject import dataset_name
 
 __all__ = ["Result", "result_of"]
 
@@ -25,9 +29,9 @@ _DATA = {
     "train_": ("on the clients' training data", ""),
 }
 _START = re.compile(r"train_|(clients\.)?(test_|val_)?")
+#: the relative difference of two means of the same numbers with 32 bits
+_ROUNDING = 1e-5
 _OF_PRIVACY = ("epsilon", "clip_norm")
-#: the arguments that tell datasets apart
-_ARGUMENTS = ("source", "folder", "file", "part")
 
 
 @dataclass(frozen=True)
@@ -58,9 +62,7 @@ def result_of(run: Run) -> Result:
         values = {**(last.metrics if last and last.number == step else {}), **digest.tested}
         values |= {name: value for name, value in returned.items() if name in digest.names}
         title = f"The chosen model: {progress.unit} {step} of {progress.done:.0f}"
-        note = "" if digest.tested else "Test data have chosen this round, so its numbers may be too good. "
-        if returned.get("round") == step - 1:
-            note += f"The result and the log count from 0, and call it round {step - 1}."
+        note = "" if digest.tested else "Test data have chosen this round, so its numbers may be too good."
         return Result(title, _by_data(run, values), step, note)
     values = dict(last.metrics if last else {})
     groups = _by_data(run, values) if federated else {f"logged by {digest.role}": values}
@@ -77,7 +79,10 @@ def result_of(run: Run) -> Result:
 
 
 def _by_data(run: Run, values: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
-    captions = {start: text + _dataset(run, element) for start, (text, element) in _DATA.items()}
+    is_short = run.description is not None and OPTIONS in run.description.details  # it has one source of data
+    captions = {
+        start: text + ("" if is_short else _dataset(run, element)) for start, (text, element) in _DATA.items()
+    }
     roles = _at(run.description and run.description.settings, "roles")
     classes = [_at(each, run.digest.role).get("class") for each in roles.values()]
     if "script-coordinator" in classes:
@@ -88,17 +93,40 @@ def _by_data(run: Run, values: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
     for name, value in values.items():
         if name not in (*OF_THE_WORK, CHOSEN_STEP) and (start := _START.match(name)):
             groups["privacy" if name in _OF_PRIVACY else captions[start[0]]][name] = value
+    for part in ("test_", "val_", ""):
+        server, clients = captions[part], captions[CLIENTS + part]
+        if server != clients and _are_equal(groups.get(server, {}), groups.get(clients, {})):
+            joined = f"{server}, and the same {clients}"
+            groups[server] = _with_spread(groups[server], groups.pop(clients))
+            groups = {joined if caption == server else caption: each for caption, each in groups.items()}
     return groups
+
+
+def _are_equal(server: Mapping[str, Any], clients: Mapping[str, Any]) -> bool:
+    """Tell whether the clients' data together give the server's numbers, as they do in most simulations."""
+    own = {name.removeprefix(CLIENTS): each for name, each in clients.items() if not is_detail(name, clients)}
+    return bool(own) and all(name in server and _is_close(each, server[name]) for name, each in own.items())
+
+
+def _is_close(one: Any, other: Any) -> bool:
+    if isinstance(one, float) and isinstance(other, float):
+        return math.isclose(one, other, rel_tol=_ROUNDING, abs_tol=_ROUNDING**2)
+    if isinstance(one, Mapping) and isinstance(other, Mapping):
+        return one.keys() == other.keys() and all(_is_close(one[name], other[name]) for name in one)
+    if isinstance(one, list) and isinstance(other, list):
+        return len(one) == len(other) and all(map(_is_close, one, other))
+    return bool(one == other)
+
+
+def _with_spread(server: Mapping[str, Any], clients: Mapping[str, Any]) -> dict[str, Any]:
+    return {**{name.removeprefix(CLIENTS): value for name, value in clients.items()}, **server}
 
 
 def _dataset(run: Run, element: str) -> str:
     """Describe a dataset of the leading role by its settings, as in `: digits, part test`."""
     for roles in _at(run.description and run.description.settings, "roles").values():
-        dataset = _at(roles, run.digest.role, "impl", element)
-        if name := dataset.get("constructor") or dataset.get("class"):
-            given = _at(dataset, "constructor_args")
-            told = [f"{key} {given[key]}" for key in _ARGUMENTS if isinstance(given.get(key), str)]
-            return ": " + ", ".join([re.sub(r"^roleml\..*\.", "", str(name)), *told])
+        if name := dataset_name(_at(roles, run.digest.role, "impl", element), "part"):
+            return f": {name}"
     return ""
 
 

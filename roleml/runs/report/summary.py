@@ -1,4 +1,4 @@
-"""The top of a report: the state of the run, its failure, its result, and its warnings."""
+"""The top of a report: the state of the run, its subject, its failure, its result, and its warnings."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from roleml.runs.report.charts import lines, number, table, text
 from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Run
 from roleml.runs.report.result import Result
+from roleml.runs.report.subject import subject_of
 from roleml.shared.units import counted, size
 
 __all__ = ["by_class", "summary"]
@@ -37,6 +38,9 @@ def summary(run: Run, result: Result, *, live: bool) -> str:
         f'<span class="state {state}">{state}</span></div>',
         f'<p class="faint about">{"".join(f"<span>{text(fact)}</span> " for fact in facts if fact)}</p>',
     ]
+    subject = (f"<dt>{name}</dt><dd>{text(each)}</dd>" for name, each in subject_of(run.description).items())
+    if items := "".join(subject):
+        parts.append(f'<dl class="subject">{items}</dl>')
     if live and progress.total:
         parts.append(
             f'<div class="progress"><i style="width:{progress.done / progress.total:.1%}"></i></div>'

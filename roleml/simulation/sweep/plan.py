@@ -11,9 +11,10 @@ from pathlib import Path
 from typing import Any
 
 from roleml.runs.compare.differences import differences, identity, labels, relevant, shown
-from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, file_name, holds_run
-from roleml.runs.inputs import DATA_CHECKSUM, data_checksum
+from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, file_name, holds_run
+from roleml.runs.inputs import DATA_CHECKSUM, data_checksum, with_moved_paths
 from roleml.runs.lock import locked
+from roleml.runs.options import OPTIONS, short_options
 from roleml.runs.run import Run, set_aside
 from roleml.runs.settings import SettingError, replaced, settings
 from roleml.shared.usage import CommandError, reading
@@ -38,6 +39,8 @@ class PlannedRun:
     config: Mapping[str, Any]
     #: the values of the sweep's settings
     settings: Mapping[str, Any] = field(default_factory=dict)
+    #: the options of the short form, if the sweep has changed only those
+    options: Mapping[str, Any] | None = None
 
     @property
     def label(self) -> str:
@@ -54,6 +57,13 @@ class PlannedRun:
         run.details["ended_early"] = True
         run.end("interrupted", reason)
 
+    def save_options(self) -> None:
+        """Add the options to a complete run. Its process knows only the configuration that they stand for."""
+        if self.options is not None:
+            run = Run.read(self.folder)
+            run.details[OPTIONS] = self.options
+            run.save()
+
     @property
     def done(self) -> bool:
         return (self.folder / OUTCOME).exists() and Run.read(self.folder).state == "complete"
@@ -67,13 +77,7 @@ class PlannedRun:
         """Raise CommandError if the folder has the results of another configuration, or of other data."""
         if not (self.done or self.ended_early):
             return
-        with reading(self.folder / CONFIG):
-            before = load_yaml(self.folder / CONFIG)
-        found = differences([relevant(before), relevant(self.config)])
-        drawn = any(name.endswith("seed") and new == "-1" for name, (_, new) in found.items())
-        changed = [
-            f"{name} was {old}" for name, (old, _) in found.items() if not (drawn and name.endswith("seed"))
-        ]
+        changed = _changes(self.folder, self.config)
         saved = (Run.read(self.folder).settings or {}).get(DATA_CHECKSUM)
         if not changed and saved is not None and saved != data_checksum(self.config):
             changed.append("its data files have changed")
@@ -109,12 +113,33 @@ def planned(
     experiments = [(each, experiment.changed(settings=each)) for each in different]
     _refuse_equal(experiments)
     runs = []
+    # earlier versions had other names for some folders
+    undescribed = [each.parent for each in sorted(folder.glob(f"*seed=*/{OUTCOME}"))]
+    undescribed = [each for each in undescribed if (each / CONFIG).exists() and not (each / RUN).exists()]
     for number in range(seeds):
         for chosen, first in experiments:
             changed = first.reseeded(number).portable()
             own = folder / _folder_name(chosen, f"random{number + 1}" if changed.seed == -1 else changed.seed)
-            runs.append(PlannedRun(own, _written_to_run(changed.config), chosen))
+            config = _written_to_run(changed.config)
+            if not holds_run(own):
+                own = next((each for each in undescribed if not _changes(each, config)), own)
+            runs.append(PlannedRun(own, config, chosen, short_options(first.short)))
     return runs
+
+
+def _changes(folder: Path, config: Mapping[str, Any]) -> list[str]:
+    """Return the settings in which the run in a folder differs from a configuration, with its values."""
+    with reading(folder / CONFIG):
+        before, now = relevant(load_yaml(folder / CONFIG)), relevant(config)
+    before = with_moved_paths(before, now, [folder, Path.cwd()])
+    if not (folder / RUN).exists():  # earlier versions added no seed to the other parts of a dataset
+        written = {each.path for each in settings(before)}
+        for each in settings(now):
+            if each.path[-1] == "seed" and each.path not in written and each.path[:-2] in written:
+                before = replaced(before, each.path, each.value)
+    found = differences([before, now])
+    drawn = any(name.endswith("seed") and new == "-1" for name, (_, new) in found.items())
+    return [f"{name} was {old}" for name, (old, _) in found.items() if not (drawn and name.endswith("seed"))]
 
 
 def columns_of(runs: Sequence[PlannedRun]) -> dict[Path, dict[str, str]]:

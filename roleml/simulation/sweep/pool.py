@@ -60,6 +60,8 @@ def carried_out(
             for child, run in list(running.items()):
                 if child.exit_code is not None:
                     del running[child]
+                    if run.done:
+                        run.save_options()
                     if early and run.done:
                         early.add_complete(run)
                     elif child in verdicts:

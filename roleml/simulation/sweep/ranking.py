@@ -72,7 +72,7 @@ class EarlyEnd:
             if self._rule is None:
                 self._metric, mode = _goal(recorded, self._metric)
                 self._rule = MedianRule(self._after, mode)
-            self._rule.add_complete(run.folder, recorded.curves.get(self._metric or "", {}))
+            self._rule.add_complete(run.folder, recorded.logged(self._metric or ""))
 
     def verdict(self, run: PlannedRun) -> str | None:
         """Return why a run should end now, or None."""
