@@ -79,7 +79,9 @@ class _Method:
                 named = (given[name] for name in ("target", "group", "channel_name") if name in given)
                 target, channel, *_ = (*node.args, *named, None, None)
                 pairs = list(product(self._texts(target), map(to_standardized_name, self._texts(channel))))
-                yield from pairs if pairs else (None,)
+                yield from pairs
+                if not pairs:
+                    yield None
 
     def _texts(self, node: ast.expr | None, seen: frozenset[str] = frozenset()) -> set[str]:
         """Return the strings, or the relationships, that an expression may stand for."""
