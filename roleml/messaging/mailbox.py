@@ -86,6 +86,10 @@ class Mailbox:
         """Call ``handler(envelope, decode)`` for each event. It must not block, and decodes in a thread."""
         self._on_event = handler
 
+    def on_pickle(self, listener: Callable[[Envelope, Body], object]) -> None:
+        """Call ``listener(envelope, body)`` for each message with a pickle that is sent, in that thread."""
+        self._codec.on_pickle = listener
+
     def on_presence(self, handler: Callable[[str, Presence], None]) -> None:
         """Call ``handler(actor, state)`` for news of watched actors, in the pool, where it may block.
 

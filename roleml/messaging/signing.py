@@ -179,6 +179,8 @@ class SigningCodec:
 
     def __init__(self, codec: Codec, seals: Seals | None) -> None:
         self._seals = seals
+        #: called for each message with a pickle, before it is sent
+        self.on_pickle: Callable[[Envelope, Body], object] | None = None
         #: see `Codec.encode`
         self.encode = codec.encode
         #: Returns the function that decodes a body. Nothing may be decoded in any other way.
@@ -188,6 +190,9 @@ class SigningCodec:
 
     def sign(self, envelopes: list[Envelope], body: Body) -> list[Envelope]:
         """Return the envelopes to send with this body."""
+        if self.on_pickle is not None and body.pickled:
+            for envelope in envelopes:
+                self.on_pickle(envelope, body)
         return self._seals.sealed(envelopes, body) if self._seals is not None and body.pickled else envelopes
 
 

@@ -28,6 +28,8 @@ __all__ = [
     "Job",
     "OrderedExecutor",
     "Started",
+    "Timer",
+    "Work",
     "shared_pool",
     "waiting",
 ]
@@ -318,22 +320,35 @@ class OrderedExecutor:
         self._lock = threading.Lock()
         self._queues: dict[Hashable, _Queue] = {}
 
-    def submit(self, key: Hashable, job: Job, *, computes: bool = False) -> None:
+    def submit(
+        self, key: Hashable, job: Job, *, computes: bool = False, run: Callable[[Work], None] | None = None
+    ) -> None:
         """Run a job after the earlier ones of its key.
 
         If the first one of them ``computes``, all count for the pool's limit: see `ElasticPool.compute`.
+        With ``run``, that function gets them their threads instead of the pool.
         """
         with self._lock:
             queue = self._queues.get(key)
             is_new = queue is None
             if queue is None:
-                run = self._pool.compute if computes else self._pool.submit
+                run = run or (self._pool.compute if computes else self._pool.submit)
                 queue = self._queues[key] = _Queue(run, self._overlap_after_s)
             queue.jobs.append(job)
         if is_new:
             queue.run(partial(self._drive, key, queue))
         else:
             self._overtake_when_due(key, queue)
+
+    def backlog(self, wanted: Callable[[Job], bool], *, remove: bool = False) -> list[Job]:
+        """Return the `wanted` jobs that have not begun. With `remove`, they never begin."""
+        found: list[Job] = []
+        with self._lock:
+            for queue in self._queues.values():
+                found += filter(wanted, queue.jobs)
+                if remove:
+                    queue.jobs = deque(itertools.filterfalse(wanted, queue.jobs))
+        return found
 
     def _drive(self, key: Hashable, queue: _Queue) -> None:
         """Run one job after the other, until none is left or another thread has taken over."""

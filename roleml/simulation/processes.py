@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from roleml.core.actor import rng_state
-from roleml.core.actor.actor import Actor
+from roleml.core.actor.actor import Actor, when_pickled
 from roleml.core.actor.reports import Report
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.value_types import without_empty
@@ -30,6 +30,7 @@ from roleml.simulation.feed import Feed
 from roleml.simulation.idle import IdleModels
 from roleml.simulation.network import SimulatedTransport
 from roleml.simulation.pacing import Pacer
+from roleml.simulation.pickles import PickleWarnings
 from roleml.simulation.timeline import Timeline
 
 __all__ = ["SimulatedProcess", "in_one_thread", "use_one_thread_of_torch"]
@@ -160,6 +161,8 @@ class SimulatedProcess:
         actor.pace_with(partial(self._feed.pace, pace))
         actor.when_returned(partial(self._returned, actor))
         actor.when_emitted(self._emitted)
+        if builder.allow_pickle is None:  # only the embedded broker allows them by default
+            when_pickled(actor, PickleWarnings())
         return actor
 
     def _wrap(self, transport: Transport) -> Transport:

@@ -25,6 +25,8 @@ from roleml.core.role.base import Role
 from roleml.core.role.elements import ElementImplementation
 from roleml.core.role.types import Message, TaskInvocation
 from roleml.core.status import Status, StatusControl, StatusError, StatusTransferCallbackError
+from roleml.messaging.codec import Body
+from roleml.messaging.envelope import Envelope
 from roleml.messaging.exceptions import HandshakeError, MessagingError
 from roleml.messaging.observers import owner_of
 from roleml.messaging.server import Pace
@@ -34,7 +36,7 @@ from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import Deadline
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["Actor", "BaseActor", "require_written", "unwritten"]
+__all__ = ["Actor", "BaseActor", "require_written", "unwritten", "when_pickled"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -257,7 +259,10 @@ class BaseActor:
             RuntimeError: there is no such role.
             StatusError: the caller is a handler of that role, which would have to wait for itself.
         """
-        self._control(name).terminate(force=True)  # calls the next two methods
+        control = self._control(name)
+        if self._parts.event_dispatch.is_behind(name) and not self._executes_here():
+            self._parts.events.await_handlers(Deadline(), name)
+        control.terminate(force=True)  # calls the next two methods
 
     def _role_finalizing(self, name: str, old: Status) -> None:
         with self.ctx.activate():
@@ -551,6 +556,11 @@ class Actor(BaseActor):
 
     def _before_stop(self) -> None:
         self.native_role.end()
+
+
+def when_pickled(actor: BaseActor, listener: Callable[[Envelope, Body], object]) -> None:
+    """Call ``listener(envelope, body)`` whenever an actor sends a pickle. Simulations warn of those."""
+    actor._mailbox.on_pickle(listener)
 
 
 def unwritten(actor: BaseActor) -> list[str]:

@@ -1,15 +1,17 @@
 """The execution of event handlers, and of handlers for changes of members.
 
 For each pair of role and source, they start in order. Events that arrive before a role is ready wait for it.
+The handlers of a role share a bounded number of threads: see `BoundedThreads`.
 """
 
 from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Hashable
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterable
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple, cast
 
 from roleml.core.actor.handler_stats import HandlerStats
 from roleml.core.actor.status import RoleStatusManager
@@ -19,11 +21,27 @@ from roleml.core.status import StatusControl, StatusError
 from roleml.messaging.envelope import Address, Kind
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.server import Request
-from roleml.shared.executors import Job, Started
+from roleml.shared.bounded import BoundedThreads
+from roleml.shared.clock import shared_clock
+from roleml.shared.executors import Job, Started, shared_pool
 
-__all__ = ["EventDispatch"]
+__all__ = ["EventDispatch", "EventJob"]
 
 logger = logging.getLogger("roleml.managers.event")
+
+#: A backlog is reported again when it has grown by this factor.
+GROWTH = 4
+
+
+class EventJob(NamedTuple):
+    """A job that handles one event. It counts for the backlog of its role."""
+
+    role: str
+    channel: str
+    job: Job
+
+    def __call__(self, started: Started) -> None:
+        self.job(started)
 
 
 class EventDispatch:
@@ -41,6 +59,10 @@ class EventDispatch:
         #: role that is not ready yet -> waiting events
         self._held: dict[str, list[tuple[Hashable, Job]]] = {}
         self._controls: dict[str, StatusControl] = {}
+        #: by role, from its first job on
+        self._threads: dict[str, BoundedThreads] = {}
+        #: by role: the size of its backlog at the last warning
+        self._warned: dict[str, int] = {}
 
     def add_role(self, name: str) -> None:
         self._controls[name] = self._statuses.ctrl(name)
@@ -50,11 +72,11 @@ class EventDispatch:
         """Start the waiting handlers of a role that is now ready, in order, and later ones at once."""
         with self.lock:
             for key, job in self._held.pop(name):
-                self._mailbox.executor.submit(key, job)
+                self._mailbox.executor.submit(key, job, run=self._threads_of(name).submit)
 
     def remove_role(self, name: str) -> None:
-        self._held.pop(name, None)
-        self._controls.pop(name, None)
+        for table in (self._held, self._controls, self._threads, self._warned):
+            table.pop(name, None)
 
     def schedule(self, name: str, source: Address, job: Job) -> None:
         """Run a job for a role after earlier ones about the same source. It calls :meth:`run`."""
@@ -64,7 +86,48 @@ class EventDispatch:
             if held is not None:
                 held.append((key, job))
                 return
-        self._mailbox.executor.submit(key, job)
+            threads = self._threads_of(name)
+        self._mailbox.executor.submit(key, job, run=threads.submit)
+
+    def is_behind(self, name: str) -> bool:
+        """Tell whether events wait because all threads of a role are in use."""
+        threads = self._threads.get(name)
+        return threads is not None and threads.is_full
+
+    def drop_backlog(self, *, report: bool) -> None:
+        """Drop the events whose handlers have not begun, since the actor stops."""
+        dropped = self._mailbox.executor.backlog(lambda job: isinstance(job, EventJob), remove=True)
+        by_role: dict[str, list[EventJob]] = {}
+        for job in cast("list[EventJob]", dropped if report else ()):
+            by_role.setdefault(job.role, []).append(job)
+        for name, jobs in by_role.items():
+            logger.warning(
+                "%s stops, and drops %d events that it has not handled (%s); make its handlers faster, or "
+                "emit fewer events",
+                self._address(name),
+                len(jobs),
+                _by_channel(jobs),
+            )
+
+    def _threads_of(self, name: str) -> BoundedThreads:
+        """Return the threads of a role. Needs the lock."""
+        if (threads := self._threads.get(name)) is None:
+            warn = partial(self._warn_of_backlog, name)
+            threads = self._threads[name] = BoundedThreads(shared_pool(), shared_clock().after, warn)
+        return threads
+
+    def _warn_of_backlog(self, name: str) -> None:
+        jobs = self._mailbox.executor.backlog(lambda job: isinstance(job, EventJob) and job.role == name)
+        if len(jobs) > GROWTH * self._warned.get(name, 0):
+            self._warned[name] = len(jobs)
+            with self._ctx.activate():
+                logger.warning(
+                    "%s handles events more slowly than they arrive, and has a backlog of %d (%s); make its "
+                    "handlers faster, or emit fewer events",
+                    self._address(name),
+                    len(jobs),
+                    _by_channel(cast("list[EventJob]", jobs)),
+                )
 
     def run(
         self,
@@ -98,6 +161,11 @@ class EventDispatch:
 
     def _address(self, name: str) -> RoleInstanceID:
         return RoleInstanceID(self._ctx.profile.name, name)
+
+
+def _by_channel(jobs: Iterable[EventJob]) -> str:
+    numbers = Counter(job.channel for job in jobs)
+    return ", ".join(f"{channel}: {number}" for channel, number in numbers.most_common())
 
 
 def _begin(work: Callable[[], Any], started: Started) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 from roleml.core.actor.conditions import parse_conditions
 from roleml.core.actor.error_translation import at_caller
-from roleml.core.actor.event_dispatch import EventDispatch
+from roleml.core.actor.event_dispatch import EventDispatch, EventJob
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.actor.subscriptions import ChannelID, Inlet, Inlets, Subscription
 from roleml.core.context import Context, RoleInstanceID, as_instance
@@ -88,7 +88,9 @@ class Events:
             return
         for each in inlet.all():
             job = partial(self._handle, inlet, each, sequence, read)
-            self._event_dispatch.schedule(each.subscriber, origin[0], job)
+            self._event_dispatch.schedule(
+                each.subscriber, origin[0], EventJob(each.subscriber, origin[1], job)
+            )
 
     def _handle(
         self,
@@ -107,23 +109,27 @@ class Events:
         work = partial(subscription.handler, source, *message)
         self._event_dispatch.run(subscription.subscriber, source, channel, message, work, started)
 
-    def await_handlers(self, deadline: Deadline) -> None:
+    def await_handlers(self, deadline: Deadline, role: str | None = None) -> None:
         """Wait until the handlers have begun for all events that were emitted here or have arrived.
 
         Returns early if the deadline passes. Roles that are not in service are left out, because they may
-        never be ready.
+        never be ready. With `role`, so are all others.
         """
         subscriptions = [each for inlet in self._inlets.all() for each in inlet.all()]
         if not subscriptions:
             return
-        begun, awaited = threading.Semaphore(0), 0
+        begun, awaited, names = threading.Semaphore(0), 0, set[str]()
         for name, source in {(each.subscriber, each.origin.source) for each in subscriptions}:
             control = self._statuses.ctrls.get(name)
-            if control is not None and control.is_ready:
+            if control is not None and control.is_ready and role in (None, name):
                 awaited += 1
+                names.add(name)
                 self._event_dispatch.schedule(name, source, lambda _: begun.release())
         for _ in range(awaited):
-            begun.acquire(timeout=deadline.next_wait_s())
+            while not begun.acquire(timeout=deadline.next_wait_s()):
+                if deadline.exhausted or not any(map(self._event_dispatch.is_behind, names)):
+                    return
+                deadline.report(logger, "waiting for the backlog of events of %s", ", ".join(sorted(names)))
 
     # subscribing
 

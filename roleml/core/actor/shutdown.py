@@ -42,6 +42,8 @@ class Shutdown:
                 if not finish(deadline) and deadline is self.deadline:
                     self._leave_behind()
                     deadline = Deadline(LAST_MOMENT_S)
+            if self.deadline.exhausted:
+                self._parts.event_dispatch.drop_backlog(report=not self.killed)
             for name, control in reversed(list(self._parts.statuses.ctrls.items())):
                 try:
                     if not control.terminate_within(LAST_MOMENT_S if self.in_time else 0.0):
@@ -87,6 +89,7 @@ class Shutdown:
         """Abandon the handlers that still run: from now on, they have no effect outside of this process."""
         self._mailbox.server.fall_silent()
         self._parts.checkpoints.close()
+        self._parts.event_dispatch.drop_backlog(report=not self.killed)
         first, self.in_time = self.in_time, False
         if self.killed or not first:
             return

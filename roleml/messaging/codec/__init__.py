@@ -27,7 +27,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from roleml.messaging.codec.classes import NAMED_TUPLE, register_dataclass, register_named_tuple
-from roleml.messaging.codec.errors import Refused
+from roleml.messaging.codec.errors import Refused, full_name
 from roleml.messaging.codec.frame import Body
 from roleml.messaging.codec.registry import Row, Unsupported, shown
 from roleml.messaging.codec.types import PLAIN, ROW_OF_TAG, find_row, load_row, pickle_row, row_of
@@ -89,7 +89,7 @@ class Codec:
         except (ValueError, TypeError, RuntimeError, OverflowError, MemoryError) as error:
             # too large for msgpack, changed by another thread meanwhile, or called with little stack left
             raise EncodeError(f"cannot encode a {type(value).__name__}: {error}") from error
-        return Body(header, tuple(out.buffers), out.pickled)
+        return Body(header, tuple(out.buffers), bool(out.pickles), out.pickles)
 
     def decode(self, body: Body, *, refuse_pickle: str = "") -> Any:
         """Decode a new value, which shares nothing with the body or with other decoded values.
@@ -141,12 +141,12 @@ def _check_complete(header: bytes) -> None:
 class _Outgoing:
     """The encoding of one value; see `registry.Encoding`."""
 
-    __slots__ = ("_allow_pickle", "_depth", "_usual", "buffers", "pickled")
+    __slots__ = ("_allow_pickle", "_depth", "_usual", "buffers", "pickles")
 
     def __init__(self, allow_pickle: bool, usual: _Usual | None) -> None:
         self._usual = usual
         self.buffers: list[memoryview] = []
-        self.pickled = False
+        self.pickles: tuple[str, ...] = ()
         self._allow_pickle = allow_pickle
         self._depth = 0
 
@@ -176,7 +176,8 @@ class _Outgoing:
         if not self._allow_pickle:
             raise Refused(value, reason)
         pickle = pickle_row()
-        self.pickled = True
+        if (name := full_name(type(value)) + (reason and f" ({reason})")) not in self.pickles:
+            self.pickles += (name,)
         try:
             return [pickle.marker, *pickle.parts(value, self)]
         except Unsupported as unsupported:

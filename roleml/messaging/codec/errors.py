@@ -9,7 +9,7 @@ from typing import Any
 
 from roleml.messaging.exceptions import EncodeError
 
-__all__ = ["Refused"]
+__all__ = ["Refused", "full_name"]
 
 
 class Refused(Exception):
@@ -22,10 +22,7 @@ class Refused(Exception):
 
     def explained(self, root: object) -> EncodeError:
         """Return the error for the sender of `root`. It searches the path only now, to keep encoding fast."""
-        kind = type(self.value)
-        type_name = (
-            kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
-        )
+        type_name = full_name(type(self.value))
         path = _path(root, self.value)
         return EncodeError(
             f"cannot send {path or 'a value'} of type {type_name}{': ' if self.reason else ''}{self.reason}. "
@@ -35,6 +32,11 @@ class Refused(Exception):
             path=path,
             type_name=type_name,
         )
+
+
+def full_name(kind: type) -> str:
+    """Return the name of a type, with its module unless it is built in."""
+    return kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
 
 
 def _conversion(value: object) -> str:

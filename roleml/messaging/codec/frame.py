@@ -28,12 +28,14 @@ class Body:
     """An encoded value: a small header, and the memory of its arrays.
 
     The buffers of a body from `Codec.encode` are views of the sender's memory. Until `snapshot`, they show
-    what the sender writes to its arrays. `pickled` is true for such a body if reading it runs code.
+    what the sender writes to its arrays. `pickled` is true for such a body if reading it runs code,
+    and `pickles` then names the types that need this.
     """
 
     header: bytes
     buffers: tuple[memoryview, ...] = ()
     pickled: bool = False
+    pickles: tuple[str, ...] = ()
 
     @property
     def nbytes(self) -> int:
@@ -46,7 +48,9 @@ class Body:
         """Return the same body with its own memory. Each buffer that may change is copied once."""
         if not self.buffers:
             return self
-        return Body(self.header, tuple(_frozen(buffer) for buffer in self.buffers), self.pickled)
+        return Body(
+            self.header, tuple(_frozen(buffer) for buffer in self.buffers), self.pickled, self.pickles
+        )
 
     def parts(self) -> Iterator[bytes | memoryview]:
         """Yield the pieces of the frame in order, without copying buffers."""

@@ -1,0 +1,114 @@
+"""Event handlers that are slower than their events."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from roleml.core.role.base import Role
+from roleml.core.role.channels import EventHandler
+from roleml.shared import bounded
+from roleml.shared.bounded import BoundedThreads
+from tests.actors import DEADLINE_S, Actors, Emitter, in_thread, wait_until
+
+LIMIT = 4
+
+
+class Slow(Role):
+    def __init__(self, wait: Callable[[], object]) -> None:
+        super().__init__()
+        self.wait, self.begun, self.ended = wait, list[int](), list[int]()
+
+    @EventHandler("emitter", "news", expand=True)
+    def on_news(self, _: Any, n: int) -> None:
+        self.begun.append(n)
+        self.wait()
+        self.ended.append(n)
+
+
+@pytest.fixture(autouse=True)
+def _few_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"LIMIT": LIMIT, "CHECK_S": 0.01, "FULL_S": 0.05, "STALLED_S": 10**6}.items():
+        monkeypatch.setattr(bounded, name, value)
+
+
+def flooded(actors: Actors, role: Slow, events: int, sources: int = 1) -> Any:
+    emitters = {f"emitter{number}": Emitter() for number in range(sources)}
+    actor = actors.start(
+        "A", {**emitters, "slow": role}, relationships={"emitter": [f"A/{each}" for each in emitters]}
+    )
+    wait_until(lambda: all(actor.has_subscribers(name, "news") for name in emitters))
+    for n in range(events):
+        emitters[f"emitter{n % sources}"].news.emit({"n": n})
+    return actor
+
+
+@pytest.mark.parametrize("sources", [1, 20])
+def test_a_backlog_needs_no_threads_is_reported_and_is_handled_before_a_stop(
+    actors: Actors, caplog: pytest.LogCaptureFixture, sources: int
+) -> None:
+    gate = threading.Event()
+    role = Slow(lambda: gate.wait(DEADLINE_S))
+    actor = flooded(actors, role, 200, sources)
+    wait_until(lambda: "A/slow handles events more slowly than they arrive" in caplog.text)
+    wait_until(lambda: len(role.begun) >= LIMIT)
+    assert len(role.begun) == LIMIT
+    gate.set()
+    assert actor.stop()
+    assert sorted(role.ended) == list(range(200))
+    assert "drops" not in caplog.text
+
+
+def test_a_role_that_is_stopped_handles_its_backlog_first(actors: Actors) -> None:
+    gate = threading.Event()
+    role = Slow(lambda: gate.wait(DEADLINE_S))
+    actor = flooded(actors, role, 50)
+    wait_until(lambda: actor._parts.event_dispatch.is_behind("slow"))
+    stopped = in_thread(actor.stop_role, "slow")
+    gate.set()
+    stopped.result(DEADLINE_S)
+    assert len(role.ended) == 50
+
+
+def test_a_stop_reports_the_events_that_it_drops(actors: Actors, caplog: pytest.LogCaptureFixture) -> None:
+    gate = threading.Event()
+    role = Slow(lambda: gate.wait(DEADLINE_S))
+    actor = flooded(actors, role, 50)
+    wait_until(lambda: len(role.begun) == LIMIT)
+    assert not actor.stop(0.05)
+    gate.set()
+    assert caplog.text.count("drops") == 1
+    assert "A/slow stops, and drops 46 events that it has not handled (news: 46)" in caplog.text
+
+
+@pytest.mark.parametrize("sources", [1, 30])
+def test_handlers_that_wait_for_each_other_get_more_threads(
+    actors: Actors, monkeypatch: pytest.MonkeyPatch, sources: int
+) -> None:
+    monkeypatch.setattr(bounded, "STALLED_S", 0.02)
+    barrier = threading.Barrier(30)
+    role = Slow(lambda: barrier.wait(DEADLINE_S))
+    flooded(actors, role, 60, sources)
+    wait_until(lambda: len(role.ended) == 60)
+
+
+def test_slow_jobs_do_not_raise_the_limit_once_their_pace_is_known(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bounded, "CHECK_S", 1)
+    monkeypatch.setattr(bounded, "STALLED_S", 4)
+    running, checks = list[Any](), list[Any]()
+    pool: Any = type("Pool", (), {"submit": staticmethod(running.append)})
+    threads = BoundedThreads(pool, lambda _, check: checks.append(check), lambda: None)
+    for _ in range(100):
+        threads.submit(lambda: None)
+    for seconds in (3, 5, 9):  # each is less than twice the one before
+        for _ in range(seconds - 1):
+            checks.pop()()
+        running.pop()()
+        checks.pop()()
+    assert len(running) == LIMIT
+    for _ in range(18):
+        checks.pop()()
+    assert len(running) == 2 * LIMIT
