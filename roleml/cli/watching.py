@@ -63,6 +63,7 @@ def add_tracking(parser: argparse.ArgumentParser) -> None:
 def announce(run: Run) -> Path:
     """Say where an earlier run was moved, and whether this one continues. Return the folder to show."""
     from roleml.runs.finding import shown_path
+    from roleml.runs.run import RESUME_WARNING
 
     folder = shown_path(run.folder)
     if run.earlier is not None:
@@ -72,6 +73,8 @@ def announce(run: Run) -> Path:
         print(f"continuing run {run.id} in {folder}{changed}", file=sys.stderr)
     elif "starts_from" in run.details:
         print(f"the new run {run.id} starts from the saved state", file=sys.stderr)
+    if RESUME_WARNING in run.details:
+        print(f"warning: {run.details[RESUME_WARNING]}", file=sys.stderr)
     return folder
 
 

@@ -24,7 +24,8 @@ from roleml.hosting.processes import (
 from roleml.hosting.restarts import RestartPolicy
 from roleml.runs.backlog import RunTasks
 from roleml.runs.earlier import destinations
-from roleml.runs.run import Run
+from roleml.runs.run import RESUME_WARNING, Run
+from roleml.shared.importing import importing_from
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.output import NOBODY_READS
 from roleml.shared.system_errors import require_writable
@@ -33,6 +34,7 @@ from roleml.shared.usage import CommandError
 if TYPE_CHECKING:
     from roleml.library.recorder.progress import OnProgress
     from roleml.library.recorder.recording import Recording, Unrecorded
+    from roleml.runs.saved_progress import SavedProgress
 
 
 __all__ = ["begin", "run_launches"]
@@ -48,9 +50,29 @@ def begin(launches: Sequence[Launch], folder: Path) -> Run:
     configs: list[dict[str, Any]] = [dict(launch.config) for launch in launches]
     resumes = [config.pop("resume", False) for config in configs]
     keep = [Path(config["checkpoint"]) for config in configs if config.get("checkpoint")]
-    run = Run.begin_or_resume(folder, "batch", {"profiles": configs}, resume=any(resumes), keep=keep)
-    run.keep_earlier(destinations(configs))
+    progress = _saved_progress(launches) if any(resumes) else None
+    continues = progress is not None and progress.continues
+    run = Run.begin_or_resume(folder, "batch", {"profiles": configs}, resume=continues, keep=keep)
+    with ExitStack() as on_error:
+        on_error.push(run)
+        run.details.pop(RESUME_WARNING, None)
+        if progress is not None and (run.resumed or run.earlier) and (warning := progress.warning()):
+            run.details[RESUME_WARNING] = warning
+        run.keep_earlier(destinations(configs))
+        on_error.pop_all()
     return run
+
+
+def _saved_progress(launches: Sequence[Launch]) -> SavedProgress:
+    from roleml.runs.saved_progress import saved_progress  # imports the roles
+
+    folders = {
+        launch.name: Path(launch.builder().workdir, checkpoint)
+        for launch in launches
+        if (checkpoint := launch.config.get("checkpoint"))
+    }
+    with importing_from([launch.source for launch in launches]):
+        return saved_progress([launch.config for launch in launches], folders)
 
 
 def run_launches(

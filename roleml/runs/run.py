@@ -33,17 +33,19 @@ from roleml.shared.replacing import replace_text
 from roleml.shared.tracebacks import with_frames
 from roleml.shared.usage import CommandError, reading
 
-__all__ = ["COMPLETED", "Run", "State", "set_aside"]
+__all__ = ["COMPLETED", "RESUME_WARNING", "Run", "State", "set_aside"]
 
 State = Literal["running", "complete", "interrupted", "failed"]
 
 FORMAT = 1
 #: The key in `details` of a continued run for the time (`ended`) and the `result` of its last complete end.
 COMPLETED = "completed"
+#: The key in `details` for a warning about roles that did not continue from their checkpoints.
+RESUME_WARNING = "resume_warning"
 _LONGEST_RESULT = 20_000
 #: The clock for the times of files is coarser than the one for the time of day.
 _FILE_CLOCK_S = 0.02
-_NOT_SAVED = ("folder", "earlier", "_held")
+_NOT_SAVED = ("folder", "earlier", "_held", "_expected")
 
 
 @dataclass
@@ -78,6 +80,8 @@ class Run:
     #: the new place of the run that had this folder before
     earlier: Path | None = field(default=None, repr=False, compare=False)
     _held: ExitStack = field(default_factory=ExitStack, repr=False, compare=False)
+    #: the result of a complete run that is continued with the same settings
+    _expected: Any = field(default=None, repr=False, compare=False)
 
     @staticmethod
     def begin(
@@ -125,6 +129,8 @@ class Run:
             stack.enter_context(locked(folder))
             run = Run.read(folder.absolute())
             if run.state == "complete":
+                if settings is None or plain(settings) == run.settings:
+                    run._expected = run.result
                 run._end_keeping(restore=False)  # if its process was killed in between
                 run.details[COMPLETED] = {"ended": run.ended or run.began, "result": run.result}
             run.state, run.reason, run.ended, run.result = "running", None, None, None
@@ -198,6 +204,12 @@ class Run:
             return None
         digest = hashlib.sha256(repr((self.id, completed.get("ended"))).encode()).hexdigest()
         return EarlierFiles(f".earlier-{digest[:8]}")
+
+    def repeats(self) -> bool:
+        """Tell whether the run was complete with the same settings, and has got another result since."""
+        return self._expected is not None and json.dumps(self._expected) != json.dumps(
+            self.to_json()["result"]
+        )
 
     def keep_earlier(self, files: Iterable[Path]) -> None:
         """If this run was complete before, put these files back unless it ends as complete again."""

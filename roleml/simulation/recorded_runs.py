@@ -23,7 +23,8 @@ from roleml.runs.inputs import DATA_CHECKSUM, data_checksum
 from roleml.runs.lock import LOCK, locked
 from roleml.runs.options import OPTIONS, short_options
 from roleml.runs.resuming import NOTE, Saved, commands_of
-from roleml.runs.run import Run, set_aside
+from roleml.runs.run import RESUME_WARNING, Run, set_aside
+from roleml.runs.saved_progress import HOW_TO_SAVE, SavedProgress, saved_progress
 from roleml.runs.settings import replaced, settings
 from roleml.runs.tracking import require_trackers, tracked
 from roleml.runs.values import plain
@@ -65,6 +66,9 @@ def begin_run(experiment: Experiment, folder: Path | None = None) -> Run:
             _refuse_other_config(folder, experiment)
         code = own_code(experiment.sources, experiment.config)
         own, earlier = start.own_folder(now, folder), None
+        progress = start.progress()
+        if not progress.continues:
+            own = None
         if own is not None and folder is not None and own.resolve() != folder.resolve():
             own, earlier = folder, _move_back(own, folder, keep)
         if own is None:
@@ -81,6 +85,9 @@ def begin_run(experiment: Experiment, folder: Path | None = None) -> Run:
             run = Run.resume(own, settings=now.settings, sources=experiment.sources, modules=code)
             run.earlier = earlier
         on_error.push(run)
+        run.details.pop(RESUME_WARNING, None)
+        if (warning := progress.warning()) is not None:
+            run.details[RESUME_WARNING] = warning
         if (checkpoints := _checkpoints(experiment, run.folder)) is not None:
             run.details["checkpoint"] = os.path.relpath(checkpoints, run.folder.parent)
         if start.resumes and own is None:
@@ -107,7 +114,12 @@ def as_run(experiment: Experiment, record: Path | Run | None, execute: Execute) 
     elif record is not None or experiment.track or _paths_in_run(experiment.config):
         run = begin_run(experiment, record and Path(record))
     else:
-        return execute(_prepared(experiment, None), None)
+        with importing_from(experiment.sources):
+            warning = _Start(experiment, None).progress().warning()
+        if warning is not None:
+            logger.warning("%s", warning)
+        outcome = execute(_prepared(experiment, None), None)
+        return _with_doubts(outcome, experiment, warning)
     with run, ExitStack() as stack:
         experiment = _prepared(experiment, run)
         if experiment.track:
@@ -118,10 +130,30 @@ def as_run(experiment: Experiment, record: Path | Run | None, execute: Execute) 
             run.keep_earlier([*destinations(_configs(experiment).values()), run.folder / PREDICTOR])
         outcome = replace(execute(experiment, run.folder), run=run)
         run.result = outcome.result
+        outcome = _with_doubts(outcome, experiment, run.details.get(RESUME_WARNING))
         (run.folder / PREDICTOR).unlink(missing_ok=True)  # it describes an earlier model
         save_predictor(experiment, run.folder)
         replace_text(run.folder / OUTCOME, outcome.to_json() + "\n")
         return outcome
+
+
+def _with_doubts(outcome: Outcome, experiment: Experiment, of_start: str | None) -> Outcome:
+    """Add the warnings about its checkpoints to the outcome of an experiment, and log the new ones."""
+    run = outcome.run
+    found, folder = [], _checkpoints(experiment, None if run is None else run.folder)
+    if folder is not None and not any(folder.glob(f"*{SUFFIX}")):
+        found.append(
+            f"no role has saved a checkpoint, so resume would begin again. To continue a role, {HOW_TO_SAVE}"
+        )
+    if run is not None and run.repeats():
+        found.append(
+            "this run was complete with the same settings, and resume has changed its result. If it has "
+            "trained again, let the Conductor's command call its task with key=self.key_of(...)"
+        )
+    for text in found:
+        logger.warning("%s", text)
+    found = [of_start, *found] if of_start else found
+    return replace(outcome, warnings=[*found, *outcome.warnings]) if found else outcome
 
 
 class _Start:
@@ -167,6 +199,13 @@ class _Start:
         if self.saved is not None and self.folder is not None:
             self.saved.require_same(now, self.folder)
         return now
+
+    def progress(self) -> SavedProgress:
+        """Find out which roles continue from the checkpoints."""
+        if self.folder is None or not self.resumes:
+            return SavedProgress()
+        configs = _configs(self.experiment)
+        return saved_progress(configs.values(), dict.fromkeys(configs, self.folder))
 
     def files(self) -> list[Path]:
         """Return the files from which the experiment resumes. They may be in the folder of an earlier run."""

@@ -12,6 +12,8 @@ from typing import Any
 import pytest
 
 from roleml.cli.main import main
+from roleml.hosting import batch
+from roleml.hosting.launch import Launch
 from roleml.runs.run import Run
 from roleml.simulation import Experiment, RunEndedError, run, unfinished
 
@@ -86,6 +88,17 @@ class SavingClient(Client):
     def load_state_dict(self, state):
         pass
 
+class Trainer(SavingClient):
+    @rml.Task(expand=True, checkpoint=True)
+    def fit(self, _):
+        pass
+
+class Fitting(Server):
+    @rml.Task(expand=True)
+    def work(self, _):
+        for client in self.ctx.relationships.get_relationship_view("client"):
+            self.call_task(client, "fit").result()
+
 class Looping(Server, rml.Runnable):
     def run(self):
         time.sleep(0.3)  # longer than the end of the input takes
@@ -147,7 +160,7 @@ class Application:
             },
             "relationship_rules": {
                 "server": {"client": "client.*/client"},
-                "conductor": {"server": "server/server"},
+                "conductor": {"server": "server/server", "client": "client.*/client"},
             },
             "experiment": {"conductor": f"{self.module}.Keyless", **experiment},
         }
@@ -299,3 +312,82 @@ def test_seconds_for_a_channel_that_is_never_called_are_a_warning(app: Applicati
 def test_other_settings_of_devices_without_an_effect(app: Application, devices: Any, text: str) -> None:
     (warning,) = run(app.write(commands=WORK, devices=devices)).warnings
     assert text in warning
+
+
+# resuming
+
+
+def test_a_run_whose_leading_role_saves_nothing_is_not_continued(
+    app: Application, capsys: pytest.CaptureFixture[str]
+) -> None:
+    app.write(app.role("Fitting", "$run/model.txt"), "Trainer", commands=WORK)
+    simulate(*RESUME)
+    first = Run.read(Path("out"))
+    assert "warning" not in capsys.readouterr().err
+    assert simulate(*RESUME) == (0, "complete")
+    told = capsys.readouterr().err
+    assert "warning: resume cannot continue the run, as the checkpoints have no progress of server" in told
+    assert "continuing run" not in told
+    (earlier,) = Path().glob("out.*")
+    assert (Run.read(earlier).id, (earlier / "model.txt").read_text()) == (first.id, "0")
+
+
+@pytest.mark.parametrize(("client", "number"), [("Client", 1), ("SavingClient", 0)])
+def test_roles_that_begin_anew_beside_continuing_ones_are_named(
+    app: Application, client: str, number: int
+) -> None:
+    actor = {"checkpoint": "saved", "resume": True}
+    experiment = app.write(app.role("Saving", ""), client, commands=WORK, actor=actor)
+    first, second = (run(experiment, record=Path("out")) for _ in range(2))
+    assert (first.warnings, second.run.id, second.result) == ([], first.run.id, {"rounds": 3})
+    assert ["the checkpoints have no state of client," in text for text in second.warnings] == [True] * number
+
+
+def test_a_complete_run_that_a_command_without_a_key_trains_again_says_so(app: Application) -> None:
+    actor = {"checkpoint": "saved", "resume": True}
+    experiment = app.write(app.role("Saving", ""), "SavingClient", commands=["start"], actor=actor)
+    run(experiment, record=Path("out"))
+    (warning,) = run(experiment, record=Path("out")).warnings
+    assert "resume has changed its result" in warning
+
+
+def test_checkpoints_that_nobody_saves_are_a_warning(app: Application) -> None:
+    (warning,) = run(app.write(commands=WORK, actor={"checkpoint": "saved"}), record=Path("out")).warnings
+    assert "no role has saved a checkpoint" in warning
+
+
+def test_a_batch_without_saved_progress_begins_a_new_run(app: Application) -> None:
+    config = {"name": "a", "checkpoint": "saved", "resume": True, "roles": {"server": app.role("Looping")}}
+    with batch.begin([Launch(config)], Path("out")) as first:
+        assert first.details == {}
+    with batch.begin([Launch(config)], Path("out")) as second:
+        assert (second.resumed, Run.read(second.earlier).id) == ([], first.id)
+        assert "no progress of server" in second.details["resume_warning"]
+
+
+# values that a deployment refuses
+
+
+@pytest.mark.parametrize(
+    ("argument", "where_sent"),
+    [
+        ("argument=true", "a call of client.train"),
+        ("answer=true", "the result of client.train"),
+        ("answer=event", "the event client.news"),
+    ],
+)
+@pytest.mark.parametrize("workers", [1, 2])
+def test_a_value_that_needs_pickle_is_one_warning(
+    app: Application, argument: str, where_sent: str, workers: int
+) -> None:
+    experiment = app.write(commands=[f"call server work {argument}"])
+    (warning,) = run(experiment, workers=workers).warnings
+    assert warning.startswith(
+        f"{where_sent} has a value of type {app.module}.Update, which only a simulation"
+    )
+
+
+def test_pickles_that_the_configuration_allows_are_no_warning(app: Application) -> None:
+    assert (
+        run(app.write(commands=["call server work answer=true"], actor={"allow_pickle": True})).warnings == []
+    )

@@ -29,6 +29,7 @@ from roleml.core.role.types import Stateful
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import DecodeError, EncodeError
 from roleml.shared.errors import RoleMLError
+from roleml.shared.replacing import replacing
 from roleml.shared.system_errors import explain, require_writable
 
 __all__ = ["CheckpointError", "Checkpoints"]
@@ -98,6 +99,11 @@ class Checkpoints:
     @property
     def enabled(self) -> bool:
         return self.path is not None
+
+    @property
+    def waiting(self) -> Mapping[str, Any]:
+        """The saved parts of the roles that have not been restored yet."""
+        return self._waiting
 
     @property
     def survived(self) -> list[tuple[str, str]]:
@@ -255,23 +261,18 @@ class Checkpoints:
         return {name: part for name, part in self._content(path)["roles"].items() if name not in parts}
 
     def _write(self, path: Path, content: dict[str, Any]) -> None:
-        new = path.with_suffix(f"{SUFFIX}-new")
         try:
             body = self._codec.encode(content)
         except EncodeError as e:
             raise CheckpointError(f"the state of actor {self._actor} cannot be saved: {e}") from e
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
-            with new.open("wb") as file:
+            with replacing(path, only_writer=True) as draft, draft.open("wb") as file:
                 checksum = 0
                 for part in body.parts():
                     file.write(part)
                     checksum = zlib.crc32(part, checksum)
                 file.write(checksum.to_bytes(CHECKSUM_BYTES, "big"))
-                file.flush()
-                os.fsync(file.fileno())
-            new.replace(path)
-            _sync_folder(path.parent)
         except OSError as e:
             raise self._unwritable(e) from e
 
@@ -320,17 +321,6 @@ class Checkpoints:
         if content["actor"] != self._actor:
             raise CheckpointError(f"{path} is a checkpoint of actor {content['actor']}, not {self._actor}")
         return {**content, "format": FORMAT}
-
-
-def _sync_folder(folder: Path) -> None:
-    """Make a rename durable, on systems where folders can be opened."""
-    if os.name != "posix":
-        return
-    descriptor = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _nothing() -> None:
