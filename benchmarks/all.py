@@ -1,4 +1,4 @@
-"""Measure the project's targets for speed, and write the table of docs/measurements.md.
+"""Measure the project's targets for speed, and write the figures into docs/measurements.md.
 
     make bench [ARGS="--quick --only NAME --strict"]
 
@@ -24,7 +24,7 @@ from rows import machine, write_between
 HERE = Path(__file__).resolve().parent
 HISTORY = HERE / "history.jsonl"
 PAGE = HERE.parent / "docs" / "measurements.md"
-BEGIN, END = "<!-- made by make bench: begin -->", "<!-- made by make bench: end -->"
+MARK = "<!-- made by make bench, {name}: {place} -->"
 
 #: the benchmarks with targets, and their arguments
 BENCHMARKS: dict[str, list[str]] = {"simulation": [], "broker": ["--targets"]}
@@ -81,7 +81,7 @@ def compared(
 
 
 def table(run: Mapping[str, Any]) -> str:
-    """Return the rows as Markdown."""
+    """Return all rows with their targets, for the console."""
     lines = [f"`make bench` on {run['date']}: {run['machine']}.", ""]
     lines += ["| | measure | value | target | absolute |", "|---|---|---|---|---|"]
     for name, rows in run["rows"].items():
@@ -92,8 +92,19 @@ def table(run: Mapping[str, Any]) -> str:
     return "\n".join(lines)
 
 
-def write_page(text: str, path: Path = PAGE) -> None:
-    write_between(path, BEGIN, END, text)
+def figures(run: Mapping[str, Any], name: str) -> str:
+    """Return the rows of one benchmark for the manual, which shows figures but no targets."""
+    lines = [f"`make bench` on {run['date']}: {run['machine']}.", ""]
+    lines += ["| measure | value | measured |", "|---|---|---|"]
+    for row in run["rows"][name]:
+        lines.append(f"| {row['name'].strip()} | {row['value']:,.2f} | {row['absolute']} |")
+    return "\n".join(lines)
+
+
+def write_page(run: Mapping[str, Any], path: Path = PAGE) -> None:
+    for name in run["rows"]:
+        begin, end = (MARK.format(name=name, place=place) for place in ("begin", "end"))
+        write_between(path, begin, end, figures(run, name))
 
 
 def main() -> int:
@@ -120,7 +131,7 @@ def main() -> int:
         file.write(json.dumps(run) + "\n")
     print(f"\n{table(run)}\n\nmeasured in {(time.monotonic() - begin_s) / 60:.1f} minutes")
     if not options.quick and not options.only:
-        write_page(table(run))
+        write_page(run)
     worse = [(name, row, factor) for name, row, factor in compared(run, before) if factor and factor > WORSE]
     since = before["date"] if before else ""
     for name, row, factor in worse:

@@ -280,7 +280,7 @@ def tables(runs: Sequence[Run], others: Sequence[Run], found: Sequence[Piece], v
     for run in others:
         cells = [str(run.members), str(run.neighbours), *[format(line.of(run), line.form) for line in few]]
         lines.append("| " + " | ".join(cells) + " |")
-    lines += ["", "What one more of each costs the broker, made by plain pika:", ""]
+    lines += ["", "The cost of each additional object, when plain pika creates it:", ""]
     lines += ["| | memory, kB | Erlang processes | descriptors | ms to make it |", "|---" * 5 + "|"]
     for piece in found:
         descriptors = round(piece.descriptors, 1) + 0.0  # avoids -0.0

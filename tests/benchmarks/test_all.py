@@ -74,16 +74,32 @@ def test_the_table_marks_missed_targets(bench: Any) -> None:
     ]
 
 
-def test_the_page_of_the_manual_has_the_marks_for_the_table(bench: Any) -> None:
-    page = bench.PAGE.read_text(encoding="utf-8")
-    assert page.index(bench.BEGIN) < page.index(bench.END)
-
-
-def test_the_table_is_written_between_the_marks_of_the_page(bench: Any, tmp_path: Path) -> None:
+def test_the_manual_has_the_figures_of_the_last_complete_run(bench: Any, tmp_path: Path) -> None:
+    runs = [each for each in bench.read_history() if each["rows"].keys() == bench.BENCHMARKS.keys()]
     page = tmp_path / "page.md"
-    page.write_text(f"before\n{bench.BEGIN}\nold\n{bench.END}\nafter\n", encoding="utf-8")
-    bench.write_page("new", page)
-    assert page.read_text(encoding="utf-8") == f"before\n{bench.BEGIN}\nnew\n{bench.END}\nafter\n"
+    page.write_bytes(bench.PAGE.read_bytes())
+    bench.write_page([each for each in runs if not each["quick"]][-1], page)
+    assert page.read_bytes() == bench.PAGE.read_bytes()
+
+
+def test_figures_without_targets_are_written_between_the_marks_of_the_page(
+    bench: Any, tmp_path: Path
+) -> None:
+    begin, end = "<!-- made by make bench, broker: begin -->", "<!-- made by make bench, broker: end -->"
+    page = tmp_path / "page.md"
+    page.write_text(f"before\n{begin}\nold\n{end}\nafter\n", encoding="utf-8")
+    bench.write_page(run(row("call", 1.2, target="at most 1.1", holds=False, absolute="6 s / 5 s")), page)
+    assert page.read_text(encoding="utf-8").splitlines() == [
+        "before",
+        begin,
+        "`make bench` on 2026-01-01: m.",
+        "",
+        "| measure | value | measured |",
+        "|---|---|---|",
+        "| call | 1.20 | 6 s / 5 s |",
+        end,
+        "after",
+    ]
 
 
 def test_the_saved_history_can_be_read(bench: Any, tmp_path: Path) -> None:
