@@ -13,13 +13,15 @@ from sphinx.ext.napoleon import Config, GoogleDocstring
 
 from roleml.cli.main import main
 
+ROOT = Path(__file__).parent.parent
+#: the pages outside of docs/ that the manual links to, and their pictures
+BESIDE_PROGRAMS = ["examples/*/README.md", "examples/*/*.png", "b*/README.md", "tests/faults/RESULTS.md"]
+
 project = "RoleML"
 default_role = "code"  # `names` in docstrings
 author = "the RoleML authors"
 project_copyright = "RoleML authors"
-release = re.search(
-    r'__version__ = "(.+)"', (Path(__file__).parent.parent / "roleml/__init__.py").read_text()
-)[1]
+release = re.search(r'__version__ = "(.+)"', (ROOT / "roleml/__init__.py").read_text())[1]
 
 extensions = ["myst_parser", "sphinx.ext.autodoc"]
 autodoc_member_order = "bysource"
@@ -37,7 +39,7 @@ html_copy_source = False
 
 
 def from_google_style(app, what, name, obj, options, lines):
-    """The sections Args, Raises and so on. Not of properties: a colon there is no type's."""
+    """Convert the sections Args, Raises and so on. Skip properties, where a colon does not follow a type."""
     if what not in ("attribute", "data", "property"):
         config = Config(napoleon_use_ivar=True)
         lines[:] = GoogleDocstring(lines, config, app, what, name, obj, options).lines()
@@ -45,9 +47,17 @@ def from_google_style(app, what, name, obj, options, lines):
 
 def copy_error_pages(app):
     """Copy the pages of `roleml explain` into the manual; the package has the only originals."""
-    for page in (Path(__file__).parent.parent / "roleml/cli/explain/pages").glob("*.md"):
+    for page in (ROOT / "roleml/cli/explain/pages").glob("*.md"):
         Path(app.srcdir, "errors").mkdir(exist_ok=True)
         shutil.copy(page, Path(app.srcdir, "errors"))
+
+
+def copy_pages_beside_programs(app):
+    """Copy the READMEs of examples and others into the manual, since Sphinx reads only its own folder."""
+    for file in (file for pattern in BESIDE_PROGRAMS for file in ROOT.glob(pattern)):
+        copy = Path(app.srcdir, "repository", file.relative_to(ROOT))
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(file, copy)
 
 
 def help_of(*command):
@@ -64,8 +74,11 @@ def help_of(*command):
 def complete(app, name, source):
     """Add to a page what only the manual has."""
     source[0] = source[0].replace("../roleml/cli/explain/pages/", "errors/")
-    # Sphinx cannot link to Markdown outside of the manual
-    source[0] = re.sub(r"\[([^]]+)\]\(\.\./([^)#]+\.md)[^)]*\)", r"\1 (`\2`)", source[0])
+    if name.startswith("repository/"):
+        page = source[0].replace("../docs/", "../../").replace("```mermaid", "```text")
+        source[0] = f"---\norphan: true\n---\n{page}"
+    elif "/" not in name:
+        source[0] = re.sub(r"\]\(\.\./([^)#]+\.md)", r"](repository/\1", source[0])
     if name == "cli":
         os.environ["COLUMNS"] = "100"
         source[0] += help_of()
@@ -73,5 +86,6 @@ def complete(app, name, source):
 
 def setup(app):
     app.connect("builder-inited", copy_error_pages)
+    app.connect("builder-inited", copy_pages_beside_programs)
     app.connect("source-read", complete)
     app.connect("autodoc-process-docstring", from_google_style)

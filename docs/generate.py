@@ -43,11 +43,16 @@ HEAD = """\
 
 <!-- written by docs/generate.py from the definitions of the options: edit those, then `make schema` -->
 
-Every key of a configuration file. [Configuration](configuration.md) explains how they work together.
+This page lists every key of every [kind of configuration file](concepts.md#kinds-of-configuration-file).
+`roleml check` finds unknown keys and wrong values in a file:
+
+```console
+$ roleml check examples/fedavg/config.yaml
+```
 """
 
 SECTIONS = [
-    ("An actor", "The document.", ACTOR),
+    ("An actor", "The top level of [an actor's configuration](configuration.md).", ACTOR),
     ("A role", "An entry of `roles`. If it has only a `class`, write just the dotted name.", ROLE),
     (
         "An element",
@@ -55,7 +60,7 @@ SECTIONS = [
         ELEMENT_IMPLEMENTATION,
     ),
     ("A preset", "An entry of `element_preset`.", PRESET),
-    ("A run", "The document that the [Conductor](conductor.md) deploys.", TEMPLATE),
+    ("A run", "The top level of a [run configuration](conductor.md#the-run-configuration).", TEMPLATE),
     (
         "A training",
         "The section `federated`, and the options of `federated.train` and `roleml train`.",
@@ -70,12 +75,13 @@ SECTIONS = [
     ),
     ("An experiment", "The section `experiment` of a run, for [simulations](simulation.md).", SECTION),
     ("A sweep", "The section `sweep` of a file for a [search](sweeps.md#search).", SWEEP),
-    ("A device", "An entry of an experiment's `devices`.", DEVICE),
+    ("A device", "A [simulated device](simulation.md#devices): an entry of `devices`.", DEVICE),
     ("A fleet", "The section `fleet` of a run, for `roleml submit`.", FLEET),
     ("A standing device", "The file of [`roleml join`](standing-devices.md).", DEVICE_FILE),
     (
         "A hub",
-        "The file of `roleml hub`. For its servers, it also has the keys of a device up to `environment`.",
+        "The file of `roleml hub`. It also takes the keys of a standing device from `broker` to "
+        "`environment`, and applies them to the servers of runs.",
         replace(HUB_FILE, fields={k: v for k, v in HUB_FILE.fields.items() if k not in DEVICE_FILE.fields}),
     ),
 ]
@@ -86,7 +92,11 @@ CODES_HEAD = """\
 <!-- written by docs/generate.py from roleml/cli/explain/pages: edit those, then `make schema` -->
 
 Every error, and every finding of `roleml check` and `roleml doctor`, has a permanent code.
-`roleml explain CODE` prints its page, with the cause and a remedy.
+`roleml explain` prints the page of a code, with the cause and a remedy:
+
+```console
+$ roleml explain RML-R003
+```
 
 ```{toctree}
 :hidden:

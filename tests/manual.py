@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import os
-import random
 import re
+import runpy
 import subprocess
 import sys
 from collections.abc import Iterable
@@ -17,14 +17,18 @@ from tests.programs import ROOT
 DOCS = ROOT / "docs"
 PAGES = [*sorted(DOCS.glob("*.md")), ROOT / "README.md"]
 
+#: The comments before blocks whose commands need a broker. test_readme.py runs these commands.
+NEEDS_BROKER = "needs RabbitMQ|needs other machines|newcomer: on RabbitMQ"
+SAMPLE_DATA = "python examples/sample_data.py"
+
 #: Why a command is not run -> a pattern for the page's name and the command. All other commands are run.
 NOT_RUN = {
     "installs": r": (python3 -m venv|source \.venv|pip install|sudo )",
-    "runs the tests": r": make unit",
+    "runs the tests or the benchmarks": r": (make unit|make bench|python benchmarks/steps)",
     "downloads a model": r"^fine-tuning\.md: roleml train ",
     "needs Docker's registry": r": (docker compose |brokers/make-env\.sh)",
     "needs the machines of a hub and its devices": r"^standing-devices\.md: ",
-    "is run by test_readme.py": r"^README\.md: (make demo|.*\.venv/bin/roleml)",
+    "is run by test_readme.py": r"^README\.md: make demo",
     "is run by test_examples.py": r"^examples\.md: python examples/tutorial/fedavg\.py$",
 }
 #: Sweeps and long examples run with fewer values, seeds and rounds: a pattern, and its replacement.
@@ -33,6 +37,7 @@ SHORTER = {
     r"(examples/updates/.*updates=\[\w*\]),.*(,\[delta.*)": r"\1\2 -c 'call coordinator run num_rounds=1'",
     r"(sweep examples/fedavg/.*)": r"\1 --seeds 1 -c 'start --num_rounds 2'",
     r"(sweep study\.yaml .*)": r"\1 --set rounds=2",
+    r"(simulate study\.yaml)$": r"\1 --set rounds=2",
     r"(simulate examples/gossip/.*)": r"\1 -c 'start --num_rounds 2'",
 }
 
@@ -41,29 +46,48 @@ def code_blocks(page: Path, language: str) -> list[str]:
     return re.findall(rf"```{language}\n(.*?)```", page.read_text(encoding="utf-8"), flags=re.DOTALL)
 
 
-def command_lines(page: Path) -> list[str]:
-    """Return the commands of a page in their order, without comments."""
+def command_lines(page: Path, *, with_broker: bool | None = None) -> list[str]:
+    """Return the commands of a page in their order, without comments. By default, those of all blocks."""
     lines = []
-    for language, block in re.findall(r"```(console|bash)\n(.*?)```", page.read_text("utf-8"), re.DOTALL):
-        lines += re.findall(r"^\$ (.+)" if language == "console" else r".+", block, re.MULTILINE)
+    pattern = rf"(<!-- (?:{NEEDS_BROKER}) -->\n)?```(console|bash)\n(.*?)```"
+    for mark, language, block in re.findall(pattern, page.read_text("utf-8"), re.DOTALL):
+        if with_broker in (None, bool(mark)):
+            lines += re.findall(r"^\$ (.+)" if language == "console" else r".+", block, re.MULTILINE)
     return [re.sub(r" +# .*", "", line) for line in lines]
 
 
 def commands_to_run(page: Path) -> list[str]:
-    """Return the commands of a page that a test can run."""
+    """Return the commands of a page that a test can run without a broker."""
     excluded = re.compile("|".join(NOT_RUN.values()))
-    lines = [line for line in command_lines(page) if not excluded.search(f"{page.name}: {line}")]
+    lines = command_lines(page, with_broker=False)
+    lines = [line for line in lines if not excluded.search(f"{page.name}: {line}")]
     for pattern, shorter in SHORTER.items():
         lines = [re.sub(pattern, shorter, line) for line in lines]
     return lines
 
 
+def shown_output(page: Path, command: str) -> list[str]:
+    """Return the lines that a page shows after a command, without those that stand for omitted ones."""
+    (shown,) = re.findall(
+        rf"^\$ {re.escape(command)}.*\n((?:[^$`].*\n)+)", page.read_text("utf-8"), re.MULTILINE
+    )
+    return [line for line in shown.splitlines() if line != "..."]
+
+
 def prepare(folder: Path, page: Path) -> None:
-    """Give a folder the examples, a reader's data, and the blocks that begin with a file name."""
+    """Give a folder the examples, the blocks that begin with a file name, and the page's sample data."""
     for name in ("benchmarks", "brokers", "examples"):
         (folder / name).symlink_to(ROOT / name)
-    write_photos(folder / "photos")
-    write_patients(folder / "patients.csv")
+    if SAMPLE_DATA in command_lines(page):
+        write_sample_data(folder)
+    write_named_blocks(folder, page)
+
+
+def write_sample_data(folder: Path) -> None:
+    runpy.run_path(str(ROOT / "examples" / "sample_data.py"))["main"](folder)
+
+
+def write_named_blocks(folder: Path, page: Path) -> None:
     for block in code_blocks(page, "(?:python|yaml|yml)"):
         if named := re.match(r"# (\w+\.(?:py|yaml))\n", block):
             (folder / named[1]).write_text(block, encoding="utf-8")
@@ -76,12 +100,6 @@ def write_photos(folder: Path) -> None:
             photo = Image.new("RGB", (90, 70), (number, 2 * number, 3 * number))
             photo.paste(colour, (20, 10, 70, 60))
             photo.save(folder / name / f"{number}.jpg")
-
-
-def write_patients(file: Path) -> None:
-    draw = random.Random(1)
-    rows = [f"{'abc'[at % 3]},{('ill', 'well')[at % 2]},{draw.gauss(at % 2, 0.1)}\n" for at in range(300)]
-    file.write_text("clinic,diagnosis,marker\n" + "".join(rows), encoding="utf-8")
 
 
 def type_in(folder: Path, lines: Iterable[str], **environment: str) -> str:

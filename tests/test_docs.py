@@ -29,7 +29,19 @@ from roleml.shared.yaml_files import load_yaml
 from roleml.simulation import Experiment
 from roleml.simulation.devices import check_devices
 from roleml.simulation.sweep.options import SWEEP
-from tests.manual import DOCS, NOT_RUN, PAGES, code_blocks, command_lines, commands_to_run, prepare, type_in
+from tests.manual import (
+    DOCS,
+    NOT_RUN,
+    PAGES,
+    SAMPLE_DATA,
+    code_blocks,
+    command_lines,
+    commands_to_run,
+    prepare,
+    shown_output,
+    type_in,
+    write_sample_data,
+)
 from tests.programs import ROOT, run_program
 
 
@@ -86,7 +98,7 @@ def test_the_broken_configuration_in_the_manual_is_refused_as_shown(
 
 
 #: Files that the reader creates.
-WRITTEN_BY_READERS = {"my_app.py"}
+WRITTEN_BY_READERS = {"my_roles.py", "screening.py", "train.py"}
 #: Names from Flower, pandas, polars, RoleML 0.3 and Python's library that are in the manual.
 OF_OTHERS = {
     "ClientApp",
@@ -100,13 +112,17 @@ OF_OTHERS = {
     "read_csv",
 }
 WITH_CODE = [page for page in PAGES if code_blocks(page, "python")]
-#: The commands of these pages need RabbitMQ, and test_readme.py runs them.
-WITH_BROKER = {"deployment.md", "observation.md", "security.md"}
-WITH_COMMANDS = [page for page in PAGES if commands_to_run(page) and page.name not in WITH_BROKER]
+#: The commands of security.md need the administrator of a RabbitMQ, and test_readme.py runs them.
+WITH_COMMANDS = [page for page in PAGES if commands_to_run(page) and page.name != "security.md"]
+#: The commands whose output on a page must be the real one.
+SHOWN = {
+    "README.md": ["roleml simulate hello.yaml"],
+    "own-architecture.md": ["roleml simulate screening.yaml"],
+    "tables.md": ["roleml stats examples/clinics"],
+}
 #: Patterns that the output of a page's commands must contain.
 PRINTS = {
-    "README.md": [r"result +accuracy 0\.9"],
-    "quickstart.md": [r"result +accuracy 0\.9", r"2 classes \(cat, dog\)", r"result +accuracy 1\.0"],
+    "quickstart.md": [r"result +accuracy 0\.9", r"2 classes \(apple, banana\)", r"result +accuracy 1\.0"],
     "own-data.md": [r"result +accuracy (0\.9|1\.0)"],
     "own-architecture.md": [r"worker1/worker wants 1, and", r"worker2/worker wants 3, and"],
     "conductor.md": [r"round 20/20 +accuracy 0\.(8[5-9]|9)"],
@@ -127,6 +143,9 @@ def test_the_python_of_a_page_runs_from_top_to_bottom(page: Path, tmp_path: Path
     (tmp_path / "page.py").write_text(program_of(page), encoding="utf-8")
     code, said = run_program(tmp_path, "page", PYTHONWARNINGS="error")
     assert code == 0, said
+    if page.name == "README.md":
+        (shown,) = code_blocks(page, "text")
+        assert set(shown.splitlines()) - {"..."} <= set(said.splitlines()), said
 
 
 @pytest.mark.parametrize("page", WITH_COMMANDS, ids=lambda page: page.name)
@@ -144,13 +163,36 @@ def test_the_commands_of_a_page_run_from_top_to_bottom(page: Path, tmp_path: Pat
     said = type_in(tmp_path, lines)
     for pattern in PRINTS.get(page.name, []):
         assert re.search(pattern, said), said
+    for command in SHOWN.get(page.name, []):
+        assert set(shown_output(page, command)) <= set(said.splitlines()), said
 
 
 def test_each_reason_not_to_run_a_command_and_each_expected_output_is_used() -> None:
     shown = [f"{page.name}: {line}" for page in PAGES for line in command_lines(page)]
     for reason, pattern in NOT_RUN.items():
         assert any(re.search(pattern, line) for line in shown), reason
-    assert set(PRINTS) <= {page.name for page in WITH_COMMANDS}
+    assert {*PRINTS, *SHOWN} <= {page.name for page in WITH_COMMANDS}
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_a_page_that_uses_the_sample_data_says_how_to_make_them(page: Path) -> None:
+    examples = "\n".join([*commands_to_run(page), program_of(page)])
+    assert not re.search(r"\b(photos|patients\.csv)", examples) or SAMPLE_DATA in command_lines(page)
+
+
+def test_the_sample_data_replace_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "patients.csv").write_text("mine", encoding="utf-8")
+    (tmp_path / "photos").mkdir()
+    write_sample_data(tmp_path)
+    assert (tmp_path / "patients.csv").read_text(encoding="utf-8") == "mine"
+    assert not list((tmp_path / "photos").iterdir())
+    assert capsys.readouterr().out.count("already exists") == 2
+    assert len((tmp_path / "tickets.csv").read_text(encoding="utf-8").splitlines()) == 301
+
+
+def test_the_page_of_examples_names_each_folder() -> None:
+    named = re.findall(r"^\| [\[`](\w+)", (DOCS / "examples.md").read_text(encoding="utf-8"), re.MULTILINE)
+    assert {path.parent.name for path in ROOT.glob("examples/*/*.yaml")} <= set(named)
 
 
 def commands_of(page: Path) -> list[list[str]]:
@@ -168,6 +210,8 @@ def test_every_command_in_the_manual_is_valid() -> None:
     for page in PAGES:
         for words in commands_of(page):
             program, *arguments = words
+            if "--help" in arguments:
+                continue  # ends the program; the page's own test runs it
             if program.endswith("roleml"):
                 parser().parse_args(arguments)  # ends the test with an error message
                 seen += 1
@@ -266,7 +310,7 @@ def anchors_of(page: Path) -> set[str]:
 
 def test_links_between_pages_are_valid() -> None:
     beside_programs = [*ROOT.glob("examples/*/README.md"), *ROOT.glob("b*/*.md"), *ROOT.glob("tests/*/*.md")]
-    for page in [*PAGES, *DOCS.glob("api/*.md"), ROOT / "CONTRIBUTING.md", *beside_programs]:
+    for page in [*PAGES, *DOCS.glob("api/*.md"), *ROOT.glob("C*.md"), *beside_programs]:
         for name, anchor in re.findall(r"\]\(([^)#:]*)(?:#([^)]*))?\)", page.read_text(encoding="utf-8")):
             target = page.parent / name if name else page
             assert target.exists(), f"{page.name} links to {name}"
@@ -342,7 +386,7 @@ def test_the_roles_of_the_page_about_architectures_pass_their_tests(tmp_path: Pa
     prepare(tmp_path, DOCS / "own-architecture.md")
     code, said = run_program(tmp_path, "pytest", "-q", "test_roles.py", "-p", "no:cacheprovider")
     assert code == 0, said
-    assert "2 passed" in said
+    assert "3 passed" in said
 
 
 def test_a_complete_federated_run_has_fifteen_lines() -> None:

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -21,24 +22,32 @@ from roleml.messaging.rabbitmq.private.broker import MANAGEMENT_OFFSET
 from roleml.messaging.rabbitmq.private.server import Server
 from tests.actors import DEADLINE_S, wait_until
 from tests.cli.test_broker_up import port_for_both
-from tests.manual import DOCS, commands_to_run, prepare, type_in
+from tests.manual import (
+    DOCS,
+    command_lines,
+    commands_to_run,
+    prepare,
+    shown_output,
+    type_in,
+    write_named_blocks,
+)
 from tests.programs import ROOT, Program
 
+README = ROOT / "README.md"
 ACTORS = {"server", "conductor", *(f"client{number}" for number in range(1, 6))}
 
 
 def commands(name: str) -> list[str]:
     """Return the commands of a marked code block in the README."""
-    text = (ROOT / "README.md").read_text(encoding="utf-8")
+    text = README.read_text(encoding="utf-8")
     block = re.search(rf"<!-- newcomer: {name} -->\n```console\n(.*?)```", text, flags=re.DOTALL)
     assert block is not None
-    return [line.removeprefix("$ ") for line in block[1].splitlines()]
+    return [line.removeprefix("$ ").split("  #")[0].strip() for line in block[1].splitlines()]
 
 
-def test_the_readme_has_one_command_and_then_three() -> None:
-    assert len(commands("one command")) == 1
-    assert len(commands("three commands")) == 3
-    assert commands("three commands")[0].split("#")[0].strip() == commands("one command")[0]
+def test_the_first_screen_of_the_readme_has_the_demo_and_the_tests() -> None:
+    assert commands("a fresh clone") == ["make demo", "make unit"]
+    assert any(line.startswith("$ make unit") for line in README.read_text("utf-8").splitlines()[:20])
 
 
 class Terminal:
@@ -129,7 +138,7 @@ def test_the_commands_of_the_pages_that_need_a_broker_run(
     tmp_path: Path, data: Path, broker_server: Server
 ) -> None:
     prepare(tmp_path, DOCS / "deployment.md")
-    up, *rest, down = commands_to_run(DOCS / "deployment.md")
+    up, *rest, down = command_lines(DOCS / "deployment.md", with_broker=True)
     script = [on_a_free_port(up, broker_server), 'echo "URL $ROLEML_BROKER"', *rest]
     said = type_in(tmp_path, script, XDG_DATA_HOME=str(data))
     assert "round 15/15" in said
@@ -137,7 +146,7 @@ def test_the_commands_of_the_pages_that_need_a_broker_run(
 
     with Program(tmp_path, "roleml", "demo", "--broker", url, "--rounds", "100000") as demo:
         demo.line_with("round ")
-        said = type_in(tmp_path, commands_to_run(DOCS / "observation.md"), ROLEML_BROKER=url)
+        said = type_in(tmp_path, command_lines(DOCS / "observation.md", with_broker=True), ROLEML_BROKER=url)
     assert re.search(r"client1/trainer +READY", said), said
     assert (tmp_path / "runs" / "live" / "record.jsonl").stat().st_size > 0
 
@@ -161,10 +170,13 @@ def test_the_commands_of_the_pages_that_need_a_broker_run(
 def test_the_commands_show_a_curve_and_then_the_run_on_the_management_pages(
     tree: Path, data: Path, broker_server: Server
 ) -> None:
-    first, second, third = commands("three commands")
-    second = on_a_free_port(second, broker_server)
-    script = f"{first}\necho; echo step two\n{second}\necho step three\n{third}"
-    terminal = Terminal(tree, script, PYTHONPATH=str(tree), XDG_DATA_HOME=str(data))
+    write_named_blocks(tree, README)
+    demo, _ = commands("a fresh clone")
+    up, hello, long_demo, _ = commands("on RabbitMQ")
+    activate = f'export PATH="{tree}/.venv/bin:$PATH"'
+    script = [demo, "echo; echo step two", activate, on_a_free_port(up, broker_server), hello]
+    script += ["echo step three", long_demo]
+    terminal = Terminal(tree, "\n".join(script), PYTHONPATH=str(tree), XDG_DATA_HOME=str(data))
     try:
         terminal.wait_for("step two")
         live = terminal.text
@@ -177,7 +189,9 @@ def test_the_commands_show_a_curve_and_then_the_run_on_the_management_pages(
         assert len(rounds) == 30
         assert rounds[-1]["accuracy"] >= 0.95, "the accuracy that the README shows"
 
+        terminal.wait_for("management: ")
         terminal.wait_for("step three")
+        assert shown_output(README, "roleml simulate hello.yaml")[0] in terminal.text
         pages = re.search(r"management: http://(\S+), user (\S+), password (\S+)", terminal.text)
         assert pages is not None
         api = ManagementAPI(f"http://{pages[2]}:{pages[3]}@{pages[1]}")
@@ -189,6 +203,58 @@ def test_the_commands_show_a_curve_and_then_the_run_on_the_management_pages(
         assert terminal.press_ctrl_c() in (130, -signal.SIGINT)
     finally:
         terminal.close()
+
+
+def broker_commands(page: str) -> list[str]:
+    """Return the commands of a page that use a broker, without those that start, name and stop it."""
+    lines = command_lines(DOCS / page, with_broker=True)
+    return [line for line in lines if not re.search("roleml broker|ROLEML_BROKER=", line)]
+
+
+@pytest.mark.broker
+@pytest.mark.usefixtures("warm_starts")
+def test_the_architectures_of_the_manual_run_over_rabbitmq(tmp_path: Path, broker_url: str) -> None:
+    prepare(tmp_path, DOCS / "own-architecture.md")
+    config = tmp_path / "screening.yaml"
+    config.write_text(config.read_text("utf-8").replace("count: 8", "count: 4"), encoding="utf-8")
+    alone = type_in(tmp_path, ["roleml simulate screening.yaml"])
+    said = type_in(tmp_path, broker_commands("own-architecture.md"), ROLEML_BROKER=broker_url)
+    assert "rejected: client4/client\n" in said
+    assert re.findall(r"(?m)^  val_accuracy 0\.9.*\n", alone)[0] in said
+    assert "worker2/worker wants 3" in said
+
+
+@pytest.mark.broker
+@pytest.mark.usefixtures("warm_starts")
+def test_a_conductor_deploys_to_the_machines_of_the_manual(tmp_path: Path, broker_url: str) -> None:
+    prepare(tmp_path, DOCS / "conductor.md")
+    config = tmp_path / "experiment.yaml"
+    config.write_text(config.read_text("utf-8").replace("count: 20", "count: 2"), encoding="utf-8")
+    machine, conductor = broker_commands("conductor.md")
+    typed = re.findall(r"^RoleML> (.+\n)", (DOCS / "conductor.md").read_text("utf-8"), re.MULTILINE)
+    (tmp_path / "typed").write_text("".join(typed), encoding="utf-8")
+    with ExitStack() as stack:
+        for name in ("server", "client1", "client2"):
+            words = machine.replace("client1", name).split()
+            stack.enter_context(Program(tmp_path, *words, ROLEML_BROKER=broker_url)).line_with("is READY")
+        said = type_in(tmp_path, [f"{conductor} < typed"], ROLEML_BROKER=broker_url)
+    assert re.search(r"'accuracy': 0\.[5-9]", said), said
+
+
+@pytest.mark.broker
+def test_the_stuck_run_of_the_page_about_the_broker_continues(tmp_path: Path, broker_url: str) -> None:
+    shutil.copytree(ROOT / "examples" / "tour", tmp_path / "examples" / "tour")
+    roles = tmp_path / "examples" / "tour" / "tour.py"
+    source = roles.read_text("utf-8").replace("TRAINING_S = 0.2", "import os\nTRAINING_S = 0")
+    kill = "if number == 60 and self.target == 4 and not os.environ.get('AGAIN'): os.kill(os.getpid(), 9)"
+    roles.write_text(source.replace("time.sleep(TRAINING_S)", kill), encoding="utf-8")
+    everybody, client2 = broker_commands("broker.md")
+    with Program(tmp_path, *everybody.split(), ROLEML_BROKER=broker_url) as run:
+        run.line_with("client2/trainer has finished round 50")
+        run.line_with("SIGKILL")
+        with Program(tmp_path, *client2.split(), ROLEML_BROKER=broker_url, AGAIN="yes"):
+            run.line_with("client1/trainer has finished round 100")
+    assert "round 51" not in run.text
 
 
 def connections(api: ManagementAPI) -> list[str]:
