@@ -113,6 +113,7 @@ SOUND = {
     "noise in tests too": between(lambda _, h: h * float(np.random.default_rng().random())),
     "own generator": between(lambda n, h: h + torch.randn(h.shape, generator=n.own), own=torch.Generator),
     "rare drop": between(lambda n, h: h * (torch.rand(len(h), 1) > 0.05) if n.training else h),
+    "draws for some values": between(lambda n, h: functional.rrelu(h, training=n.training)),
     "normalised": between(lambda n, h: n.norm(h), norm=lambda: nn.LayerNorm(6)),
     "squeezed": {"how": lambda n, x: n.last(n.first(x).mean(1, True).squeeze())},
     "layer used twice": {"how": lambda n, x: n.last(n.first(x[:, 0]) * n.first(x[:, 1]))},

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 import numpy as np
 
 from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange, MemberHandler
 from roleml.core.role.exceptions import RoleInteractionError
@@ -64,6 +65,8 @@ class TableServer(Role):
         if not at_least > 0 or (isinstance(at_least, float) and at_least > 1):
             raise ValueError(f"'at_least' is {at_least}; write a number of clients, or a share such as 0.8")
         step = Pipeline(updates).secure
+        for name in {name for each in read_steps(updates) for name in each.options} & {"bits", "limit"}:
+            warn_once(self.logger, f"{name!r} of 'secure-sum' has no effect on sums over tables; remove it")
         self.secure = step and SecureSums(self, threshold=step.threshold, timeout_s=step.timeout_s)
         self.deadline_s, self.at_least, self.min_clients = deadline_s, at_least, min_clients
         self.clients = Clients(self)

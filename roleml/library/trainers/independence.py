@@ -112,27 +112,29 @@ class _Trial:
 
     def _is_random(self, batch: Records, *, training: bool) -> bool:
         """Tell whether the module draws random numbers beyond dropout, or changes from call to call."""
-
-        def draws() -> tuple[float, ...]:
-            numbers = (torch.rand(1, device=device).item() for device in ("cpu", self._model.device))
-            return random.random(), np.random.random(), *numbers
-
         with rng_state.seeded(""):
-            untouched = draws()
+            untouched = self._draws()
         with rng_state.seeded(""):
             self._gradients(batch, training=training)
-            if draws() != untouched:
+            if self._draws() != untouched:
                 return True
         with self._copies(training=training) as parts:
             first, second = (self._forward(parts, batch)[0] for _ in range(2))
         return not self._agree(first, second)
 
+    def _draws(self) -> tuple[float, ...]:
+        """Return the next number of each global generator, which tells how many were drawn before."""
+        numbers = (torch.rand(1, device=device).item() for device in ("cpu", self._model.device))
+        return random.random(), np.random.random(), *numbers
+
     def _check_companions(self, records: Records, other: tuple[Any, Any], seed: str) -> None:
         """Give one record other companions, with the same random numbers. Nothing else may change."""
+        draws = []
 
         def observe(batch: Records) -> tuple[list[torch.Tensor], dict[str, torch.Tensor]]:
             with rng_state.seeded(seed), self._copies(training=True) as parts:
                 output = self._forward(parts, batch)[0][1]
+                draws.append(self._draws())
                 state = parts[0].state_dict()
                 kept = {name: each.clone() for name, each in state.items() if isinstance(each, torch.Tensor)}
                 return [output, *self._forward(parts, records[1:])], kept
@@ -141,6 +143,8 @@ class _Trial:
         (before, kept_before), (after, kept_after) = observe(usual), observe(changed)
         differing = [name for name in kept_before if not _equal(kept_before[name], kept_after[name])]
         agrees = list(map(self._agree, before, after))
+        if draws[0] != draws[1]:  # the data decide how many numbers are drawn, as in RReLU
+            agrees = [True] * len(agrees)
         if all(agrees) and not differing:
             return
         # the seed does not reach a generator of the module's own, and other threads draw numbers too

@@ -9,6 +9,7 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.library.mergers.numpy import ArrayDictAverager
+from roleml.library.tables.server import TableServer
 from roleml.library.updates.merger import UnpackingMerger
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort, Stage, Step
@@ -99,3 +100,10 @@ def test_a_role_that_changes_its_model_without_merged_is_stopped(role: rml.Role,
 def test_a_secure_sum_has_no_single_updates(role: rml.Role) -> None:
     with pytest.raises(ValueError, match="unpacks single updates, which 'secure-sum' hides"):
         Pipeline(["secure-sum"]).unpack(None, KNOWN, role, CLIENTS[0])
+
+
+def test_options_of_a_secure_sum_that_tables_do_not_use_get_a_warning(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    TableServer(updates=[{"secure-sum": {"bits": 32, "threshold": 3}}])
+    assert caplog.messages == ["'bits' of 'secure-sum' has no effect on sums over tables; remove it"]
