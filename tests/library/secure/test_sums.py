@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import threading
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 import roleml.essentials as rml
 from roleml.library.federated.sums import SecureSums
-from roleml.library.secure.messages import TooFewClientsError
+from roleml.library.secure.messages import TooFewClientsError, least_threshold
 from roleml.library.secure.role import Summand
 from tests.actors import DEADLINE_S
 from tests.library.conftest import Caller, Host, host
@@ -43,6 +44,25 @@ def test_only_arrays_that_all_clients_have_are_summed(host: Host, caplog: pytest
     assert total.failed[ids[2]] == "it does not have 'n' as integers of the shape (1, 2)"
     assert "'n' cannot be summed" in total.failed[ids[3]]
     assert "leaves out 'own'" in caplog.text
+
+
+def test_a_machine_can_require_a_higher_threshold(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    caller, ids = start(host, Site(n=1), Site(n=2), Site(n=4))
+    monkeypatch.setenv("ROLEML_THRESHOLD", "3")
+    assert SecureSums(caller).ask(ids, "count", rml.Message({}, {})).values == {"n": 7}
+    with pytest.raises(TooFewClientsError):
+        SecureSums(caller).ask(ids[:2], "count", rml.Message({}, {}))
+    monkeypatch.setenv("ROLEML_THRESHOLD", "most")
+    with pytest.raises(rml.HandlerError, match="ROLEML_THRESHOLD is 'most'"):
+        caller.call_task(ids[0], "count").result()
+
+
+def test_the_thresholds_in_the_manual_are_those_of_the_protocol() -> None:
+    page = (Path(__file__).parents[3] / "docs/privacy.md").read_text(encoding="utf-8")
+    for n in (3, 4, 5, 6, 7, 10, 20):
+        default, higher = least_threshold(n), 2 * n // 3 + 1
+        numbers = (n, *(each for t in (default, higher) for each in (t, n - t, 2 * t - n - 1)))
+        assert f"| {' | '.join(map(str, numbers))} |" in page
 
 
 def test_held_values_are_summed_once(host: Host) -> None:
