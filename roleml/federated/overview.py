@@ -30,6 +30,7 @@ from roleml.library.short_form.options import form_of
 from roleml.library.short_form.saved import needs_model
 from roleml.library.updates.pipeline import read_steps
 from roleml.runs.folder import PAGE, PREDICTOR, RUNS
+from roleml.runs.privacy import MODEL_EPSILON, guarantee_in
 from roleml.shared.named import UNSAVED, Named
 from roleml.shared.printable import printable
 from roleml.shared.suggestions import did_you_mean
@@ -223,7 +224,9 @@ class Overview:
             where = "in their last answers" if self.plan.options.script else "on their own data"
             yield "clients", f"{plain_name(name)} {where}: {ends}"
         if "epsilon" in result:
-            yield "privacy", f"epsilon {result['epsilon']:.3g} is spent"
+            whole = MODEL_EPSILON in result and outcome.run and guarantee_in(outcome.run)
+            rest = f" in this run; {whole}" if whole else ""
+            yield "privacy", f"epsilon {result['epsilon']:.3g} is spent{rest}"
         yield from self._cost(outcome)
 
     def _cost(self, outcome: Outcome) -> Iterator[Line]:
@@ -304,7 +307,9 @@ def _name(value: Any) -> str:
 def _numbers(metrics: Mapping[str, Any], prefix: str) -> str:
     own = {name.removeprefix(prefix): value for name, value in metrics.items() if name.startswith(prefix)}
     shown = (name for name, value in own.items() if isinstance(value, float) and "." not in name)
-    return ", ".join(f"{name} {_number(own[name])}" for name in shown if name != "epsilon")
+    return ", ".join(
+        f"{name} {_number(own[name])}" for name in shown if name not in ("epsilon", MODEL_EPSILON)
+    )
 
 
 def _number(value: float) -> str:

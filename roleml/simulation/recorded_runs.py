@@ -22,6 +22,7 @@ from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, PREDICTOR, RUN, holds_ru
 from roleml.runs.inputs import DATA_CHECKSUM, data_checksum
 from roleml.runs.lock import LOCK, locked
 from roleml.runs.options import OPTIONS, short_options
+from roleml.runs.privacy import record_guarantee
 from roleml.runs.resuming import NOTE, Saved, commands_of
 from roleml.runs.run import RESUME_WARNING, Run, set_aside
 from roleml.runs.saved_progress import HOW_TO_SAVE, SavedProgress, saved_progress
@@ -130,6 +131,8 @@ def as_run(experiment: Experiment, record: Path | Run | None, execute: Execute) 
             run.keep_earlier([*destinations(_configs(experiment).values()), run.folder / PREDICTOR])
         outcome = replace(execute(experiment, run.folder), run=run)
         run.result = outcome.result
+        record_guarantee(run)
+        outcome = replace(outcome, result=run.result)
         outcome = _with_doubts(outcome, experiment, run.details.get(RESUME_WARNING))
         (run.folder / PREDICTOR).unlink(missing_ok=True)  # it describes an earlier model
         save_predictor(experiment, run.folder)

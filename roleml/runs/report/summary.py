@@ -8,6 +8,7 @@ from typing import Any
 
 from roleml.library.recorder.progress import clock
 from roleml.library.recorder.record import NOT_WHOLE
+from roleml.runs.privacy import guarantee_in
 from roleml.runs.report.charts import lines, number, table, text
 from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Run
@@ -50,7 +51,19 @@ def summary(run: Run, result: Result, *, live: bool) -> str:
         parts.append(_alarm("The run failed" if state == "failed" else "The run was interrupted", reason))
     if run.gaps:
         parts.append(_alarm("The record is not whole", "\n".join(run.gaps)))
-    return "".join([*parts, _result(result), _warnings(run)])
+    return "".join([*parts, _result(result), _privacy(run), _warnings(run)])
+
+
+def _privacy(run: Run) -> str:
+    """Return the guarantee of a model that continues an earlier one."""
+    if run.description is None or (whole := guarantee_in(run.description)) is None:
+        return ""
+    sentence = f"{str(whole)[0].upper()}{str(whole)[1:]}."
+    return (
+        _alarm("Epsilon covers only this run", sentence)
+        if whole.epsilon is None
+        else f"<p>{text(sentence)}</p>"
+    )
 
 
 def _alarm(title: str, reason: str) -> str:
