@@ -103,7 +103,7 @@ class _Trial:
             outputs = module(x).detach().requires_grad_()
             y = fitted(criterion, outputs, y)
             together = _slope(criterion(outputs, y), outputs)
-            alone = _slope(sum(map(criterion, outputs.split(1), y.split(1))), outputs)
+            alone = _slope(sum(map(criterion, torch.split(outputs, 1), torch.split(y, 1))), outputs)
         _require(
             not together > 0 or alone > 0,
             "its loss compares the records of a batch, and gives no gradient for one record; use "

@@ -27,7 +27,7 @@ class StepHooks:
     def __init__(
         self,
         module: nn.Module,
-        loss_term: Callable[[Tensors], torch.Tensor] | None,
+        loss_term: Callable[[Tensors], torch.Tensor | float] | None,
         correct: Callable[[Tensors], None] | None,
     ) -> None:
         self._module, self._loss_term, self._correct = module, loss_term, correct
