@@ -36,6 +36,7 @@ class Merging:
     ) -> None:
         self._role, self._neighbours = role, neighbours
         self._algorithm, self._updates, self._late_weight = algorithm, updates, late_weight
+        updates.merges = True
         self.entries = Entries()
         self.sums: SecureSums | None = None
         """The secure sums of the role, if the clients reveal values only in them."""
