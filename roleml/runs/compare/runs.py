@@ -22,7 +22,7 @@ from roleml.library.recorder.entries import (
 from roleml.library.recorder.record import gaps_of
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, OUTCOME
-from roleml.runs.report.data import in_order
+from roleml.runs.order import in_order
 from roleml.runs.run import Run
 from roleml.runs.settings import settings
 from roleml.shared.usage import CommandError

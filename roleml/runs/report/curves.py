@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import math
-import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+
+from roleml.runs.order import in_order, natural
 
 __all__ = [
     "MOST_POINTS",
@@ -162,13 +163,3 @@ def with_bands(curves: Mapping[str, Curve]) -> list[Curve]:
         else:
             found.append(curve)
     return found
-
-
-def in_order(names: Iterable[str]) -> list[str]:
-    """Sort names naturally, with client2 before client10."""
-    return sorted(names, key=natural)
-
-
-def natural(name: str) -> list[tuple[int, str]]:
-    """Return the key by which `in_order` sorts."""
-    return [(int(part), "") if part.isdecimal() else (-1, part) for part in re.split(r"(\d+)", name)]
