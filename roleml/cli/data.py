@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.cli.flags import add_flags, given_flags
 from roleml.shared.extras import missing_extra
+from roleml.shared.output import fitted
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
 
@@ -61,10 +62,14 @@ def run(arguments: argparse.Namespace) -> int:
         raise CommandError(missing_extra(error) or str(error), of=error) from error
     encoding = sys.stdout.encoding or "utf-8"
     marks = "·▁▂▃▄▅▆▇█" if "utf" in encoding.lower() else " .:+#"
+
+    def table(rows: Any) -> list[str]:
+        return [fitted(line, sys.stdout) for line in aligned(rows)]
+
     blocks = [
-        each for data in found for each in (aligned(data.describe()), plot(data.targets, data.parts, marks))
+        each for data in found for each in (table(data.describe()), plot(data.targets, data.parts, marks))
     ]
-    text = "\n\n".join("\n".join(lines) for lines in [*blocks, aligned(others)] if lines)
+    text = "\n\n".join("\n".join(lines) for lines in [*blocks, table(others)] if lines)
     print(printable(text, indent="").encode(encoding, "backslashreplace").decode(encoding))
     return 0
 

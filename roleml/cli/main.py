@@ -28,6 +28,7 @@ from roleml.cli.sweep import command as sweep
 from roleml.hosting.foreground import tell
 from roleml.shared.interruptions import Interruption
 from roleml.shared.output import fitted, surviving_its_reader
+from roleml.shared.printable import without_passwords
 from roleml.shared.usage import CommandError
 
 __all__ = ["main"]
@@ -128,7 +129,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if not words:
             root.exit(2, root.format_help())
         options = root.parse_args(words)
-        options.words_given = words
+        options.words_given = list(map(without_passwords, words))  # they are shown in the next steps
         return _run(options)
 
 

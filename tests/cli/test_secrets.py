@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from roleml.cli.main import main
+from roleml.shared.printable import without_passwords
 
 URL = f"amqp://me@lab:{'hidden@:/' * 8}@host/app"
 
@@ -48,3 +49,13 @@ def test_a_wrong_command_is_explained_without_its_password(
 def test_forget_explains_that_it_cannot_use_the_url_of_actors(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["broker", "forget", "a", "--broker", "amqp://{actor}@host/app?password_file=none"]) == 2
     assert "URL of an administrator" in capsys.readouterr().err
+
+
+def test_the_next_steps_of_a_training_do_not_show_the_password_of_its_broker(
+    double_url: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    options = ["--model", "mlp", "--clients", "2", "--rounds", "1", "-o", str(tmp_path)]
+    assert main(["train", "digits", *options, "--broker", double_url]) == 0
+    output = capsys.readouterr().out
+    assert double_url not in output
+    assert f"--broker {without_passwords(double_url)} --start-from" in output

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import argparse
 import json
+import sys
 from typing import TYPE_CHECKING, Any
 
+from roleml.shared.output import fitted
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
 
@@ -57,7 +59,7 @@ def run(arguments: argparse.Namespace) -> int:
     else:
         for row in rows:
             place = ":".join(str(row[key]) for key in ("file", "line", "column") if row[key] is not None)
-            print(f"{place}: {row['severity']}: {row['text']} [{row['code']}]")
+            print(fitted(f"{place}: {row['severity']}: {row['text']} [{row['code']}]", sys.stdout))
         checked, warnings = counted(len(arguments.configs), "file"), counted(len(rows) - errors, "warning")
         print(f"{checked} checked: {counted(errors, 'error')}, {warnings}")
     return 2 if unreadable else 1 if errors or (arguments.strict and rows) else 0
