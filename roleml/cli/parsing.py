@@ -89,7 +89,7 @@ class Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         self.print_usage(sys.stderr)
-        text = f"{self.prog}: error: {printable(without_passwords(message))}"
+        text = f"{self.prog}: error: {printable(without_passwords(message), indent='')}"
         self.exit(2, f"{fitted(text, sys.stderr)}\n")
 
     def __check_command(self, word: str) -> None:
