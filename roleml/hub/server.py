@@ -94,9 +94,8 @@ class Server(ExitStack):
         self._save_model(configs)
         recording.finish(timeout_s)
         answers = recording.actor.reports_of(configs)
-        check_finished(
-            {name: answers[name] for name in (configs if self._assignment.waits else self._actors)}
-        )
+        needed = configs if self._assignment.waits else self._actors  # otherwise, devices may fail
+        check_finished({name: each for name, each in answers.items() if name in needed})
         reports = [each for each in answers.values() if isinstance(each, dict)]
         sent = total((each["sent"]["messages"], each["sent"]["nbytes"]) for each in reports)
         warnings = logged_warnings.texts()

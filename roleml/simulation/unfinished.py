@@ -122,7 +122,7 @@ def _cut_off(runs: Collection[_Run]) -> list[str]:
 def _tasks(reports: Mapping[str, Any]) -> list[str]:
     """Return the unfinished tasks that the Conductor has called."""
     report = reports.get(CONDUCTOR)
-    pending = report["waiting_for"] if isinstance(report, dict) else ()
+    pending = report.get("waiting_for", ()) if isinstance(report, dict) else ()
     return [each["target"] for each in pending if each["kind"] == "task" and each.get("role") == MANAGER[1]]
 
 

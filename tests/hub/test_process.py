@@ -208,6 +208,16 @@ def test_the_server_waits_for_all_devices_and_writes_the_folder_of_the_run(machi
     assert (machine.results / "config.yaml").exists()
 
 
+def test_a_server_that_cannot_write_its_model_has_failed(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        "roleml.hub.server.unwritten", lambda actor: ["no space"] * (actor is machine.parts.server)
+    )
+    assert machine.run("hub") == call(1, state="failed", error="OSError: no space")
+    assert (Run.read(machine.results).state, (machine.results / "outcome.json").exists()) == ("failed", False)
+
+
 def test_a_server_that_goes_on_without_devices_says_so(machine: Machine) -> None:
     machine.up_s = {"c1": 999}
     machine.parts.recording.actor.reports_of = lambda _: {"c1": None}

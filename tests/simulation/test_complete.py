@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import itertools
 import json
+import os
 import sys
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,7 @@ import pytest
 
 from roleml.cli.main import main
 from roleml.hosting import batch
+from roleml.hosting.console import Console
 from roleml.hosting.launch import Launch
 from roleml.runs.run import Run
 from roleml.simulation import Experiment, RunEndedError, run, unfinished
@@ -229,6 +231,15 @@ def test_a_run_in_which_nothing_ran_says_so(app: Application, monkeypatch: pytes
     assert "nothing ran" in warning
     monkeypatch.setattr(sys, "stdin", io.StringIO("start\n"))
     assert run(app.write()).warnings == []
+
+
+@pytest.mark.slow
+def test_a_batch_that_loses_its_reader_is_not_complete(
+    app: Application, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Console, "feed", lambda console, *_: setattr(console, "closed", True))
+    actor = {"name": "a", "roles": {"server": app.role("Server")}}
+    assert batch.run_launches([Launch(actor, source=os.getcwd())]) == 141
 
 
 # storing

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from roleml.core.actor import event_dispatch
+from roleml.core.actor.event_dispatch import BoundedThreads
 from roleml.core.role.base import Role
 from roleml.core.role.channels import EventHandler
-from roleml.shared import bounded
-from roleml.shared.bounded import BoundedThreads
 from tests.actors import DEADLINE_S, Actors, Emitter, in_thread, wait_until
 
 LIMIT = 4
@@ -32,7 +32,7 @@ class Slow(Role):
 @pytest.fixture(autouse=True)
 def _few_threads(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"LIMIT": LIMIT, "CHECK_S": 0.01, "FULL_S": 0.05, "STALLED_S": 10**6}.items():
-        monkeypatch.setattr(bounded, name, value)
+        monkeypatch.setattr(event_dispatch, name, value)
 
 
 def flooded(actors: Actors, role: Slow, events: int, sources: int = 1) -> Any:
@@ -88,7 +88,7 @@ def test_a_stop_reports_the_events_that_it_drops(actors: Actors, caplog: pytest.
 def test_handlers_that_wait_for_each_other_get_more_threads(
     actors: Actors, monkeypatch: pytest.MonkeyPatch, sources: int
 ) -> None:
-    monkeypatch.setattr(bounded, "STALLED_S", 0.02)
+    monkeypatch.setattr(event_dispatch, "STALLED_S", 0.02)
     barrier = threading.Barrier(30)
     role = Slow(lambda: barrier.wait(DEADLINE_S))
     flooded(actors, role, 60, sources)
@@ -96,8 +96,8 @@ def test_handlers_that_wait_for_each_other_get_more_threads(
 
 
 def test_slow_jobs_do_not_raise_the_limit_once_their_pace_is_known(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bounded, "CHECK_S", 1)
-    monkeypatch.setattr(bounded, "STALLED_S", 4)
+    monkeypatch.setattr(event_dispatch, "CHECK_S", 1)
+    monkeypatch.setattr(event_dispatch, "STALLED_S", 4)
     running, checks = list[Any](), list[Any]()
     pool: Any = type("Pool", (), {"submit": staticmethod(running.append)})
     threads = BoundedThreads(pool, lambda _, check: checks.append(check), lambda: None)
