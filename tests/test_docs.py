@@ -99,7 +99,7 @@ def test_the_broken_configuration_in_the_manual_is_refused_as_shown(
 
 #: Files that the reader creates.
 WRITTEN_BY_READERS = {"my_roles.py", "screening.py", "train.py"}
-#: Names from Flower, pandas, polars, RoleML 0.3 and Python's library that are in the manual.
+#: Names from Flower, pandas, polars, torch, RoleML 0.3 and Python's library that are in the manual.
 OF_OTHERS = {
     "ClientApp",
     "DataLoader",
@@ -109,6 +109,7 @@ OF_OTHERS = {
     "ServerApp",
     "SuperLink",
     "SuperNode",
+    "flatten",
     "read_csv",
 }
 WITH_CODE = [page for page in PAGES if code_blocks(page, "python")]

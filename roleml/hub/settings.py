@@ -66,9 +66,9 @@ class Settings:
     """The rules of a machine for the runs that it hosts."""
 
     broker: Annotated[str | None, "the URL of the broker"] = None
-    folder: Annotated[str | None, "the folder for its runs; by default roleml-NAME"] = None
+    folder: Annotated[str | None, "the folder for the files of runs; by default roleml-NAME"] = None
     data: Annotated[
-        dict[str, str], Field(_PATHS, "its data: one path, or a path for each name that runs may ask for")
+        dict[str, str], Field(_PATHS, "the device's data: one path, or a path for each name of data")
     ] = field(default_factory=dict)
     allow: Annotated[
         list[str], "installed classes and functions that unsigned runs may use, such as my_app.*"
@@ -81,7 +81,7 @@ class Settings:
         list[str],
         Field(_PERIODS, "the local times at which it works, such as [mon-fri 18:00-06:00, sat-sun]"),
     ] = field(default_factory=list)
-    max_runs: Annotated[int, Field(Integer(1), "the most runs at the same time")] = 4
+    max_runs: Annotated[int, Field(Integer(1), "the largest number of runs at the same time")] = 4
     threads: Annotated[int | None, Field(Integer(1), "the threads of NumPy and torch in each run")] = None
     memory_mb: Annotated[int | None, Field(Integer(1), "end a run whose process needs more memory")] = None
     min_free_mb: Annotated[int, Field(Integer(0), "pause while the folder's disk has less free space")] = 200
@@ -101,13 +101,13 @@ class Settings:
 class DeviceSettings(Settings):
     """The file of `roleml join`."""
 
-    name: Annotated[str | None, Field(_NAME, "its name; by default the user in the broker's URL")] = None
-    labels: Annotated[list[str], "words that runs can ask for"] = field(default_factory=list)
+    name: Annotated[str | None, Field(_NAME, "the device's name; by default the broker user")] = None
+    labels: Annotated[list[str], "labels that runs can require, such as gpu"] = field(default_factory=list)
     works_for: Annotated[
         list[str] | None,
         Field(_NAMES, "the users whose runs it takes; all without this key, and nobody if it is empty"),
     ] = None
-    script: Annotated[str | None, "its own training script, for 'federated' runs"] = None
+    script: Annotated[str | None, "the device's training script, for runs with 'script'"] = None
 
 
 @dataclass(frozen=True)

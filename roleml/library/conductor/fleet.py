@@ -22,7 +22,7 @@ class FleetOptions:
     labels: Annotated[list[str], "labels that each device must have"] = field(default_factory=list)
     at_least: Annotated[
         int | None,
-        Field(Integer(1), "the least number of devices; by default one for each actor, or 1 for 'federated'"),
+        Field(Integer(1), "the minimum number of devices; by default one per actor, or 1 for 'federated'"),
     ] = None
     actors: Annotated[
         str, Field(PATTERN, "a pattern for the actors that run on devices; the others run at the hub")

@@ -60,7 +60,9 @@ class ReadOptions:
 
     size: Annotated[int, "the width and height to which images are scaled, in pixels"] = 32
     grey: Annotated[bool, "read images with one channel instead of three"] = False
-    pixel_range: Annotated[list[float] | None, "black and white in images with more than 8 bits"] = None
+    pixel_range: Annotated[
+        list[float] | None, "the values of black and white, for images with over 8 bits"
+    ] = None
     keep: Annotated[bool, "keep up to 256 MB of scaled images in memory"] = True
 
 
@@ -85,10 +87,12 @@ class DataOptions(BatchOptions, ReadOptions):
     """
 
     clients: Annotated[int | None, "the number of clients among which the samples are divided"] = None
-    alpha: Annotated[float | None, "unequal classes (Dirichlet): with 0.1, a client has few"] = None
+    alpha: Annotated[
+        float | None, "the Dirichlet parameter for non-IID clients; with 0.1, each has few classes"
+    ] = None
     classes_per_client: Annotated[int | None, "the number of classes that each client has"] = None
     sizes: Annotated[Any, "unequal sizes: a weight for each client, or their spread, such as 1.0"] = None
-    division: Annotated[Any, "a Division of one's own"] = None
+    division: Annotated[Any, "your own way to divide the samples: a subclass of Division"] = None
     seed: Annotated[int, "changes the division among clients and the order of batches"] = 0
     normalize: Annotated[bool | None, "scale inputs to mean 0 and deviation 1; default for tables"] = None
 

@@ -53,7 +53,7 @@ class Training(DataOptions):
     ] = None
     start_from: Annotated[str | None, "the folder of an earlier run, whose model is trained further"] = None
 
-    rounds: Annotated[int, Field(Integer(1), "the number of rounds; 100 for trees")] = 10
+    rounds: Annotated[int, Field(Integer(1), "the number of rounds; for trees, 100 by default")] = 10
     per_round: Annotated[
         int | float | None,
         Field(_POSITIVE, "the number of clients in a round, or a share such as 0.1; by default all"),
@@ -114,7 +114,7 @@ class Training(DataOptions):
 
     device: Annotated[str | None, "the torch device, such as cuda or auto"] = None
     workers: Annotated[int, Field(Integer(1), "the number of processes that share the clients")] = 1
-    track: Annotated[str | None, "mlflow, tensorboard or wandb, which then gets a copy of the run"] = None
+    track: Annotated[str | None, "a tracker for the run: mlflow, tensorboard or wandb"] = None
     checkpoint: Annotated[str | None, "a folder for the state after each round, to resume the run"] = None
     resume: Annotated[bool, "continue from 'checkpoint'"] = False
 
@@ -164,8 +164,8 @@ def _study() -> Record:
         if name in {*changed, "seed", "workers", *DATA_KEYS} - unused
     }
     consent = {
-        "each": Field(Flag(), "simulated clients show their own figures; the default, except in secure sums"),
-        "extremes": Field(Flag(), "simulated clients show their smallest and largest values"),
+        "each": Field(Flag(), "show each simulated client's figures; the default, except in secure sums"),
+        "extremes": Field(Flag(), "show the minimum and maximum of each simulated client"),
     }
     return replace(record, fields={"data": shared["data"], **record.fields, **consent, **shared})
 
