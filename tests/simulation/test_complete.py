@@ -239,7 +239,7 @@ def test_a_batch_that_loses_its_reader_is_not_complete(
 ) -> None:
     monkeypatch.setattr(Console, "feed", lambda console, *_: setattr(console, "closed", True))
     actor = {"name": "a", "roles": {"server": app.role("Server")}}
-    assert batch.run_launches([Launch(actor, source=os.getcwd())]) == 141
+    assert batch.run_launches([Launch({**actor, "src": os.getcwd()})]) == 141
 
 
 # storing
