@@ -53,7 +53,7 @@ if __name__ == "__main__":
         print("RESULT", json.dumps({**task.result(200), "package": rml.__file__}))
     finally:
         actor.stop()
-"""
+"""  # noqa: E501
 
 
 @pytest.fixture(scope="module")

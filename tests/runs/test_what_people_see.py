@@ -38,7 +38,7 @@ class Server(rml.Role):
         for task in self.call_task_group(self.ctx.relationships.get_relationship_view("client"), "train").values():
             task.result()
         return {"accuracy": 0.9, "loss": 0.125}
-"""
+"""  # noqa: E501
 OWN = """
 profiles: [{name: server}, {name: client, count: CLIENTS}]
 roles: {server: {boss: seen_roles.Server}, client.*: {trainer: seen_roles.Trainer}}
