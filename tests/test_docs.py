@@ -109,6 +109,9 @@ OF_OTHERS = {
     "ServerApp",
     "SuperLink",
     "SuperNode",
+    "Embedding",
+    "GroupNorm",
+    "LayerNorm",
     "flatten",
     "read_csv",
 }
