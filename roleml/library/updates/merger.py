@@ -6,6 +6,10 @@ from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
+from roleml.library.mergers.base import WeightedMerger
+from roleml.library.mergers.robust import RobustMerger
+from roleml.library.mergers.server import RoundMerger
+from roleml.library.updates.noise import Noise
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
 from roleml.shared.collections.merger import KeyValueMerger, as_kv_merger
@@ -25,7 +29,12 @@ class UnpackingMerger(KeyValueMerger[RoleInstanceID, Any, Any]):
             merger: the merger for the unpacked updates.
             model: the model that the clients have got.
             role: the role that receives the updates.
+
+        Raises:
+            ValueError: the server adds noise, and the merger is one of the library's that is no plain mean.
         """
+        if any(isinstance(step, Noise) and step.at == "server" for step in pipeline.steps):
+            _require_mean(merger)
         self._merger: KeyValueMerger[RoleInstanceID, Any, Any] = as_kv_merger(merger)
         self._pipeline, self._model, self._role = pipeline, model, role
         pipeline.merges = True
@@ -48,3 +57,13 @@ class UnpackingMerger(KeyValueMerger[RoleInstanceID, Any, Any]):
         count = len(self._clients)
         cohort = Cohort(self._role, count, count, count, rounds=1, clients=self._clients)
         return self._pipeline.merged(self._merger.merge(), self._model, cohort)
+
+
+def _require_mean(merger: object) -> None:
+    """Refuse a merger in which a client can change the result by more than the noise hides."""
+    is_weighted = isinstance(merger, WeightedMerger) and len(set(merger.weights.values())) > 1
+    if is_weighted or isinstance(merger, RobustMerger | RoundMerger):
+        raise ValueError(
+            f"the server's noise hides a client only in a mean with equal weights, and the merger is a "
+            f"{type(merger).__name__}; use ArrayDictAverager"
+        )

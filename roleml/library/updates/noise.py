@@ -78,8 +78,10 @@ class Noise(Step):
         self.together = together
         self._accountant = Accountant(delta, distance=2.0 if at == "clients" else 1.0)
         self._explained = False
-        #: the sum of the noise that `hide_single` has added, and the account before that
-        self.__singles: tuple[Array, dict[str, Any]] | None = None
+        #: the last model of `hide_single`, the sum of the noise added for it, and the account before that
+        self.__singles: tuple[int, Array, dict[str, Any]] | None = None
+        #: True if `end` has allowed a round with Poisson sampling, until its model is replaced
+        self.__is_sampled = False
 
     def connect(self, steps: Sequence[Step]) -> None:
         clip = next((step for step in steps if isinstance(step, Clip)), None)
@@ -155,20 +157,24 @@ class Noise(Step):
             )
         return values
 
-    def hide_single(self, change: Array, sender: RoleInstanceID) -> Array:
+    def hide_single(self, change: Array, sender: RoleInstanceID, model: int) -> Array:
         """Return one client's change with all of the server's noise, for a role that may never call `merged`.
 
-        If the role does call it, `merged` replaces this noise by that of the sum.
+        If the role does call it, `merged` replaces this noise by that of the sum. `model` is a checksum.
+        Updates of earlier models keep their noise and their cost, since later models have revealed them.
 
         Raises:
             ValueError: there is no multiplier, or the client's budget is spent.
         """
         multiplier = self._known_multiplier()
-        total, before = self.__singles or (np.zeros(len(change)), self._accountant.state_dict())
-        self._require_budget(multiplier, [sender])
+        if self.__singles is not None and self.__singles[0] != model:
+            self.__singles, self.__is_sampled = None, False
+        _, total, before = self.__singles or (model, np.zeros(len(change)), self._accountant.state_dict())
+        if not self.__is_sampled:  # such a round costs less than a single update
+            self._require_budget(multiplier, [sender])
         self._accountant.add(multiplier, [sender])
         noisy = add_noise(change, self._deviations()[0])
-        self.__singles = total + noisy - change, before
+        self.__singles = model, total + noisy - change, before
         return noisy
 
     def _known_multiplier(self) -> float:
@@ -214,6 +220,7 @@ class Noise(Step):
         spent = self._accountant.epsilon
         after = self._accountant.epsilon_after(self.multiplier, cohort.probability)
         if after <= self.budget * (1 + ROUNDING):
+            self.__is_sampled = cohort.probability is not None
             return None
         if spent:
             return (
@@ -260,7 +267,7 @@ class Noise(Step):
         if self.at == "server":
             total = change.astype(np.float64) * len(cohort.clients)
             if self.__singles is not None:
-                (added, before), self.__singles = self.__singles, None
+                (_, added, before), self.__singles = self.__singles, None
                 total -= added
                 self._accountant.load_state_dict(before)
             self._require_budget(multiplier, cohort.clients, cohort.probability)

@@ -273,12 +273,12 @@ class Pipeline:
         for spec, step in zip(self.specs, self.steps, strict=True):
             if not step._needs_merged:
                 continue
+            model = zlib.crc32(layout.row.tobytes())
             if isinstance(step, Noise):
                 known = layout.row if self.steps[0].stage == Stage.CHANGE else 0  # or it is a change
-                noisy = step.hide_single(layout.split(params)[0] - known, sender)
+                noisy = step.hide_single(layout.split(params)[0] - known, sender, model)
                 params = layout.join(known + noisy, layout.others)
                 continue
-            model = zlib.crc32(layout.row.tobytes())
             if self.__first_model not in (None, model):
                 raise ValueError(
                     f"the step {spec} has no effect, since {transfer.role.id} has changed its model without "

@@ -8,8 +8,11 @@ import numpy as np
 import pytest
 
 import roleml.essentials as rml
-from roleml.library.mergers.numpy import ArrayDictAverager
+from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
+from roleml.library.mergers.robust import CoordinateMedian
+from roleml.library.mergers.server import FedAdam
 from roleml.library.tables.server import TableServer
+from roleml.library.updates.accountant import Accountant
 from roleml.library.updates.merger import UnpackingMerger
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort, Stage, Step
@@ -107,3 +110,43 @@ def test_options_of_a_secure_sum_that_tables_do_not_use_get_a_warning(
 ) -> None:
     TableServer(updates=[{"secure-sum": {"bits": 32, "threshold": 3}}])
     assert caplog.messages == ["'bits' of 'secure-sum' has no effect on sums over tables; remove it"]
+
+
+@pytest.mark.extra
+def test_a_role_with_poisson_sampling_may_unpack_in_its_first_round(role: rml.Role) -> None:
+    pipeline = noisy(multiplier=1, epsilon=1)  # without sampling, one update costs 4.4
+    cohort = Cohort(role, 4, 1, 400, 1, probability=0.01, clients=CLIENTS)
+    assert pipeline.end(cohort) is None
+    updates = [pipeline.unpack(packed(pipeline, role), KNOWN, role, each)["w"] for each in CLIENTS]
+    pipeline.merged({"w": np.mean(updates, axis=0)}, KNOWN, cohort)
+    assert cohort.metrics["epsilon"] == pytest.approx(Accountant(1e-5).epsilon_after(1, 0.01))
+
+
+@pytest.mark.extra
+def test_poisson_sampling_does_not_lift_the_budget_of_a_role_that_never_merges(role: rml.Role) -> None:
+    pipeline, later = noisy(multiplier=1, epsilon=1), {"w": 2 * KNOWN["w"]}
+    cohort = Cohort(role, 4, 1, 400, 9, probability=0.01)
+    pipeline.end(cohort)
+    pipeline.unpack(packed(pipeline, role), KNOWN, role, CLIENTS[0])
+    assert "budget is spent" in str(pipeline.end(cohort))
+    with pytest.raises(ValueError, match="the budget of 'noise' is spent"):
+        pipeline.unpack(packed(pipeline, role, later), later, role, CLIENTS[1])
+
+
+@pytest.mark.extra
+def test_a_late_call_of_merged_does_not_forget_the_cost_of_earlier_models(role: rml.Role) -> None:
+    pipeline, cohort, model = noisy(multiplier=4), Cohort(role, 1, 1, 1, 1, clients=CLIENTS[:1]), KNOWN
+    for _ in range(4):
+        sent, model = model, pipeline.unpack(packed(pipeline, role, model), model, role, CLIENTS[0])
+    change = pipeline.merged(model, sent, cohort)["w"] - sent["w"]
+    assert change.std() == pytest.approx(4 * 0.5, rel=0.05)
+    # four rounds cost as much as one with half the noise
+    assert cohort.metrics["epsilon"] == pytest.approx(Accountant(1e-5).epsilon_after(2))
+
+
+def test_the_noise_of_the_server_needs_a_plain_mean(role: rml.Role) -> None:
+    for merger in (WeightedArrayDictAverager({"a": 1, "b": 99}), CoordinateMedian(), FedAdam()()):
+        with pytest.raises(ValueError, match="only in a mean with equal weights"):
+            UnpackingMerger(merger, noisy(multiplier=1), KNOWN, role)
+        UnpackingMerger(merger, noisy(multiplier=1, at="clients"), KNOWN, role)
+    UnpackingMerger(WeightedArrayDictAverager({"a": 3, "b": 3}), noisy(multiplier=1), KNOWN, role)
