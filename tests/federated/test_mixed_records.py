@@ -14,8 +14,16 @@ from torch.nn import functional
 
 from roleml import federated
 from roleml.core.builders.errors import ConfigError
+from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.models.torch.wrapped import ModuleModel
-from roleml.library.trainers.dp_sgd import _opacus, train_privately
+from roleml.library.trainers.dp_sgd import (
+    _opacus,
+    backward,
+    check_model,
+    gradients_of_records,
+    summed_loss,
+    train_privately,
+)
 from roleml.library.trainers.independence import check_independence
 
 pytestmark = pytest.mark.filterwarnings("ignore:Full backward hook")  # tokens have no gradient
@@ -73,9 +81,24 @@ def mixup(net: Net, h: torch.Tensor) -> Any:
     return h.lerp(h.roll(1, 0), random.random()) if net.training and random.random() < 0.5 else h
 
 
+def residual(net: Net, x: torch.Tensor) -> Any:
+    h = functional.relu(net.first(x), inplace=True)
+    for _ in range(2):
+        out = net.norm(net.inner(h))
+        out += h
+        h = out.relu_()
+    return net.last(h.mean(1))
+
+
 def model_of(x: Any = X, loss: Any = None, **parts: Any) -> tuple[ModuleModel, Any]:
     given = {"shape": x.shape[1:], "dtype": str(x.dtype), "outputs": 2, "loss": loss, "lr": 1.0, "seed": 0}
     return ModuleModel(module=lambda: Net(**parts), **given), list(zip(x, Y, strict=True))
+
+
+def zeros() -> nn.Module:
+    layer = nn.Linear(6, 6, bias=False)
+    nn.init.zeros_(layer.weight)
+    return layer
 
 
 ROWS, MIXES, KEEPS = "first dimension of its input", "depends on the other records", "keeps values of one"
@@ -94,6 +117,10 @@ UNSOUND = {
                 if n.training else h),
     ),
     "only backwards": (MIXES, between(lambda _, h: h + h.mean(0) - h.mean(0).detach())),
+    "behind zeros": (MIXES, between(lambda n, h: h + n.gate(h) * n.mix(h).mean(0), gate=zeros, mix=zeros)),
+    "other order, with noise": (
+        MIXES, {"how": lambda n, x: n.last(n.first((x + torch.randn_like(x)).flip(0)).flip(0).mean(1))}
+    ),
     "mixup": (MIXES, between(mixup)),
     "running mean": ("in 'mean'", between(running_mean)),
     "carried state": (KEEPS, between(carried)),
@@ -115,6 +142,8 @@ SOUND = {
     "rare drop": between(lambda n, h: h * (torch.rand(len(h), 1) > 0.05) if n.training else h),
     "draws for some values": between(lambda n, h: functional.rrelu(h, training=n.training)),
     "normalised": between(lambda n, h: n.norm(h), norm=lambda: nn.LayerNorm(6)),
+    "changes in place": {"how": residual, "inner": lambda: nn.Linear(6, 6), "norm": lambda: nn.LayerNorm(6)},
+    "gate of zeros": between(lambda n, h: h + n.gate(h), gate=zeros),
     "squeezed": {"how": lambda n, x: n.last(n.first(x).mean(1, True).squeeze())},
     "layer used twice": {"how": lambda n, x: n.last(n.first(x[:, 0]) * n.first(x[:, 1]))},
     "not to be copied": between(lambda _, h: h, lock=threading.Lock),
@@ -165,3 +194,36 @@ def test_a_run_with_such_a_module_does_not_begin() -> None:
 def test_each_step_checks_the_rows_again() -> None:
     with pytest.raises(ValueError, match=ROWS):
         train_privately(*model_of(**UNSOUND["slices"][1]), 1, 1.0, 1.0)
+
+
+@pytest.mark.parametrize("name", ["changes in place", "layer used twice", "recurrent"])
+def test_the_gradients_of_records_are_those_of_a_plain_loop(name: str) -> None:
+    model, records = model_of(**SOUND[name])
+    module, (x, y) = model.module.train(), map(np.stack, zip(*records[:3], strict=True))
+    with gradients_of_records(module):
+        backward(summed_loss(module, model.criterion, x, y, "cpu")[1], module, 3)
+        found = [each.grad_sample for each in module.parameters()]
+    for i in range(3):
+        loss = model.criterion(module(torch.as_tensor(x[i : i + 1])), torch.as_tensor(y[i : i + 1]))
+        torch.testing.assert_close(
+            [each[i] for each in found], torch.autograd.grad(loss, module.parameters())
+        )
+
+
+def test_a_function_for_the_training_is_refused() -> None:
+    model = ModuleModel(module=nn.Linear(4, 2), shape=[4], outputs=2, fit=lambda module, batches: 0.0)
+    with pytest.raises(ValueError, match="would never call 'fit'"):
+        check_model(model)
+
+
+class OwnLoop(SimpleTorchXYModel):
+    def build_model(self, **_: Any) -> Any:
+        return (module := nn.Linear(4, 2)), torch.optim.SGD(module.parameters(), 0.1), nn.CrossEntropyLoss()
+
+    def train(self, data: Any, **options: Any) -> Any:
+        raise AssertionError
+
+
+def test_a_run_warns_that_it_does_not_use_the_training_of_a_model_class() -> None:
+    run = federated.train(OwnLoop, (X[:, 0], Y), clients=2, rounds=1, epsilon=3, of="records", quiet=True)
+    assert "OwnLoop.train is never called" in str(run)

@@ -5,19 +5,22 @@ from __future__ import annotations
 import copy
 import logging
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import numpy as np
 import torch
 from torch import nn
+from torch.utils.hooks import RemovableHandle
 
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.data.sources import extra
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.batches import OF_CLASSES, as_batch, fitted
 from roleml.library.models.torch.kinds import BATCH_NORM
+from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.library.updates.gaussian import add_noise
 
 __all__ = [
@@ -48,6 +51,8 @@ def check_model(model: Any) -> None:
     """Raise ValueError unless the gradients of single records can be clipped in this model."""
     if not isinstance(model, SimpleTorchModel):
         raise ValueError(f"the privacy of records needs a torch module, not {type(model).__qualname__}")  # noqa: TRY004
+    if isinstance(model, ModuleModel) and model._fit is not None:
+        raise refusal("DP-SGD has its own training loop, and would never call 'fit'; remove that option")
     opacus, module = _opacus(), model.module.train()
     errors = [  # Opacus does not look at layers without parameters
         f"its layer {name!r} keeps statistics of several records"
@@ -100,7 +105,15 @@ def train_privately(
 def gradients_of_records(module: nn.Module) -> Iterator[None]:
     """Let `backward` give each parameter a `grad_sample`, with a row for each row of its layer's input."""
     in_place: list[Any] = [layer for layer in module.modules() if getattr(layer, "inplace", False)]
-    hooked = _opacus().GradSampleModule(module, loss_reduction="sum")
+    wrapper = _opacus().GradSampleModule
+    usual = [layer for layer in module.modules() if type(layer) in wrapper.GRAD_SAMPLERS]
+    for layer in usual:
+        vars(layer)["register_full_backward_hook"] = partial(_hook_output, layer)
+    try:
+        hooked = wrapper(module, loss_reduction="sum")
+    finally:
+        for layer in usual:
+            del vars(layer)["register_full_backward_hook"]
     for layer in in_place:
         layer.inplace = False  # torch refuses changes to the output of a layer with a hook
     try:
@@ -109,6 +122,20 @@ def gradients_of_records(module: nn.Module) -> Iterator[None]:
         hooked.to_standard_module()
         for layer in in_place:
             layer.inplace = True
+
+
+def _hook_output(layer: nn.Module, hook: Callable[..., None]) -> RemovableHandle:
+    """Call a backward hook with the gradient of a layer's output.
+
+    Unlike torch's own backward hooks, this allows changes in place, such as `out += identity` in a ResNet.
+    """
+
+    def after_forward(_: nn.Module, _inputs: Any, output: torch.Tensor) -> torch.Tensor:
+        if output.requires_grad:
+            output.register_hook(lambda gradient: hook(layer, None, (gradient,)))  # type: ignore[no-untyped-call]  # torch
+        return output.clone()  # a change to a view would discard its hook
+
+    return layer.register_forward_hook(after_forward)
 
 
 def backward(loss: Any, module: nn.Module, records: int) -> None:

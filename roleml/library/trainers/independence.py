@@ -34,6 +34,10 @@ _MIXES = (
     "its result for one record depends on the other records of the batch; remove statistics, "
     "attention and other operations over the first dimension, and mask any padding"
 )
+_MIXES_GRADIENTS = (
+    "the gradient of one record depends on the other records of the batch; keep the "
+    "records apart, and in the same order in all layers. Packed sequences change that order"
+)
 _FAILURES = (RuntimeError, LookupError, AssertionError, TypeError, AttributeError)
 
 
@@ -82,6 +86,8 @@ class _Trial:
             self._check_companions(records, batch[-1], str(seed))
         if not is_random or not self._is_random(batch, training=False):
             self._check_sum(batch, training=not is_random)
+        if is_random:
+            self._check_first_gradient(records, batch[-1])
 
     def _outlier(self, record: tuple[Any, Any]) -> tuple[Any, Any] | None:
         """Return a record with much larger numbers, if the module can read it."""
@@ -168,11 +174,18 @@ class _Trial:
             own, twice = self._gradients([record, record], training=training)  # `squeeze` fails for one
             _require(self._agree(output, own[0], outputs[:RECORDS]), _MIXES)
             rest -= _clipped(twice, limit).mean(0)
-        _require(
-            not rest.norm() > self._jumps * limit,
-            "the gradient of one record depends on the other records of the batch; keep the "
-            "records apart, and in the same order in all layers. Packed sequences change that order",
-        )
+        _require(not rest.norm() > self._jumps * limit, _MIXES_GRADIENTS)
+
+    def _check_first_gradient(self, records: Records, other: tuple[Any, Any]) -> None:
+        """Give the first record other companions, with the same random numbers. Its gradient must stay."""
+        rows, draws = [], set()
+        for batch in [records, [records[0], *[other] * (len(records) - 1)]] * 3:
+            with rng_state.seeded(""):
+                rows.append(self._gradients(batch, training=True)[1][0])
+                draws.add(self._draws())
+        if len(draws) == 1 and all(map(_equal, rows, rows[2:])):  # else the seed does not decide all
+            limit = max(float(rows[0].norm()), 0.01)
+            _require(not (rows[0] - rows[1]).norm() > self._jumps * limit, _MIXES_GRADIENTS)
 
     def _gradients(self, batch: Records, *, training: bool) -> tuple[torch.Tensor, torch.Tensor]:
         """Return the outputs, and a row for each record with the gradient that Opacus would clip."""
@@ -197,6 +210,7 @@ class _Trial:
         for layer in module.train(training).modules():
             if list(layer.parameters(recurse=False)):  # Opacus ignores layers that are not in training
                 layer.training = True
+        _fill_zeros(module)
         try:
             with _WithoutDropout():
                 yield module, criterion
@@ -210,6 +224,16 @@ class _Trial:
         first, second, *others = (each.float().nan_to_num(0, 0, 0) for each in (first, second, *of_scale))
         scale = max(0.01, *(float(each.abs().max()) for each in (first, *others)))
         return first.shape == second.shape and float((first - second).abs().max()) <= self._rounding * scale
+
+
+def _fill_zeros(module: nn.Module) -> None:
+    """Give values to trained weights that are all 0. They would hide what the module does once it learns."""
+    generator = torch.Generator().manual_seed(0)
+    with torch.no_grad():
+        for weight in module.parameters():
+            if weight.requires_grad and weight.numel() and not weight.any():
+                inputs = weight[0].numel() if weight.dim() > 1 else 100
+                weight.copy_(torch.randn(weight.shape, generator=generator) / inputs**0.5)
 
 
 def _require(condition: bool, reason: str) -> None:

@@ -78,6 +78,13 @@ class RecordTrainer(EpochTrainer):
         if not self.__is_checked:
             check_independence(model, batches.dataset)
             self.__is_checked = True
+            own = getattr(type(model), "train", None)
+            if own is not None and not own.__module__.startswith("roleml."):
+                warn_once(
+                    self.logger,
+                    f"{own.__qualname__} is never called: to protect records, RoleML has its own training "
+                    "loop, which uses only the model's module, optimiser and loss",
+                )
         steps = math.ceil(len(batches.dataset) / batches.batch_size)
         for hyperparams in islice(self.planner().make_plan(num_epochs, **options), num_epochs):
             began_s = time.perf_counter()
