@@ -38,7 +38,10 @@ def own_code(sources: Sequence[str], config: Any) -> dict[str, bytes]:
     so all count that were imported from `sources`.
     """
     files, definitions = _Files(sources), _Definitions()
-    for value in (each.value for each in settings(config)):
+    for each in settings(config):
+        if "." in each.names[-1]:  # the class of a step is a key, as in `{steps.Mine: {share: 0.1}}`
+            files.add_module(each.names[-1])
+        value = each.value
         if isinstance(value, str) and value.endswith(".py"):
             files.add_script(value)
         elif isinstance(value, str) and "." in value:
@@ -153,6 +156,8 @@ class _Definitions:
             self.add(type(value))
             if not _is_installed(type(value)) and repr(value) == object.__repr__(value):
                 self._add_all(getattr(value, "__dict__", {}))  # its name in the settings says nothing
+            for part in _parts(value):
+                self.add(part)
 
     def _add_definition(self, value: type | FunctionType) -> None:
         if _is_installed(value):
@@ -182,6 +187,17 @@ class _Definitions:
                 self.add(value)
             elif name.lower() != "seed":  # runs with other seeds have the same code
                 self.texts.append(f"{name} = {_written(value)}")
+
+
+def _parts(model: Any) -> list[Any]:
+    """Return the classes in a torch module, or the arguments of an estimator. They may be the user's."""
+    nn, sklearn = sys.modules.get("torch.nn"), sys.modules.get("sklearn.base")
+    if nn is not None and isinstance(model, nn.Module):
+        return [type(each) for each in model.modules()]
+    if sklearn is not None and isinstance(model, sklearn.BaseEstimator):
+        with suppress(AttributeError):  # a subclass does not keep its arguments
+            return list(model.get_params().values())
+    return []
 
 
 def _is_installed(definition: type | FunctionType) -> bool:

@@ -90,3 +90,24 @@ def test_the_module_of_a_function_in_the_settings_counts(project: Path) -> None:
     fit.__module__, fit.__qualname__ = "only_named", "fit"
     write({"only_named.py": "def fit(): ...\n"})
     assert "only_named.py" in own_code([str(project)], {"fit": fit})
+
+
+def test_a_module_that_only_a_key_names_counts(project: Path) -> None:
+    write({"keyed_steps.py": "class Mine: ..."})
+    assert list(own_code([str(project)], {"updates": [{"keyed_steps.Mine": {"k": 2}}]})) == ["keyed_steps.py"]
+
+
+@pytest.mark.extra
+def test_own_parts_within_a_model_of_a_library_count(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    from sklearn.pipeline import make_pipeline
+    from sklearn.preprocessing import FunctionTransformer
+    from torch import nn
+
+    write({"inner_parts.py": "from torch import nn\nclass Layer(nn.Module): ...\ndef scaled(x): ..."})
+    monkeypatch.syspath_prepend(project)
+    parts = __import__("inner_parts")
+    for model in (
+        nn.Sequential(nn.Sequential(parts.Layer())),
+        make_pipeline(FunctionTransformer(parts.scaled)),
+    ):
+        assert list(own_code([str(project)], {"model": as_named(model)})) == ["inner_parts.py"]
