@@ -12,7 +12,8 @@ import numpy as np
 import pytest
 from torch import nn
 
-from roleml import federated
+from roleml import federated, runs
+from roleml.cli.main import main
 
 X = np.random.default_rng(0).normal(size=(80, 2)).astype(np.float32)
 
@@ -77,3 +78,15 @@ def test_a_chain_of_an_earlier_version_is_followed_through_its_folders() -> None
     assert train("c", epsilon=1, start_from="b").result["model_epsilon"] == pytest.approx(4)
     train("a", epsilon=0.1)  # another run takes the folder
     assert train("d", epsilon=1, start_from="b").result["model_epsilon"] == math.inf
+
+
+def test_a_comparison_has_the_epsilon_of_each_run_and_of_its_model(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    train("b", epsilon=1, start_from=train("a", epsilon=2))
+    train("c", epsilon=0.5, start_from=train("plain"))
+    rows = runs.compare("b", "c").rows()
+    costs = sorted((row["final epsilon"], row["model_epsilon"]) for row in rows)
+    assert costs == [pytest.approx((0.5, math.inf)), pytest.approx((1, 3))]
+    assert main(["compare", "b", "c", "-m", "model_epsilon"]) == 0
+    assert {"3.000", "inf"} <= set(capsys.readouterr().out.split())

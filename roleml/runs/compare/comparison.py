@@ -15,6 +15,7 @@ from roleml.runs.compare.differences import differences, identity, relevant, wit
 from roleml.runs.compare.runs import RecordedRun, is_test, is_validation
 from roleml.runs.folder import CONFIG, RUN
 from roleml.runs.options import compared_options
+from roleml.runs.privacy import MODEL_EPSILON
 from roleml.runs.run import Run
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.usage import CommandError, reading
@@ -45,6 +46,8 @@ class Value(NamedTuple):
 
     @staticmethod
     def of(values: Sequence[float]) -> Value:
+        if math.inf in values:  # the epsilon of a model without a guarantee
+            return Value(math.inf, None)
         if not all(map(math.isfinite, values)):  # a mean of the other runs would hide that one has diverged
             return Value(math.nan, None)
         return Value(statistics.fmean(values), statistics.stdev(values) if len(values) > 1 else None)
@@ -310,9 +313,12 @@ def _metrics(runs: Sequence[RecordedRun], wanted: Sequence[str] | None) -> list[
             raise CommandError(
                 f"no run has the metric {name!r}{did_you_mean(name, known, list_all_up_to=20)}"
             )
-    return list(wanted or dict.fromkeys(name for run in runs for name in run.main))[
-        : None if wanted else MOST_METRICS
-    ]
+    if wanted:
+        return list(wanted)
+    main = list(dict.fromkeys(name for run in runs for name in run.main))
+    # without its cost in privacy, a result cannot be compared
+    costs = [name for name in ("epsilon", MODEL_EPSILON) if name in main[MOST_METRICS:]]
+    return [*main[:MOST_METRICS], *costs]
 
 
 def _names(folders: Sequence[Path]) -> list[str]:

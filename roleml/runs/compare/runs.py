@@ -23,6 +23,7 @@ from roleml.library.recorder.record import gaps_of
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, OUTCOME
 from roleml.runs.order import in_order
+from roleml.runs.privacy import MODEL_EPSILON
 from roleml.runs.run import Run
 from roleml.runs.settings import settings
 from roleml.shared.usage import CommandError
@@ -124,7 +125,7 @@ def read_run(folder: Path) -> RecordedRun:
     curves, main = sums.means()
     role, result = sums.role, run.result if isinstance(run.result, Mapping) else {}
     returned = {
-        name: _mean([float(value)])
+        name: float(value) if name == MODEL_EPSILON else _mean([float(value)])
         for name, value in result.items()
         if isinstance(value, float) or value in ("nan", "inf", "-inf")
     }

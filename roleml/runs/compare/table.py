@@ -78,7 +78,7 @@ class _Column(NamedTuple):
 def _decimals(values: Sequence[Value]) -> int:
     """Return the decimals for two digits of the largest deviation, or four of the largest mean."""
     deviations = [value.deviation for value in values if value.deviation]
-    means = [abs(value.mean) for value in values if abs(value.mean) > 0]
+    means = [abs(value.mean) for value in values if 0 < abs(value.mean) < math.inf]
     largest, digits = (max(deviations), 2) if deviations else (max(means, default=1.0), 4)
     return max(0, min(_MOST_DECIMALS, digits - 1 - math.floor(math.log10(largest))))
 
