@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import filecmp
 import hashlib
 import os
 from collections.abc import Collection, Iterator
@@ -35,10 +36,11 @@ def data_checksum(config: Any) -> str | None:
     return digest.hexdigest()[:8] if found else None
 
 
-def with_moved_paths(before: Any, now: Any, homes: Collection[Path]) -> Any:
+def with_moved_paths(before: Any, now: Any, homes: Collection[Path], *, has_checksum: bool = True) -> Any:
     """Return the configuration `before` with the paths of `now`, if only one folder has another name.
 
-    That folder contains one of the `homes` of the study, or else only data. Compare their checksum, too.
+    That folder contains one of the `homes` of the study, or else only data. Compare their checksum, too;
+    without one, data may only move with their study. Two files with different content are no move.
     """
     current = {each.path: each.value for each in settings(now) if _is_absolute(each.value)}
     earlier = (each for each in settings(before) if _is_absolute(each.value) and each.path in current)
@@ -48,7 +50,8 @@ def with_moved_paths(before: Any, now: Any, homes: Collection[Path]) -> Any:
         return before
     for each, (_, new) in moves:
         is_study = any(home.absolute().is_relative_to(new) for home in homes)
-        if is_study or (_is_data(each) and new != Path(current[each.path])):
+        has_moved = is_study or (has_checksum and _is_data(each) and new != Path(current[each.path]))
+        if has_moved and not _differ(each.value, current[each.path]):
             before = replaced(before, each.path, current[each.path])
     return before
 
@@ -58,6 +61,11 @@ def _renamed(old: Path, new: Path) -> tuple[Path, Path]:
     while old.name and old.name == new.name:
         old, new = old.parent, new.parent
     return old, new
+
+
+def _differ(old: str, new: str) -> bool:
+    are_files = all(os.path.isfile(each) and os.access(each, os.R_OK) for each in (old, new))
+    return are_files and not filecmp.cmp(old, new, shallow=False)
 
 
 def _is_absolute(value: Any) -> bool:

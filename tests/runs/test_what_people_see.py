@@ -15,6 +15,7 @@ from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.progress import Tracker
 from roleml.runs.compare.runs import read_run
 from roleml.runs.finding import runs_in
+from roleml.runs.inputs import with_moved_paths
 from roleml.runs.listing import table
 from roleml.runs.run import Run
 from tests.runs.application import simulate
@@ -166,3 +167,18 @@ def test_a_renamed_folder_resumes_with_the_same_data(project, monkeypatch, chang
     write_rows(new / data, 60 if not change else 61)
     assert resume(new, data, 2) == code
     assert [len(Run.read(each.folder).resumed) for each in runs_in()] == [1 if code == 0 else 0]
+
+
+def test_another_file_of_the_same_name_is_not_taken_for_a_moved_one(project):
+    write_rows(project / "old/first.npz")
+    before, now = ({"model": {"file": str(project / name)}} for name in ("old/first.npz", "first.npz"))
+    for count, right in ((61, before), (60, now)):
+        write_rows(project / "first.npz", count)
+        assert with_moved_paths(before, now, [project]) == right
+
+
+def test_data_without_a_checksum_move_only_with_their_study(project):
+    before, now = ({"dataset": {"source": str(project / name / "rows.csv")}} for name in ("v1", "v2"))
+    assert with_moved_paths(before, now, [project]) == now
+    assert with_moved_paths(before, now, [project], has_checksum=False) == before
+    assert with_moved_paths(before, now, [project / "v2"], has_checksum=False) == now

@@ -131,7 +131,7 @@ def _changes(folder: Path, config: Mapping[str, Any]) -> list[str]:
     """Return the settings in which the run in a folder differs from a configuration, with its values."""
     with reading(folder / CONFIG):
         before, now = relevant(load_yaml(folder / CONFIG)), relevant(config)
-    before = with_moved_paths(before, now, [folder, Path.cwd()])
+    before = with_moved_paths(before, now, [folder, Path.cwd()], has_checksum=(folder / RUN).exists())
     if not (folder / RUN).exists():  # earlier versions added no seed to the other parts of a dataset
         written = {each.path for each in settings(before)}
         for each in settings(now):
