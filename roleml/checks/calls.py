@@ -7,6 +7,7 @@ import inspect
 import textwrap
 from collections.abc import Iterator, Mapping
 from itertools import product
+from typing import NamedTuple
 
 from roleml.core.role.base import Role
 from roleml.core.role.naming import to_standardized_name
@@ -51,23 +52,46 @@ def _all_calls(cls: type[Role]) -> set[tuple[str, str] | None]:
     return found
 
 
+class _Assigned(NamedTuple):
+    """A value of a variable, and the part of the code in which the variable has certainly got it."""
+
+    first: tuple[int, int]
+    last: tuple[int, int]
+    value: ast.expr | None
+
+
 class _Method:
     """The code of a method, with the expressions that its variables get."""
 
     def __init__(self, tree: ast.FunctionDef, cls: type[Role], constants: Mapping[str, object]) -> None:
         self._tree, self._cls, self._constants = tree, cls, constants
-        self._values: dict[str, list[ast.expr | None]] = {each.arg: [None] for each in tree.args.args}
+        self._values: dict[str, list[_Assigned]] = {each.arg: [] for each in tree.args.args}
+        blocks = (block for node in ast.walk(tree) for _, block in ast.iter_fields(node))
+        for block in (each for each in blocks if isinstance(each, list)):
+            for node in block:
+                if isinstance(node, ast.Assign | ast.AnnAssign):
+                    target = node.targets[0] if isinstance(node, ast.Assign) else node.target
+                    self._assign(target, _Assigned(_end(node), _end(block[-1]), node.value))
         for node in ast.walk(tree):
-            if isinstance(node, ast.Assign):
-                self._assign(node.targets[0], node.value)
-            elif isinstance(node, ast.AnnAssign | ast.NamedExpr):
-                self._assign(node.target, node.value)
-            elif isinstance(node, ast.For | ast.comprehension):
-                self._assign(node.target, node.iter)
+            if isinstance(node, ast.NamedExpr):
+                self._assign(node.target, _Assigned(_end(node), _end(node), node.value))
+            elif isinstance(node, ast.For):
+                self._assign(node.target, _Assigned(_end(node.iter), _end(node), node.iter))
+            elif isinstance(node, ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp):
+                for each in node.generators:
+                    self._assign(each.target, _Assigned(_start(node), _end(node), each.iter))
 
-    def _assign(self, target: ast.expr, value: ast.expr | None) -> None:
+    def _assign(self, target: ast.expr, assigned: _Assigned) -> None:
         if isinstance(target, ast.Name):
-            self._values.setdefault(target.id, []).append(value)
+            self._values.setdefault(target.id, []).append(assigned)
+
+    def _values_of(self, name: ast.Name, seen: frozenset[ast.expr]) -> Iterator[ast.expr]:
+        """Yield what a variable may be at this place: its last values, back to one that it certainly gets."""
+        for first, last, value in sorted(self._values[name.id], key=lambda each: each.first, reverse=True):
+            if first <= _start(name) and value is not None and value not in seen:
+                yield value
+                if _start(name) <= last:
+                    return
 
     def calls(self) -> Iterator[tuple[str, str] | None]:
         """Yield the relationship and the channel of each call, or None if they are computed."""
@@ -83,11 +107,10 @@ class _Method:
                 if not pairs:
                     yield None
 
-    def _texts(self, node: ast.expr | None, seen: frozenset[str] = frozenset()) -> set[str]:
+    def _texts(self, node: ast.expr | None, seen: frozenset[ast.expr] = frozenset()) -> set[str]:
         """Return the strings, or the relationships, that an expression may stand for."""
         if isinstance(node, ast.Name) and node.id in self._values:
-            values = () if node.id in seen else self._values[node.id]
-            return {text for each in values for text in self._texts(each, seen | {node.id})}
+            return {text for each in self._values_of(node, seen) for text in self._texts(each, seen | {each})}
         if isinstance(node, ast.Attribute | ast.Subscript) and not _is_self(node.value):
             return self._texts(node.value, seen) if _selects_members(node) else set()
         if isinstance(node, ast.ListComp | ast.SetComp | ast.GeneratorExp):
@@ -103,6 +126,14 @@ class _Method:
         elif isinstance(node, ast.Attribute):
             value = getattr(self._cls, node.attr, None)
         return {value} if isinstance(value, str) else set()
+
+
+def _start(node: ast.expr) -> tuple[int, int]:
+    return node.lineno, node.col_offset
+
+
+def _end(node: ast.expr | ast.stmt) -> tuple[int, int]:
+    return node.end_lineno or 0, node.end_col_offset or 0
 
 
 def _is_self(node: ast.expr) -> bool:

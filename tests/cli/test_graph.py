@@ -219,3 +219,28 @@ def test_the_members_of_a_relationship_are_followed_through_variables() -> None:
         True,
         False,
     )
+
+
+class Reusing(rml.Role):
+    def run(self, is_late: bool) -> None:
+        view = self.ctx.relationships.get_relationship_view
+        for each in self.ctx.relationships.get_relationship_view("client"):
+            self.call(each, "train")
+        for each in self.ctx.relationships.get_relationship_view("monitor"):
+            self.call(each, "log")
+        group = self.ctx.relationships.get_relationship_view("edge")
+        if is_late:
+            group = self.ctx.relationships.get_relationship_view("spare")
+        self.call_group(group, "merge")
+        group = view("computed")
+        self.call_group(group, "stop")
+
+
+def test_a_variable_that_is_used_again_invents_no_calls() -> None:
+    assert calls_of(Reusing) == {
+        ("client", "train"),
+        ("monitor", "log"),
+        ("edge", "merge"),
+        ("spare", "merge"),
+    }
+    assert has_computed_calls(Reusing)
