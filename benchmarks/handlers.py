@@ -1,6 +1,6 @@
 """The start of tasks and of parallel handlers, compared with another version of RoleML.
 
-    git worktree add ../old 33384f8
+    git worktree add ../old COMMIT
     python benchmarks/handlers.py ../old [--broker amqp://...]
 
 Both versions take turns, each time in a new process. A ratio below 1 means that this version is quicker.

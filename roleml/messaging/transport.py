@@ -263,10 +263,10 @@ class Transport(ABC):
         overridden = [name for name in Stats._fields if isinstance(getattr(type(self), name), property)]
         return Stats(**{name: getattr(self, name) for name in overridden})
 
-    # Programs for 33384f8 read or override these instead of `stats`.
+    # Programs for the first release read or override these instead of `stats`.
     arriving, rejected, redelivered = _Counter(), _Counter(), _Counter()
 
-    def put_back(self, task: Envelope, body: Body) -> None:  # noqa: B027  # a name of 33384f8
+    def put_back(self, task: Envelope, body: Body) -> None:  # noqa: B027  # a released name
         """Do nothing, since :meth:`stop` requeues all unanswered tasks."""
 
     @abstractmethod

@@ -187,7 +187,7 @@ def conduct(
         ask: returns the reports of `actors`, whose `run()` is awaited if there is no command.
     """
     third: Any = roles
-    if callable(third):  # 33384f8 had no `roles`
+    if callable(third):  # the signature of the first release, without `roles`
         roles, sent, begin = None, third, sent or begin
     if roles is None:
         conductor.take_charge()

@@ -37,7 +37,7 @@ __all__ = ["CheckpointError", "Checkpoints"]
 logger = logging.getLogger("roleml.actor")
 
 FORMAT = 2
-UNCHECKED_FORMAT = 1  # the same content without a checksum, as written by 33384f8
+UNCHECKED_FORMAT = 1  # the same content without a checksum
 CHECKSUM_BYTES = 4
 BEGIN_ANEW = "restore the file from a copy, or delete it to start again"
 SUFFIX = ".checkpoint"

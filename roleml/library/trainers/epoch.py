@@ -97,7 +97,7 @@ class EpochTrainer(SummingTrainer):
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         super().load_state_dict(state_dict)
         self.current_epoch = state_dict["current_epoch"]
-        if algorithm := state_dict.get("algorithm"):  # 33384f8 had neither algorithms nor steps for updates
+        if algorithm := state_dict.get("algorithm"):  # format 1 has neither algorithms nor steps for updates
             self._use(algorithm["spec"]).load_state_dict(algorithm["state"])
         if updates := state_dict.get("updates"):
             self.updates.load_state_dict(updates)

@@ -36,7 +36,7 @@ class Accountant:
         self.delta = delta
         self.distance = distance
         #: For each client the sum of `1 / multiplier**2` over its rounds, without the distance. So budgets in
-        #: checkpoints of f6580d3, which always assumed 1, continue with the right loss.
+        #: early checkpoints of format 2, which assume a distance of 1, continue with the right loss.
         self._known: dict[Any, float] = {}
         #: the number of rounds with Poisson sampling, by multiplier and probability
         self._sampled: dict[tuple[float, float], int] = {}

@@ -252,7 +252,7 @@ def test_the_file_of_a_model_has_all_tensors_and_the_log_names_the_rest(
 def test_models_pickled_by_earlier_versions_can_be_trained() -> None:
     model, reference = trained(), trained()
     state = {name: value for name, value in vars(model).items() if name not in {"_dropped", "skip_frozen"}}
-    state["module"] = state.pop("_module")  # as in 33384f8
+    state["module"] = state.pop("_module")  # as in a pickled model of format 1
     old = object.__new__(Model)
     old.__setstate__(pickle.loads(pickle.dumps(state)))
     assert old.train(DATA) == reference.train(DATA)

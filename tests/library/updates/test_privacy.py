@@ -285,7 +285,7 @@ def test_a_resumed_run_continues_with_the_spent_budget(host: Host) -> None:
 
 
 def test_a_budget_from_before_the_right_distance_continues_with_its_real_loss() -> None:
-    """The state of `noise` in a checkpoint of f6580d3, after 20 rounds. It reported an epsilon of 3.85."""
+    """The state of `noise` in an early checkpoint of format 2: 20 rounds, reported as epsilon 3.85."""
     client = rml.RoleInstanceID("client0", "trainer")
     noise = Noise(multiplier=5.0, epsilon=9.0, at="clients")
     noise.load_state_dict({"multiplier": 5.0, "spent": {"known": {client: 20 * 0.04}, "sampled": []}})
