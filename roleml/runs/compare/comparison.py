@@ -190,6 +190,9 @@ def as_written(runs: Sequence[Run | None], found: dict[str, list[str]]) -> dict[
     """
     if (options := compared_options(runs)) is not None:
         written = differences(options) | {name: found[name] for name in ("after",) if name in found}
+        for name in written.keys() & found.keys():  # the settings have defaults that depend on other options
+            pairs = zip(written[name], found[name], strict=True)
+            written[name] = [text if text != "default" or used == "none" else used for text, used in pairs]
         if len(set(zip(*written.values(), strict=True))) >= len(set(zip(*found.values(), strict=True))):
             return written
     if "clients" not in found:
