@@ -260,8 +260,10 @@ class BaseActor:
             StatusError: the caller is a handler of that role, which would have to wait for itself.
         """
         control = self._control(name)
-        if self._parts.event_dispatch.is_behind(name) and not self._executes_here():
+        dispatch = self._parts.event_dispatch
+        if dispatch.is_behind(name) and all(ticket.control is not control for ticket in executions_here()):
             self._parts.events.await_handlers(Deadline(), name)
+            dispatch.drop_backlog(report=True, role=name)  # the events that have arrived meanwhile
         control.terminate(force=True)  # calls the next two methods
 
     def _role_finalizing(self, name: str, old: Status) -> None:

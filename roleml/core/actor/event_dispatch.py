@@ -171,9 +171,11 @@ class EventDispatch:
         threads = self._threads.get(name)
         return threads is not None and threads.is_full
 
-    def drop_backlog(self, *, report: bool) -> None:
-        """Drop the events whose handlers have not begun, since the actor stops."""
-        dropped = self._mailbox.executor.backlog(lambda job: isinstance(job, EventJob), remove=True)
+    def drop_backlog(self, *, report: bool, role: str | None = None) -> None:
+        """Drop the events whose handlers have not begun, since the actor or this `role` stops."""
+        dropped = self._mailbox.executor.backlog(
+            lambda job: isinstance(job, EventJob) and role in (None, job.role), remove=True
+        )
         by_role: dict[str, list[EventJob]] = {}
         for job in cast("list[EventJob]", dropped if report else ()):
             by_role.setdefault(job.role, []).append(job)

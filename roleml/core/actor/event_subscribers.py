@@ -27,7 +27,7 @@ from roleml.messaging.envelope import Address, Envelope, Kind
 from roleml.messaging.exceptions import CodecError, MsgConnectionError
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.server import Request
-from roleml.shared.deadline import Deadline
+from roleml.shared.deadline import CHECK_S, FIRST_REPORT_AFTER_S, Deadline
 from roleml.shared.executors import Started
 
 __all__ = ["Events", "Handler"]
@@ -126,8 +126,10 @@ class Events:
                 names.add(name)
                 self._event_dispatch.schedule(name, source, lambda _: begun.release())
         for _ in range(awaited):
-            while not begun.acquire(timeout=deadline.next_wait_s()):
-                if deadline.exhausted or not any(map(self._event_dispatch.is_behind, names)):
+            timeout = Deadline(FIRST_REPORT_AFTER_S)  # without a backlog, only a paused role takes long
+            while not begun.acquire(timeout=min(CHECK_S, deadline.next_wait_s())):
+                is_behind = any(map(self._event_dispatch.is_behind, names))
+                if deadline.exhausted or (timeout.exhausted and not is_behind):
                     return
                 deadline.report(logger, "waiting for the backlog of events of %s", ", ".join(sorted(names)))
 

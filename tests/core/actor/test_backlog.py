@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 from roleml.core.actor import event_dispatch
-from roleml.core.actor.event_dispatch import BoundedThreads
+from roleml.core.actor.event_dispatch import BoundedThreads, EventJob
 from roleml.core.role.base import Role
 from roleml.core.role.channels import EventHandler
+from roleml.shared.deadline import Deadline
 from tests.actors import DEADLINE_S, Actors, Emitter, in_thread, wait_until
 
 LIMIT = 4
@@ -46,6 +47,15 @@ def flooded(actors: Actors, role: Slow, events: int, sources: int = 1) -> Any:
     return actor
 
 
+def backlog(actor: Any) -> int:
+    return len(actor._mailbox.executor.backlog(lambda job: isinstance(job, EventJob)))
+
+
+def is_awaited(actor: Any) -> bool:
+    """Tell whether a stop has put its mark behind the backlog."""
+    return bool(actor._mailbox.executor.backlog(lambda job: not isinstance(job, EventJob)))
+
+
 @pytest.mark.parametrize("sources", [1, 20])
 def test_a_backlog_needs_no_threads_is_reported_and_is_handled_before_a_stop(
     actors: Actors, caplog: pytest.LogCaptureFixture, sources: int
@@ -68,6 +78,7 @@ def test_a_role_that_is_stopped_handles_its_backlog_first(actors: Actors) -> Non
     actor = flooded(actors, role, 50)
     wait_until(lambda: actor._parts.event_dispatch.is_behind("slow"))
     stopped = in_thread(actor.stop_role, "slow")
+    wait_until(lambda: is_awaited(actor))
     gate.set()
     stopped.result(DEADLINE_S)
     assert len(role.ended) == 50
@@ -112,3 +123,53 @@ def test_slow_jobs_do_not_raise_the_limit_once_their_pace_is_known(monkeypatch: 
     for _ in range(18):
         checks.pop()()
     assert len(running) == 2 * LIMIT
+
+
+def test_a_role_that_a_handler_of_another_stops_handles_its_backlog_first(actors: Actors) -> None:
+    gate = threading.Event()
+    role = Slow(lambda: gate.wait(DEADLINE_S))
+    actor = flooded(actors, role, 50)
+    wait_until(lambda: actor._parts.event_dispatch.is_behind("slow"))
+
+    def stop_as_the_native_role_does() -> None:
+        with actor.role_status_manager.ctrl("emitter0").acquire_execution():
+            actor.stop_role("slow")
+
+    stopped = in_thread(stop_as_the_native_role_does)
+    wait_until(lambda: is_awaited(actor) or not actor.role_status_manager.ctrl("slow").is_ready)
+    gate.set()
+    stopped.result(DEADLINE_S)
+    assert len(role.ended) == 50
+
+
+def test_a_role_that_is_stopped_reports_the_later_events_that_it_drops(
+    actors: Actors, caplog: pytest.LogCaptureFixture
+) -> None:
+    permits = threading.Semaphore(0)
+    role = Slow(lambda: permits.acquire(timeout=DEADLINE_S))
+    actor = flooded(actors, role, 10)
+    wait_until(lambda: actor._parts.event_dispatch.is_behind("slow") and backlog(actor) == 10 - LIMIT)
+    stopped = in_thread(actor.stop_role, "slow")
+    wait_until(lambda: is_awaited(actor))
+    for n in range(40):
+        actor.roles["emitter0"].news.emit({"n": n})
+    permits.release(10)
+    wait_until(lambda: "A/slow stops, and drops" in caplog.text)
+    permits.release(LIMIT)
+    stopped.result(DEADLINE_S)
+    assert len(role.ended) >= 10
+
+
+def test_a_second_stop_shortens_the_wait_for_a_backlog(actors: Actors) -> None:
+    gate = threading.Event()
+    role = Slow(lambda: gate.wait(10 * DEADLINE_S))
+    actor = flooded(actors, role, 50)
+    wait_until(lambda: actor._parts.event_dispatch.is_behind("slow"))
+    deadline = Deadline(waited_s=-10 * DEADLINE_S)  # no report is due that would wake the thread
+    awaited = in_thread(actor._parts.events.await_handlers, deadline)
+    try:
+        wait_until(lambda: is_awaited(actor))
+        deadline.shorten(0)
+        awaited.result(DEADLINE_S)
+    finally:
+        gate.set()
