@@ -12,11 +12,15 @@ from pathlib import Path
 __all__ = ["replace_text", "replacing"]
 
 _LONGEST_NAME_BYTES = 200
+#: the answers of a file system that lacks a function
+_UNSUPPORTED = (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP)
+#: the names of open files; a rename would cut off the file to which such a stream is redirected
+_STREAMS = ("/dev/std", "/dev/fd/", "/proc/")
 
 
 @contextmanager
 def replacing(
-    file: str | os.PathLike[str], *, durable: bool = True, only_writer: bool = False
+    file: str | os.PathLike[str], *, durable: bool = True, only_writer: bool = False, same_name: bool = False
 ) -> Iterator[Path]:
     """Yield the path of a draft with the same suffix, which replaces `file` unless the block raises an error.
 
@@ -27,35 +31,42 @@ def replacing(
     Args:
         durable: return only when the content is on the disk.
         only_writer: nobody else writes the file, so the draft of a killed process is used again.
+        same_name: the draft has the name of the file, in a folder of its own. Whatever else the block writes
+            to that folder is moved beside the file. This suits code of users, which may look at the name.
 
     Raises:
         OSError: the file cannot be written. The error names the file, not its draft.
     """
     target = Path(os.path.realpath(file))
     name = os.fsencode(Path(file).name)[-_LONGEST_NAME_BYTES:].decode(errors="ignore")
-    draft = target.with_name(f".new{'' if only_writer else os.urandom(4).hex()}-{name}")
+    hidden = target.parent / f".new{'' if only_writer else os.urandom(4).hex()}-{name}"
+    draft = hidden / Path(file).name if same_name else hidden
     try:
         if not _can_be_replaced(file, target.parent):
             yield Path(file)
             return
+        if same_name:
+            hidden.mkdir(exist_ok=True)
         draft.write_bytes(b"")
         if target.exists():
-            with suppress(PermissionError):  # some file systems have no modes
+            with suppress(OSError):  # some file systems have no modes
                 shutil.copymode(target, draft)
         yield draft
         if durable:
             _sync(draft)
+        for other in set(hidden.iterdir()) - {draft} if same_name else ():
+            _move(other, Path(file).with_name(other.name))
         _rename(draft, target)
         if durable:
             with suppress(OSError):  # not every system can open a folder
                 _sync(target.parent)
     except OSError as error:
-        if error.errno is not None and (error.filename is None or str(error.filename) == str(draft)):
+        if error.errno is not None and str(error.filename or draft) in (str(draft), str(hidden)):
             raise OSError(error.errno, error.strerror, os.fspath(file)) from error
         raise
     finally:
         with suppress(OSError):
-            draft.unlink()
+            (shutil.rmtree if same_name else os.unlink)(hidden)
 
 
 def replace_text(file: str | os.PathLike[str], text: str, *, durable: bool = True) -> None:
@@ -67,7 +78,8 @@ def replace_text(file: str | os.PathLike[str], text: str, *, durable: bool = Tru
 def _can_be_replaced(file: str | os.PathLike[str], folder: Path) -> bool:
     if not os.path.exists(file):
         return True
-    is_stream = os.path.abspath(file).startswith(("/dev/std", "/dev/fd/"))  # perhaps redirected to a file
+    names = [os.path.abspath(file), *([os.readlink(file)] if os.path.islink(file) else [])]
+    is_stream = any(name.startswith(_STREAMS) for name in names)
     return not is_stream and os.path.isfile(file) and os.access(file, os.W_OK) and os.access(folder, os.W_OK)
 
 
@@ -75,14 +87,24 @@ def _rename(draft: Path, target: Path) -> None:
     try:
         draft.replace(target)
     except OSError as error:
-        if error.errno != errno.EBUSY:
+        if error.errno not in (errno.EBUSY, errno.EPERM):
             raise
-        shutil.copyfile(draft, target)  # a file that is mounted into a container
+        shutil.copyfile(draft, target)  # it is mounted into a container, or is another user's file in /tmp
+
+
+def _move(source: Path, place: Path) -> None:
+    if source.is_dir():
+        shutil.copytree(source, place, copy_function=shutil.move, dirs_exist_ok=True)
+    else:
+        shutil.move(source, place)
 
 
 def _sync(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY if path.is_dir() else os.O_WRONLY)
     try:
         os.fsync(descriptor)
+    except OSError as error:
+        if error.errno not in _UNSUPPORTED:
+            raise
     finally:
         os.close(descriptor)

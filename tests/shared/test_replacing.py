@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,13 +14,16 @@ from roleml.shared.replacing import replace_text, replacing
 
 @pytest.mark.parametrize("error", [OSError(errno.ENOSPC, "full"), ValueError("no"), KeyboardInterrupt()])
 @pytest.mark.parametrize("before", [None, "old"])
-def test_a_write_that_fails_leaves_what_was_there(tmp_path: Path, error: BaseException, before: str) -> None:
+@pytest.mark.parametrize("same_name", [False, True])
+def test_a_write_that_fails_leaves_what_was_there(
+    tmp_path: Path, error: BaseException, before: str, same_name: bool
+) -> None:
     file = tmp_path / "model.npz"
     if before:
         file.write_text(before)
 
     def write() -> None:
-        with replacing(file) as draft:
+        with replacing(file, same_name=same_name) as draft:
             draft.write_text("half")
             raise error
 
@@ -53,9 +57,12 @@ def test_a_pipe_is_written_in_place(tmp_path: Path) -> None:
         assert (reader.read(), pipe.is_fifo()) == ("text", True)
 
 
-def test_a_mounted_file_gets_the_content(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("code", [errno.EBUSY, errno.EPERM], ids=["mounted", "in a sticky folder"])
+def test_a_file_that_cannot_be_renamed_gets_the_content(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
+) -> None:
     def busy(*_: object) -> None:
-        raise OSError(errno.EBUSY, "busy")
+        raise OSError(code, "refused")
 
     monkeypatch.setattr(Path, "replace", busy)
     replace_text(tmp_path / "file", "text")
@@ -66,3 +73,48 @@ def test_an_error_names_the_file_and_not_its_draft(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError) as raised:
         replace_text(tmp_path / "missing" / "file", "text")
     assert raised.value.filename == str(tmp_path / "missing" / "file")
+
+
+@pytest.mark.parametrize("call", ["fsync", "chmod"])
+@pytest.mark.parametrize("code", [errno.EINVAL, errno.ENOTSUP, errno.ENOSYS])
+def test_a_file_system_need_not_support_syncing_or_modes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str, code: int
+) -> None:
+    (file := tmp_path / "file").touch()
+    with monkeypatch.context() as patch:
+        patch.setattr(os, call, Mock(side_effect=OSError(code, "not supported")))
+        replace_text(file, "text")
+    assert file.read_text() == "text"
+
+
+def test_a_disk_that_is_full_when_synced_is_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    with pytest.raises(OSError, match="full"):
+        replace_text(tmp_path / "file", "text")
+
+
+def test_what_is_written_beside_a_draft_of_the_same_name_is_moved_too(tmp_path: Path) -> None:
+    for text in ("first", "second"):
+        with replacing(tmp_path / "model.onnx", same_name=True) as draft:
+            (draft.parent / "parts").mkdir()
+            for each in (draft, Path(f"{draft}.data"), draft.parent / "parts" / "1"):
+                each.write_text(f"{text} {each.name}")
+    found = {
+        str(each.relative_to(tmp_path)): each.is_dir() or each.read_text() for each in tmp_path.rglob("*")
+    }
+    assert found == {
+        "model.onnx": "second model.onnx",
+        "model.onnx.data": "second model.onnx.data",
+        "parts": True,
+        "parts/1": "second 1",
+    }
+
+
+@pytest.mark.parametrize("folder", ["/dev/fd", "/proc/self/fd"])
+@pytest.mark.parametrize("linked", [False, True])
+def test_a_redirected_stream_stays_connected_to_its_file(tmp_path: Path, folder: str, linked: bool) -> None:
+    with (tmp_path / "log").open("w+") as log:
+        stream = Path(folder, str(log.fileno()))
+        (tmp_path / "link").symlink_to(stream)
+        replace_text(tmp_path / "link" if linked else stream, "text")
+        assert log.read() == "text"

@@ -113,7 +113,10 @@ class Recipe:
         elif destination:
             path = Path(self.workdir or "", destination)
             path.parent.mkdir(parents=True, exist_ok=True)  # the result of a long run must not be lost
-            with replacing(path) as draft, _open(draft, "w", self.options.serializer_mode) as opened:
+            with (
+                replacing(path, same_name=True) as draft,
+                _open(draft, "w", self.options.serializer_mode) as opened,
+            ):
                 serializer(obj, opened)
         else:
             raise RuntimeError(
