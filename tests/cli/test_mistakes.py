@@ -139,3 +139,24 @@ def test_an_actor_that_asks_for_a_container_is_refused(
         {"profiles": [{"name": "a", "containerize": True, "roles": {"r": "roleml.essentials.Role"}}]},
     )
     assert "'containerize' is not available" in refusal(capsys, command, "old.yaml")
+
+
+@pytest.mark.parametrize(
+    ("text", "code", "told"),
+    [
+        ("labels: [gpu]\nthreads: 1", 0, "0 errors, 0 warnings"),
+        ("name: clinic\ndata: own_nets.py", 0, "0 errors, 0 warnings"),
+        ("admins: [ada]\nusers: [bob]", 0, "0 errors, 0 warnings"),
+        ("data: elsewhere.csv", 0, "elsewhere.csv does not exist on this machine"),
+        ("labels: [gpu]\nwork_for: [ada]", 1, "did you mean 'works_for'?"),
+        ("users: [ada]\nmax_runs: 0", 1, "file.yaml:2:"),
+        ("name: a\nroles: {}\nthreads: 1", 1, "of an actor configuration"),
+        ("data: digits\nmodel: mlp", 1, "federated"),
+    ],
+)
+def test_check_knows_the_files_of_hubs_and_devices(
+    capsys: pytest.CaptureFixture[str], text: str, code: int, told: str
+) -> None:
+    Path("file.yaml").write_text(text)
+    assert main(["check", "file.yaml"]) == code
+    assert told in capsys.readouterr().out

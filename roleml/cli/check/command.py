@@ -5,21 +5,24 @@ from __future__ import annotations
 import argparse
 import json
 import sys
+from collections.abc import Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.shared.output import fitted
 from roleml.shared.units import counted
-from roleml.shared.usage import CommandError
+from roleml.shared.usage import CommandError, reading
 
 if TYPE_CHECKING:
+    from roleml.checks.findings import Findings
     from roleml.shared.yaml_files import Mark
 
 __all__ = ["register", "run"]
 
 DESCRIPTION = """\
-Check configurations of actors, lists of actors, and run configurations. All errors are listed at once, with
-file, line and column. The modules that a configuration names are imported, but nothing runs, and no broker is
-needed."""
+Check configurations of actors, lists of actors, run configurations, and the files of hubs and standing
+devices. All errors are listed at once, with file, line and column. The modules that a configuration names are
+imported, but nothing runs, and no broker is needed."""
 
 EXIT_CODES = """\
 exit codes: 0 no errors (there may be warnings); 1 errors, or warnings with --strict; 2 a file cannot be
@@ -45,7 +48,7 @@ def run(arguments: argparse.Namespace) -> int:
     unreadable = False
     for path in arguments.configs:
         try:
-            found = read_or_refuse(path).findings.sorted()
+            found = (_of_machine(path) or read_or_refuse(path).findings).sorted()
         except CommandError as error:  # continue with the other files
             rows += _unread(path, error)
             unreadable = True
@@ -63,6 +66,34 @@ def run(arguments: argparse.Namespace) -> int:
         checked, warnings = counted(len(arguments.configs), "file"), counted(len(rows) - errors, "warning")
         print(f"{checked} checked: {counted(errors, 'error')}, {warnings}")
     return 2 if unreadable else 1 if errors or (arguments.strict and rows) else 0
+
+
+def _of_machine(path: str) -> Findings | None:
+    """Check the file of a hub or a standing device. Return None if it has the keys of another kind."""
+    from roleml.checks.findings import Findings
+    from roleml.core.builders.errors import ConfigError, Problem
+    from roleml.core.builders.keys import ACTOR
+    from roleml.hub.settings import DEVICE_FILE, HUB_FILE, DeviceSettings, HubSettings, read_settings
+    from roleml.library.conductor.types import RUN, TEMPLATE
+    from roleml.library.short_form.options import TRAINING, is_short
+    from roleml.shared.yaml_files import load_yaml_with_marks
+
+    with reading(path):
+        document, _ = load_yaml_with_marks(path, log=False)
+    if not isinstance(document, Mapping) or is_short(document):
+        return None
+    own = {*DEVICE_FILE.fields, *HUB_FILE.fields}
+    others = {*ACTOR.fields, *RUN.fields, *TEMPLATE.fields, *TRAINING.fields}
+    if document.keys() & (others - own) or not document.keys() & (own - set(ACTOR.fields)):
+        return None
+    is_hub = document.keys() & (HUB_FILE.fields.keys() - DEVICE_FILE.fields.keys())
+    try:
+        read_settings(HubSettings if is_hub else DeviceSettings, Path(path))
+    except ConfigError as error:
+        return Findings(errors=list(error.problems))
+    except CommandError as error:  # the file may be meant for another machine
+        return Findings(warnings=[Problem((), f"{error} on this machine", ConfigError)])
+    return Findings()
 
 
 def _unread(path: str, error: CommandError) -> list[dict[str, Any]]:
