@@ -35,7 +35,7 @@ from roleml.simulation.feed import Feed, Logged
 from roleml.simulation.idle import IdleModels
 from roleml.simulation.memory import own_bytes
 from roleml.simulation.processes import SimulatedProcess, use_one_thread_of_torch
-from roleml.simulation.task_limit import TaskLimit
+from roleml.simulation.task_limit import TaskLimit, cores
 from roleml.simulation.timeline import Timeline
 
 __all__ = ["Host", "Returned", "Stopped", "total"]
@@ -169,7 +169,7 @@ class Host:
         gc.freeze()
         self._collect()
         self._undo = _compute_in_one_thread()
-        self._limit.begin(max(1, (os.cpu_count() or 1) // self._experiment.workers))
+        self._limit.begin(max(1, cores() // self._experiment.workers))
         shared_pool().batch = self._experiment.batch
         self._timeline.begin(begin_s)
         for process in self.processes.values():

@@ -198,8 +198,7 @@ def conduct(
     conductor.resumes = experiment.commands is not None
 
     def say(text: str) -> None:
-        if experiment.commands is None:  # a part of the dialogue
-            print(f"[info] {text}", file=sys.stderr, flush=True)  # noqa: T201
+        print(f"[info] {text}", file=sys.stderr, flush=True)  # noqa: T201
 
     if experiment.commands is None:
         if ask is not None and sys.stdin.isatty() and (names := running(ask(actors))):

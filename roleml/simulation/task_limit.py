@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 from collections.abc import Callable
@@ -9,7 +10,7 @@ from collections.abc import Callable
 from roleml.shared.clock import shared_clock
 from roleml.shared.executors import shared_pool
 
-__all__ = ["TaskLimit", "are_short"]
+__all__ = ["TaskLimit", "are_short", "cores"]
 
 #: The interval at which the limit is chosen.
 INTERVAL_S = 0.1
@@ -17,6 +18,11 @@ INTERVAL_S = 0.1
 SEVERAL, SHORT_S = 4, 0.015
 #: Below this share of a processor, tasks sleep or wait. They would take longer one after the other.
 BUSY = 1 / 3
+
+
+def cores() -> int:
+    """Return the number of cores that this process may use."""
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 def are_short(ended: int, processor_s: float, interval_s: float) -> bool:

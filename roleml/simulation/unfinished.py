@@ -23,6 +23,7 @@ Ask = Callable[[Collection[str]], Mapping[str, Any]]
 GRACE_S = 1.0
 #: The pause between two questions is a tenth of the time so far, within these limits.
 _SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.01, 1.0
+_IF_ENDLESS = ". If run() only returns at stop(), give the experiment a command that waits for the work"
 
 
 class RunEndedError(RoleMLError, RuntimeError):
@@ -49,7 +50,7 @@ def await_runs(ask: Ask, actors: Collection[str], say: Callable[[str], object]) 
     Raises:
         RunEndedError: `run()` of a role has failed, or the process of an awaited one has ended.
     """
-    deadline, any_run, told = Deadline(), False, False
+    deadline, any_run, told = Deadline(), False, set[str]()
     while True:
         reports = ask(actors)
         runs = _runs(reports)
@@ -61,9 +62,10 @@ def await_runs(ask: Ask, actors: Collection[str], say: Callable[[str], object]) 
         if not (actors := silent | {each.actor for each in runs if each.running}):
             return any_run
         if names := running(reports):
-            if not told:
-                say(f"waiting for run() of {names}; Ctrl-C stops the run")
-            told = True
+            endless = all(each.stops for each in runs if each.running)
+            if (hint := _IF_ENDLESS if endless else "") not in told:
+                say(f"waiting for run() of {names}; Ctrl-C stops the run{hint}")
+                told.add(hint)
         deadline.report(logger, "waiting for run() of %s", names or some_of(sorted(actors)))
         _pause(deadline)
 

@@ -18,6 +18,7 @@ from roleml.hosting.console import Console
 from roleml.hosting.launch import Launch
 from roleml.runs.run import Run
 from roleml.simulation import Experiment, RunEndedError, run, unfinished
+from roleml.simulation.task_limit import TaskLimit
 
 ROLES = """
 import errno, os, threading, time
@@ -35,6 +36,8 @@ def new_model():
 
 def write(model, file):
     file.write(str(model["rounds"]))
+    if os.path.exists("notes"):
+        Path(file.name).with_suffix(".json").write_text(Path(file.name).name)
     if os.path.exists("full"):
         raise OSError(errno.ENOSPC, "No space left on device")
     if os.path.exists("dies"):
@@ -121,6 +124,10 @@ class Stoppable(Endless):
     def stop(self):
         self.ended.set()
 
+class Patient(Stoppable):
+    def run(self):
+        self.ended.wait()
+
 class Failing(Server, rml.Runnable):
     def run(self):
         raise ValueError("out of paint")
@@ -199,6 +206,26 @@ def test_without_commands_each_run_is_awaited(app: Application, where: list[str]
     assert Path("done").exists()
     outcome = json.loads(Path("out/outcome.json").read_text())
     assert outcome["warnings"] == []
+
+
+@pytest.mark.parametrize("commands", [{}, {"commands": []}])
+def test_a_wait_for_a_run_that_may_be_endless_is_shown(
+    app: Application, commands: dict[str, Any], capsys: pytest.CaptureFixture[str], monkeypatch: Any
+) -> None:
+    experiment = app.write("Patient", **commands)
+    monkeypatch.setattr(unfinished, "_pause", lambda _: sys.modules[app.module].Patient.ended.set())
+    run(experiment)
+    told = "waiting for run() of server/server; Ctrl-C stops the run. If run() only returns at stop()"
+    assert capsys.readouterr().err.count(told) == 1
+
+
+def test_a_simulation_counts_only_the_cores_that_it_may_use(app: Application, monkeypatch: Any) -> None:
+    limits = list[int]()
+    monkeypatch.setattr(os, "cpu_count", lambda: 64)
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0, 1, 2}, raising=False)
+    monkeypatch.setattr(TaskLimit, "begin", lambda _, cores: limits.append(cores))
+    run(app.write(commands=WORK))
+    assert limits == [3]
 
 
 def test_the_error_of_an_awaited_run_fails_the_run(
@@ -402,3 +429,10 @@ def test_pickles_that_the_configuration_allows_are_no_warning(app: Application) 
     assert (
         run(app.write(commands=["call server work answer=true"], actor={"allow_pickle": True})).warnings == []
     )
+
+
+def test_a_serializer_may_name_other_files_after_its_destination(app: Application) -> None:
+    Path("notes").touch()
+    run(app.write(app.role("Server", "saved/model.txt"), commands=WORK))
+    found = {each.name: each.read_text() for each in Path("saved").iterdir()}
+    assert found == {"model.txt": "3", "model.json": "model.txt"}

@@ -13,6 +13,7 @@ from roleml.shared.children import Child, Children
 from roleml.shared.interruptions import StopSignals
 from roleml.simulation.sweep.plan import PlannedRun
 from roleml.simulation.sweep.ranking import EarlyEnd
+from roleml.simulation.task_limit import cores
 
 __all__ = ["LOG", "carried_out", "cores", "jobs_for", "reason"]
 
@@ -22,11 +23,6 @@ STOP_TIMEOUT_S = 10.0
 LAST_LINES = 3
 #: The interval at which runs are judged for an early end.
 JUDGE_S = 0.25
-
-
-def cores() -> int:
-    """Return the number of cores that this process may use."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 def jobs_for(runs: Sequence[PlannedRun], jobs: int | None) -> int:
