@@ -155,7 +155,7 @@ schema: $(VENV)/.dev ## write the generated pages of the manual: keys, schema, e
 	$(BIN)/python -m tests.released.stubs
 
 clean: ## delete .venv, caches and build output, but not runs/
-	rm -rf $(VENV) $(VENV)-bench .venv-unit* .venv-newest .venv-oldest build dist docs/_build docs/errors .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants
+	rm -rf $(VENV) $(VENV)-bench .venv-unit* .venv-newest .venv-oldest build dist docs/_build docs/errors docs/repository .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # A stamp per set of packages: a second run finds it newer than the versions and starts at once. The build backend
