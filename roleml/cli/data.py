@@ -7,7 +7,7 @@ import json
 import sys
 from typing import TYPE_CHECKING, Any
 
-from roleml.cli.flags import add_flags, given_flags
+from roleml.cli.flags import add_flags, given_data, given_flags
 from roleml.shared.extras import missing_extra
 from roleml.shared.output import fitted
 from roleml.shared.printable import printable
@@ -85,7 +85,7 @@ def _read(sources: list[str], options: dict[str, Any]) -> tuple[list[Data], list
     if not sources[0].lower().endswith((".yaml", ".yml")):
         from roleml.library.data.data import read
 
-        return [read(sources if sources[1:] else sources[0], **options)], []
+        return [read(given_data(sources), **options)], []
     from roleml.simulation.datasets import data_of, other_datasets
     from roleml.simulation.launching import read_experiment
 

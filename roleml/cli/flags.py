@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import argparse
+import os
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.parsing import Parser  # released under this path
+from roleml.shared.suggestions import did_you_mean
+from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
     from roleml.core.builders.value_types import Field
 
-__all__ = ["Parser", "add_flags", "given_flags"]
+__all__ = ["Parser", "add_flags", "given_data", "given_flags"]
 
 
 def add_flags(parser: Any, fields: Mapping[str, Field], **types: Callable[[str], Any]) -> None:
@@ -38,6 +41,22 @@ def add_flags(parser: Any, fields: Mapping[str, Field], **types: Callable[[str],
 def given_flags(arguments: argparse.Namespace, names: Iterable[str]) -> dict[str, Any]:
     """Return the values of those flags that the command line has."""
     return {name: value for name in names if (value := getattr(arguments, name, None)) is not None}
+
+
+def given_data(words: Sequence[str]) -> str | list[str] | None:
+    """Return the option `data` for the arguments DATA.
+
+    Raises:
+        CommandError: several words do not begin with a path, so they would be read as samples of text.
+    """
+    if len(words) < 2:
+        return words[0] if words else None
+    if not os.path.exists(path := os.path.expanduser(words[0])):
+        folder, name = os.path.split(os.path.abspath(path))
+        hint = did_you_mean(name, os.listdir(folder) if os.path.isdir(folder) else [], list_all_up_to=0)
+        advice = hint or "; give a path for each client, and write each option with its flag"
+        raise CommandError(f"DATA is {' '.join(words)!r}, and there is no folder or file {words[0]}{advice}")
+    return list(words)
 
 
 def _list(item: Callable[[str], Any], text: str) -> Any:

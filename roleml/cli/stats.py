@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from roleml.cli.flags import add_flags, given_flags
+from roleml.cli.flags import add_flags, given_data, given_flags
 from roleml.cli.simulate import EXIT_CODES, add_simulation_broker, carry_out, say_reading
 from roleml.cli.watching import add_recording
 from roleml.shared.usage import CommandError
@@ -57,11 +57,10 @@ def run(arguments: argparse.Namespace) -> int:
     from roleml.library.short_form.options import STUDY
     from roleml.simulation.launching import read_experiment
 
-    sources, given = arguments.sources, given_flags(arguments, STUDY.fields)
-    data = sources[0] if len(sources) == 1 else sources
+    data, given = given_data(arguments.sources), given_flags(arguments, STUDY.fields)
     try:
         if str(data).endswith((".yaml", ".yml")):
-            experiment = read_experiment(data, None, settings=given)
+            experiment = read_experiment(str(data), None, settings=given)
         else:
             experiment = experiment_of(STUDY, data=data, **given)
     except ConfigError as error:

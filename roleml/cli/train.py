@@ -6,7 +6,7 @@ import argparse
 import shlex
 from typing import Any
 
-from roleml.cli.flags import add_flags, given_flags
+from roleml.cli.flags import add_flags, given_data, given_flags
 from roleml.cli.simulate import EXIT_CODES, add_simulation_broker, carry_out, say_reading
 from roleml.cli.watching import add_recording
 from roleml.shared.usage import CommandError
@@ -68,8 +68,7 @@ def _add_options(parser: Any) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the training, and return the exit code."""
-    sources = arguments.sources
-    data = sources[0] if len(sources) == 1 else sources or None
+    data = given_data(arguments.sources)
     if str(data).endswith((".yaml", ".yml")):
         raise CommandError(f"{data} is a configuration; run it with 'roleml simulate {data}'")
     say_reading(arguments)

@@ -160,3 +160,12 @@ def test_check_knows_the_files_of_hubs_and_devices(
     Path("file.yaml").write_text(text)
     assert main(["check", "file.yaml"]) == code
     assert told in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("command", ["train", "data", "stats"])
+def test_several_words_that_are_not_paths_are_not_read_as_samples(
+    command: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    Path("north").mkdir()
+    assert "no folder or file mlp; give a path for each client" in refusal(capsys, command, "mlp", "digits")
+    assert "no folder or file nort; did you mean 'north'?" in refusal(capsys, command, "nort", "south")
