@@ -285,15 +285,28 @@ def rounds_of(outcome: Outcome) -> list[dict[str, Any]]:
 def _with_options(command: str | None, options: Mapping[str, Any]) -> str:
     if command is None:
         return "the same call with " + ", ".join(f"{name}={value!r}" for name, value in options.items())
-    words = []
+    words = shlex.split(command)
     for name, value in options.items():
-        if value is True and f"--{name}" in command.split():
-            continue
-        if name in ("resume", "output") or command.startswith("roleml train"):
-            words += [f"--{name.replace('_', '-')}", *([] if value is True else [str(value)])]
+        flag = f"--{name.replace('_', '-')}"
+        if value is True:
+            words += [] if flag in words else [flag]
+        elif name == "output" or command.startswith("roleml train"):
+            spellings = (flag, "-o") if name == "output" else (flag,)
+            words = [*_without(words, spellings), flag, str(value)]
         else:
-            words += ["--set", f"{name}={value}"]
-    return f"{command} {shlex.join(words)}"
+            words = [*_without(words, ("--set",), f"{name}="), "--set", f"{name}={value}"]
+    return shlex.join(words)
+
+
+def _without(words: list[str], flags: tuple[str, ...], start: str = "") -> list[str]:
+    """Return a command line without these flags and their values, where the value begins with `start`."""
+    pairs = [at for at, word in enumerate(words[:-1]) if word in flags and words[at + 1].startswith(start)]
+    joined = tuple(f"{flag}={start}" for flag in flags)
+    return [
+        word
+        for at, word in enumerate(words)
+        if at not in pairs and at - 1 not in pairs and not word.startswith(joined)
+    ]
 
 
 def _name(value: Any) -> str:

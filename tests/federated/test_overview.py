@@ -177,6 +177,21 @@ def test_the_spread_is_that_of_the_main_metric_on_the_test_part(options: Any, wh
         ),
         ({"checkpoint": "c"}, "roleml simulate f", "roleml simulate f --resume --set rounds=20"),
         ({"checkpoint": "c"}, "roleml train --resume", "roleml train --resume --rounds 20"),
+        (
+            {"checkpoint": "c"},
+            "roleml train 'a b' --rounds 10 --lr 1 --resume",
+            "roleml train 'a b' --lr 1 --resume --rounds 20",
+        ),
+        (
+            {"output": Path("runs/r")},
+            "roleml train t.csv --start-from=old -o runs/r",
+            "roleml train t.csv --start-from runs/r/model.npz --output runs/r-more",
+        ),
+        (
+            {"checkpoint": "c"},
+            "roleml simulate f --set rounds=10 --set lr=1",
+            "roleml simulate f --set lr=1 --resume --set rounds=20",
+        ),
         ({"epsilon": 1}, None, None),
     ],
 )
