@@ -60,6 +60,8 @@ class RuntimeCLI(Runnable):
         self._blocked_by: str | None = None
         #: true once a command other than `help` has begun
         self.has_run_command = False
+        #: true once :meth:`run` has begun, so that commands come from the input
+        self.reads_input = False
         self._stopping = threading.Event()
         #: called by :meth:`stop`, for the command that runs
         self._on_stop: set[Callable[[], object]] | None = None
@@ -174,6 +176,7 @@ class RuntimeCLI(Runnable):
         return lambda: callbacks.discard(callback)
 
     def run(self) -> None:
+        self.reads_input = True
         for line in self._read():
             try:
                 self.execute(line)

@@ -260,6 +260,17 @@ def test_a_run_in_which_nothing_ran_says_so(app: Application, monkeypatch: pytes
     assert run(app.write()).warnings == []
 
 
+@pytest.mark.parametrize("typed", [True, False])
+def test_a_call_prints_its_result_only_if_it_comes_from_the_input(
+    app: Application, typed: bool, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(sys, "stdin", io.StringIO(f"{WORK[0]}\n"))
+    server = app.role("Server", "$run/model.txt")
+    app.write(server, conductor="roleml.library.conductor.Conductor", **({} if typed else {"commands": WORK}))
+    assert simulate() == (0, "complete")
+    assert ("{'rounds': 3}" in capsys.readouterr().out) == typed
+
+
 @pytest.mark.slow
 def test_a_batch_that_loses_its_reader_is_not_complete(
     app: Application, monkeypatch: pytest.MonkeyPatch

@@ -124,7 +124,7 @@ class Conductor(Role, Runnable):
         target = RoleInstanceID.of(words.target) if "/" in words.target else words.target
         key = self.key_of(" ".join([words.target, words.channel, *words.arguments]))
         result = self.call_task(target, words.channel, named_values(words.arguments), key=key).result()
-        if self.takes_input and result is not None:
+        if (self.takes_input or self.cli.reads_input) and result is not None:
             print(printable(str(result), indent=""))  # noqa: T201  # the answer to the command
         return result
 
