@@ -122,7 +122,7 @@ class Algorithm:
         if self.needs_hooks and not hasattr(model, "hooked"):
             raise TypeError(
                 f"the algorithm {self.spec['type']!r} cannot train {model.__qualname__}, which has no method "
-                "'hooked'; use a model of the torch template, or the algorithm 'fedavg'"
+                "'hooked'; use a torch module or a SimpleTorchXYModel, or the algorithm 'fedavg'"
             )
 
     # at the server
