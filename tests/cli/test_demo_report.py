@@ -30,11 +30,13 @@ def test_a_plot_can_have_a_single_round(tmp_path: Path) -> None:
         assert (tmp_path / "metrics.png").read_bytes().startswith(b"\x89PNG")
 
 
-def test_the_plot_has_both_curves_with_their_last_values(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_plot_has_both_curves_with_their_last_values(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     saved: list[Figure] = []
     monkeypatch.setattr(Figure, "savefig", lambda figure, _: saved.append(figure))
     records = [RoundRecord(n, n / 4, 2 / n, (), 0) for n in (1, 2)]
-    plot_metrics(Path("plot.png"), records, "five clients")
+    plot_metrics(tmp_path / "plot.png", records, "five clients")
     (figure,) = saved
     assert [
         (axes.get_title("left"), axes.get_xlabel(), list(axes.lines[0].get_ydata()), axes.texts[0].get_text())
