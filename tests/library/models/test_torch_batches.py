@@ -186,7 +186,8 @@ def test_the_numbers_of_classes_may_have_any_type(kind: type, shape: tuple[int, 
     x = torch.randn(4, 3, generator=torch.Generator().manual_seed(1))
     expected = model.test([(x, torch.tensor([0, 1, 1, 0]))])
     y = np.array([0, 1, 1, 0], dtype=kind).reshape(shape)
-    assert model.test([(x, y)]) == model.test([(x, ONE_HOT)]) == expected
+    assert model.test([(x, y)]) == expected
+    assert model.test([(x, ONE_HOT)]) == pytest.approx(expected)  # torch adds these in another order
     assert model.train([(x, y)]) == {"loss": expected["loss"]}
     assert 0 < expected["accuracy"] < 1
 
