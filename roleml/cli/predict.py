@@ -5,10 +5,12 @@ from __future__ import annotations
 import argparse
 import csv
 import shlex
+import shutil
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from tempfile import SpooledTemporaryFile
+from typing import IO, TYPE_CHECKING, Any
 
 from roleml.cli.flags import add_flags, given_flags
 from roleml.shared.extras import missing_extra
@@ -27,8 +29,8 @@ that only the run's folder names, so a model of your own needs --model again."""
 
 EXIT_CODES = "exit codes: 0 success; 2 usage error, or the run or the samples cannot be read"
 
-#: the number of images that are in memory at once
-_IMAGES = 256
+#: Longer output waits in a temporary file until it is complete.
+_MEMORY_BYTES = 8_000_000
 
 
 def register(commands: Any) -> None:
@@ -53,7 +55,17 @@ def register(commands: Any) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Print the predictions, and return the exit code."""
+    """Print the predictions, and return the exit code. After an error, none are printed."""
+    with SpooledTemporaryFile(
+        _MEMORY_BYTES, "w+", encoding="utf-8", errors="surrogateescape", newline=""
+    ) as file:
+        _write(arguments, file)
+        file.seek(0)
+        shutil.copyfileobj(file, sys.stdout)
+    return 0
+
+
+def _write(arguments: argparse.Namespace, file: IO[str]) -> None:
     from roleml.federated.loading import load
     from roleml.library.short_form.saved import MissingCodeError
     from roleml.runs.finding import LAST, find_folder
@@ -64,7 +76,10 @@ def run(arguments: argparse.Namespace) -> int:
         predictor = load(folder, arguments.model, **given_flags(arguments, _options()))
         if arguments.proba and not predictor.classes:
             raise CommandError("--proba needs a run with classes")
-        lines = list(_lines(predictor, arguments.sources, arguments.proba, arguments.id))
+        writer = csv.writer(file, lineterminator="\n")
+        classes = predictor.classes if arguments.proba else ()
+        writer.writerow(["file", arguments.id or "row", "prediction", *classes])
+        writer.writerows(_lines(predictor, arguments.sources, arguments.proba, arguments.id))
     except MissingCodeError as error:
         if UNSAVED in error.name:
             hint = (
@@ -79,11 +94,6 @@ def run(arguments: argparse.Namespace) -> int:
         raise CommandError(missing_extra(error) or str(error), of=error) from error
     if arguments.folder == LAST:  # a training that was refused leaves no run, so this may be an earlier one
         print(f"the model is that of {folder}", file=sys.stderr)
-    writer = csv.writer(sys.stdout, lineterminator="\n")
-    classes = predictor.classes if arguments.proba else ()
-    writer.writerow(["file", arguments.id or "row", "prediction", *classes])
-    writer.writerows(lines)
-    return 0
 
 
 def _options() -> Any:
@@ -97,14 +107,17 @@ def _lines(predictor: Predictor, sources: list[str], proba: bool, column: str | 
         images = _images(Path(source)) if predictor.preparation and predictor.preparation.of_files else []
         if column and (images or not Path(source).is_file()):
             raise CommandError(f"--id names a column, but {source} is not the file of a table")
-        batches: list[Any] = [images[at : at + _IMAGES] for at in range(0, len(images), _IMAGES)]
-        for samples in batches or [source]:
-            scores = predictor.scores(samples)
-            ids = predictor.cells(source, column) if column else range(1, len(scores) + 1)
-            for at, (own, found, row) in enumerate(zip(ids, predictor.decide(scores), scores, strict=True)):
-                place = [samples[at], 1] if images else [source, own]
-                shares = [f"{each:.6g}" for each in row.ravel()] if proba else []
-                yield [*place, "|".join(map(str, found)) if isinstance(found, list) else found, *shares]
+        blocks = predictor.score_blocks(images or source)
+        found = (pair for scores in blocks for pair in zip(predictor.decide(scores), scores, strict=True))
+        ids = predictor.cells(source, column) if column else None
+        for at, (prediction, row) in enumerate(found):
+            place = [images[at], 1] if images else [source, at + 1 if ids is None else ids[at]]
+            shares = [f"{each:.6g}" for each in row.ravel()] if proba else []
+            yield [
+                *place,
+                "|".join(map(str, prediction)) if isinstance(prediction, list) else prediction,
+                *shares,
+            ]
 
 
 def _images(path: Path) -> list[Path]:

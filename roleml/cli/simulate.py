@@ -229,7 +229,9 @@ def _introduce(experiment: Experiment, arguments: argparse.Namespace) -> Overvie
     from roleml.federated.tables import overview_of
 
     overview = overview_of(experiment, arguments.output)
-    if not arguments.quiet:
+    if arguments.quiet:
+        overview.warn()
+    else:
         stream = sys.stderr if arguments.json else sys.stdout
         print(fitted(overview.understood, stream), file=stream, flush=True)
     return overview

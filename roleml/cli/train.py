@@ -21,7 +21,7 @@ try: 'roleml train digits --model mlp'. The options are those of federated.train
 #: the options by their purpose, as the help lists them
 GROUPS = {
     "the usual options": "model target clients rounds algorithm seed",
-    "the model": "model_args start_from loss fit evaluate script script_args",
+    "the model": "model_args start_from scale_target loss fit evaluate script script_args",
     "the rounds": "per_round epochs optimizer lr batch_size shuffle drop_last updates",
     "dividing the data among clients": "by alpha classes_per_client sizes division",
     "testing and choosing the model": "test validation metric scores patience",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 import shlex
@@ -28,6 +29,7 @@ from roleml.library.short_form.methods import takes_optimizer
 from roleml.library.short_form.models import made
 from roleml.library.short_form.options import form_of
 from roleml.library.short_form.saved import needs_model
+from roleml.library.short_form.scaling import own_training
 from roleml.library.updates.pipeline import read_steps
 from roleml.runs.folder import PAGE, PREDICTOR, RUNS
 from roleml.runs.privacy import MODEL_EPSILON, guarantee_in
@@ -38,6 +40,8 @@ from roleml.shared.units import counted, size
 from roleml.simulation import Experiment, Outcome
 
 __all__ = ["Line", "Overview", "as_table", "rounds_of"]
+
+logger = logging.getLogger("roleml.federated")
 
 Line = tuple[str, str]
 
@@ -123,9 +127,34 @@ class Overview:
     def _understood(self) -> Iterator[Line]:
         yield from self._of_data()
         yield from self._of_method()
+        yield from self._of_scaling()
         if self._changed:
             yield "note", f"'roles' changes {' and '.join(self._changed)}; 'roleml show' prints the result"
-        yield from (("warning", text) for text in self._warnings)
+        yield from (("warning", text) for text in (*self._warnings, *self.plan.warnings))
+
+    def _of_scaling(self) -> Iterator[Line]:
+        """Say whether a regression learns standardised numbers, if RoleML has decided that."""
+        options, scales = self.plan.options, getattr(self.model, "scales_target", None)
+        if scales is None or self.plan.schema.task != "regression" or options.scale_target is not None:
+            return
+        arguments = self._coordinator["impl"]["model"].get("constructor_args", {})
+        if scales and self.plan.earlier is None:
+            yield (
+                "note",
+                "the model learns standardised numbers, and its outputs are converted back; if it is trained "
+                "already, write 'scale_target: false'",
+            )
+        elif "scale" not in arguments and self.plan.earlier is None and not own_training(self.plan):
+            yield (
+                "note",
+                "the model predicts the target already, so its outputs are not scaled; otherwise write "
+                "'scale_target: true'",
+            )
+
+    def warn(self) -> None:
+        """Log the warnings that only `understood` has, for a run that does not print it."""
+        for text in self.plan.warnings:
+            logger.warning("%s", text)
 
     def _of_data(self) -> Iterator[Line]:
         plan, options = self.plan, self.plan.options

@@ -29,6 +29,9 @@ class _OfTables(Overview):
     def _make_model(self) -> None:
         """Make no model, since the clients first have to agree on their columns."""
 
+    def _of_scaling(self) -> Iterator[Line]:
+        return iter(())
+
     def _of_data(self) -> Iterator[Line]:
         for label, text in super()._of_data():
             if " lacks the columns " not in text:  # only networks need all of them

@@ -111,6 +111,8 @@ def _carry_out(
             print(fitted(str(text), sys.stdout), flush=True)  # noqa: T201  # for people, unlike the log
 
     say(overview.understood)
+    if quiet:
+        overview.warn()
     display = (lambda _: None) if quiet else None if in_notebook() else PlainDisplay(sys.stdout)
     record = begin_run(experiment, folder)
     if record.earlier is not None:

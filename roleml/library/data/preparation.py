@@ -44,6 +44,10 @@ class Preparation:
         Raises:
             ValueError: the samples are of another kind than those of the training, or lack a column.
         """
+        return next(self.blocks(samples, None))
+
+    def blocks(self, samples: Any, size: int | None) -> Iterator[Array]:
+        """Yield the result of `encode` in blocks of up to `size` samples, or in one block if it is None."""
         schema = self.schema.to_dict()
         options = replace(
             self.options, schema=schema, target=False, by=None, test=0, validation=0, types=None
@@ -53,10 +57,18 @@ class Preparation:
         if self.of_files:
             from roleml.library.data.pixels import new_images  # needs Pillow
 
-            if (pixels := new_images(samples, options, (*FORMATS, ".gz", ".npz"))) is not None:
-                return finish(pixels)
+            groups = _groups(samples, size) if isinstance(samples, list | tuple) else iter([samples])
+            images = (new_images(each, options, (*FORMATS, ".gz", ".npz")) for each in groups)
+            if (first := next(images)) is not None:
+                yield finish(first)
+                for pixels in images:
+                    if pixels is None:
+                        raise ValueError("the list has images and other samples; pass only one kind")
+                    yield finish(pixels)
+                return
         if not self.schema.shape and isinstance(samples, list) and all(type(each) is str for each in samples):
-            return np.array(samples, object)
+            yield from (np.array(each, object) for each in _groups(samples, size))
+            return
         source = open_source(self._as_rows(samples) if self.schema.inputs else samples, options)
         if source.noun == "rows" and not self.schema.inputs:
             raise ValueError(f"the model was not trained on a table; pass samples of the shape {self._shape}")
@@ -67,13 +79,13 @@ class Preparation:
         guesses = [note for grid in grids for note in grid.notes]  # such as lines that get no prediction
         for warning in (*guesses, *getattr(take, "warnings", [])):
             warn_once(logger, warning)
-        x = take(np.arange(len(source.parts)))
-        if self.of_files and (x.ndim != 4 or x.shape[1] != (1 if options.grey else 3)):
-            raise ValueError(
-                f"the array has the shape {x.shape}, which is not (images, channels, height, width); pass "
-                "files or images of Pillow, which are scaled as in training"
-            )
-        return finish(x)
+        for x in map(take, _groups(np.arange(len(source.parts)), size)):
+            if self.of_files and (x.ndim != 4 or x.shape[1] != (1 if options.grey else 3)):
+                raise ValueError(
+                    f"the array has the shape {x.shape}, which is not (images, channels, height, width); "
+                    "pass files or images of Pillow, which are scaled as in training"
+                )
+            yield finish(x)
 
     def _as_rows(self, samples: Any) -> Any:
         """Give an array the names of the columns, so that its numbers are scaled too."""
@@ -93,3 +105,9 @@ class Preparation:
     @property
     def _shape(self) -> str:
         return f"({', '.join(['samples', *map(str, self.schema.shape)])})"
+
+
+def _groups(samples: Any, size: int | None) -> Iterator[Any]:
+    """Yield slices of up to `size` samples. Without samples, there is one empty slice."""
+    step = size or len(samples) or 1
+    return (samples[start : start + step] for start in range(0, len(samples) or 1, step))

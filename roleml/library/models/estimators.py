@@ -101,6 +101,11 @@ class EstimatorModel:
             self._mean, self._deviation = 0.0, 1.0
         self.estimator = copy.deepcopy(self._blank)
 
+    @property
+    def scales_target(self) -> bool:
+        """True if the estimator learns standardised numbers."""
+        return bool(np.any(self._mean != 0) or np.any(self._deviation != 1))
+
     def _fitted(self, estimator: Any, features: int, seed: int) -> Any:
         """Fit an estimator to zeros, since scikit-learn makes the weights with the first data."""
         options, name = estimator.get_params(), type(estimator).__name__

@@ -22,8 +22,8 @@ from roleml.library.scripts.weights import ArrayWeights, weights_in
 
 __all__ = ["Client", "Round", "client", "rounds"]
 
-#: the environment variables with the `Client` of a script, and the descriptor of its socket
-CLIENT, SOCKET = "ROLEML_CLIENT", "ROLEML_SOCKET"
+#: the environment variables with the `Client` of a script, the descriptor of its socket, and the run's seed
+CLIENT, SOCKET, SEED = "ROLEML_CLIENT", "ROLEML_SOCKET", "ROLEML_SEED"
 
 
 class Client(NamedTuple):
@@ -32,6 +32,11 @@ class Client(NamedTuple):
     number: int
     """Counted from 0."""
     total: int
+
+    @property
+    def seed(self) -> int:
+        """The seed of the run, for the script's own random numbers. Outside of a run, it is 0."""
+        return int(os.environ.get(SEED, "0"))
 
 
 def client() -> Client:

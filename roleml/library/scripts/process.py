@@ -19,7 +19,7 @@ from roleml.core.logs import warn_once
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.arrays import as_array, as_like
 from roleml.library.models.bases import Kind
-from roleml.library.scripts.loop import CLIENT, SOCKET
+from roleml.library.scripts.loop import CLIENT, SEED, SOCKET
 from roleml.shared.children import POLL_S, Children, signal_name
 
 __all__ = ["Script"]
@@ -40,7 +40,7 @@ class Script:
         arguments: its command line.
         client: the number of this client in a simulation, from 0, among `clients`.
         data: the `source` of this client's data, and options to read them.
-        seed: changes the division of the data.
+        seed: changes the division of the data. The script reads it as `federated.client().seed`.
     """
 
     def __init__(
@@ -54,6 +54,7 @@ class Script:
     ) -> None:
         self._command = [os.path.abspath(script), *map(str, arguments)]
         self._client, self._data = (client, clients), {**({"seed": seed} if seed else {}), **(data or {})}
+        self._seed = seed
         self._process: _Process | None = None
         self._first: tuple[dict[str, Any], Mapping[str, Kind]] | None = None
         self._params: Mapping[str, Any] = {}
@@ -118,7 +119,7 @@ class Script:
     def _ready(self) -> _Process:
         if self._process is None or self._first is None or self._process.ended:
             self.close()
-            self._process = _Process(self._command, *self._client)
+            self._process = _Process(self._command, *self._client, self._seed)
             self._first = self._process.ask(self._data)
         return self._process
 
@@ -126,14 +127,14 @@ class Script:
 class _Process:
     """The process of a script. Its output goes to the log."""
 
-    def __init__(self, command: Sequence[str], client: int, clients: int) -> None:
+    def __init__(self, command: Sequence[str], client: int, clients: int, seed: int = 0) -> None:
         self._name = Path(command[0]).name + (f" (client {client})" if clients > 1 else "")
         self._errors: deque[bytes] = deque(maxlen=200)
         self._children = Children()
         self._pending = False
         self._pipe, theirs = Pipe()
         threads = {"OMP_NUM_THREADS": "1"} if clients > 1 else {}  # the clients share the processors
-        variables = {CLIENT: json.dumps([client, clients]), SOCKET: str(theirs.fileno())}
+        variables = {CLIENT: json.dumps([client, clients]), SOCKET: str(theirs.fileno()), SEED: str(seed)}
         with theirs:
             self._child = self._children.run(
                 self._name,

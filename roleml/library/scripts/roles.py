@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
+from functools import wraps
 from typing import Any
 
-from roleml.core.context import RoleInstanceID
+from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.channels import Task
 from roleml.core.role.elements import Element
 from roleml.core.role.exceptions import RoleInteractionError
@@ -24,12 +25,18 @@ from roleml.shared.deadline import Deadline
 __all__ = ["ScriptCoordinator", "ScriptTrainer", "Weights"]
 
 
+@wraps(Script, updated=())
+def _with_run_seed(*arguments: Any, **options: Any) -> Script:
+    context = Context.active_context()
+    return Script(*arguments, **{"seed": context.seed if context.seeded else 0, **options})
+
+
 class ScriptTrainer(EpochTrainer):
     """A trainer whose model is a `Script`. The script reads its data itself."""
 
     answers_in_sums = True
 
-    model: Element[Any] = Element(Script, default_constructor=Script, default_destructor=Script.close)
+    model: Element[Any] = Element(Script, default_constructor=_with_run_seed, default_destructor=Script.close)
     dataset: Element[Any] = Element(object, default_impl=("the data of the script",))
 
     @Task(expand=True)

@@ -153,7 +153,7 @@ def _coordinator(plan: Plan, method: Method, model: Config | None) -> Config:
     own = {"rounds": options.rounds, "clients": options.per_round or 1.0, "algorithm": method.algorithm}
     elements = {"model": _saved(plan, model or {"class": "roleml.library.scripts.roles.Weights"})}
     if model is None:
-        plan.refuse({"scores", "loss", "evaluate", "model_args", "device"}, "without 'model'")
+        plan.refuse({"scores", "loss", "evaluate", "model_args", "device", "scale_target"}, "without 'model'")
         plan.refuse({"metric", "patience"}, "without 'model' and 'data', with which the server tests")
     else:
         own |= _choice(plan, method, Pipeline(steps), as_definition(model["class"]))

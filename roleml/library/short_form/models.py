@@ -18,6 +18,7 @@ from roleml.library.models.bases import TrainableModel
 from roleml.library.short_form.changes import value_at
 from roleml.library.short_form.hints import instead_of
 from roleml.library.short_form.plan import Plan
+from roleml.library.short_form.scaling import predicts_target, scale_of
 from roleml.names import SHORT_NAMES
 from roleml.shared.extras import missing_extra
 from roleml.shared.importing import as_definition
@@ -30,8 +31,6 @@ Config = dict[str, Any]
 _RESTORING = "roleml.library.models.files.restoring"
 #: options that are passed to a torch model under their own names
 _OF_TORCH = ("loss", "optimizer", "lr", "fit", "evaluate", "device")
-#: losses of differences, which work on standardised numbers too
-_OF_DIFFERENCES = (None, "mse", "mae", "huber")
 #: the usual names of parameters that get the sizes of the data
 _OUTPUTS = "classes num_classes n_classes outputs out_features output_dim output_size".split()
 _INPUTS = "inputs in_features n_features num_features input_dim".split()
@@ -111,7 +110,10 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
         arguments["dtype"] = "int64"
     if not all(each.requires_grad for each in example.parameters()):
         arguments |= {"skip_frozen": True, "seed": max(plan.options.seed, 0)}  # equal frozen weights
-    return {"class": "torch-module", "constructor_args": arguments | _scale(plan) | _passed(plan)}
+    raw = {"class": "torch-module", "constructor_args": arguments | _passed(plan)}
+    is_converted = is_a(example, "roleml.library.models.torch.wrapped", "Rescaled")  # the result of a run
+    scale = _scale(plan, lambda: not is_converted and predicts_target(plan, lambda: made(raw)), wraps=True)
+    return {**raw, "constructor_args": arguments | scale | _passed(plan)}
 
 
 def _estimator(plan: Plan, example: Any, more: Config) -> Config:
@@ -126,7 +128,13 @@ def _estimator(plan: Plan, example: Any, more: Config) -> Config:
         arguments["classes"] = list(plan.schema.classes)
     if is_a(example, "sklearn.pipeline", "Pipeline"):
         arguments |= _of_pipeline(plan, example)
-    return {"class": "estimator", "constructor_args": arguments | _task(plan) | _scale(plan) | passed}
+    last = example[-1] if hasattr(example, "steps") else example
+    if hasattr(last, "n_features_in_") and plan.options.scale_target:
+        raise ValueError(
+            "'scale_target' does not fit an estimator that has learnt the real numbers; remove it"
+        )
+    scale = _scale(plan, lambda: False, wraps=False)  # a fitted estimator keeps its own outputs
+    return {"class": "estimator", "constructor_args": arguments | _task(plan) | scale | passed}
 
 
 def _of_pipeline(plan: Plan, pipeline: Any) -> Config:
@@ -167,7 +175,7 @@ def _pretrained(plan: Plan, **source: Any) -> Config:
             f"'model' is {plan.options.model}, and a pretrained model needs images or texts; name their "
             "column as 'files' or 'text'"
         )
-    plan.refuse({"loss", "fit", "evaluate"}, "on a pretrained model with adapters")
+    plan.refuse({"loss", "fit", "evaluate", "scale_target"}, "on a pretrained model with adapters")
     arguments = {**source, **_task(plan), **_passed(plan), **(plan.options.model_args or {})}
     return {"class": "pretrained", "constructor_args": arguments}
 
@@ -175,7 +183,7 @@ def _pretrained(plan: Plan, **source: Any) -> Config:
 def _own(plan: Plan, cls: type) -> Config:
     """Configure a class that has the methods of RoleML's models."""
     name, parameters = plan.options.model, inspect.signature(cls).parameters
-    plan.refuse(_OF_TORCH - parameters.keys(), f"on {name}, which has no such argument")
+    plan.refuse({*(_OF_TORCH - parameters.keys()), "scale_target"}, f"on {name}, which has no such argument")
     if name in SHORT_NAMES:
         _refuse_texts(plan)
         if name == "lenet5" and len(plan.schema.shape) == 1:
@@ -215,10 +223,9 @@ def _task(plan: Plan) -> Config:
     return {"task": plan.schema.task, "outputs": plan.schema.outputs}
 
 
-def _scale(plan: Plan) -> Config:
-    if plan.schema.task != "regression" or plan.options.fit or plan.options.loss not in _OF_DIFFERENCES:
-        return {}
-    return {"scale": [list(plan.schema.target_mean), [each or 1.0 for each in plan.schema.target_std]]}
+def _scale(plan: Plan, is_trained: Callable[[], bool], *, wraps: bool) -> Config:
+    scale = scale_of(plan, is_trained, wraps=wraps)
+    return {} if scale is None else {"scale": scale}
 
 
 def _passed(plan: Plan) -> Config:

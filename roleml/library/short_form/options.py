@@ -118,6 +118,11 @@ class Training(DataOptions):
     checkpoint: Annotated[str | None, "a folder for the state after each round, to resume the run"] = None
     resume: Annotated[bool, "continue from 'checkpoint'"] = False
 
+    scale_target: Annotated[
+        bool | None,
+        "let a regression learn standardised numbers; by default it does, unless the model is trained",
+    ] = None
+
 
 #: the options that are passed to the data; the simulation gives them the seed
 DATA_KEYS = tuple(each.name for each in fields(DataOptions) if each.name != "seed")

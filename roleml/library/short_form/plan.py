@@ -13,6 +13,8 @@ from roleml.core.builders.value_types import without_empty
 from roleml.library.data.data import Data, read
 from roleml.library.data.options import DIVISION
 from roleml.library.data.schema import Schema
+from roleml.library.models.files import model_file
+from roleml.library.short_form.earlier import EarlierModel
 from roleml.library.short_form.options import DATA_KEYS, TRAINING, Training
 from roleml.names import SHORT_NAMES
 from roleml.shared.named import with_objects
@@ -73,6 +75,12 @@ class Plan:
     @cached_property
     def reading(self) -> dict[str, Any]:
         """The `source` of the data, and the options to read them."""
+        found = self._own_reading()
+        if self.earlier is None or self._schema is not None:
+            return found
+        return self.earlier.reading(found, self._read)
+
+    def _own_reading(self) -> dict[str, Any]:
         found = {
             "source": self.options.data,
             **{key: self.given[key] for key in DATA_KEYS if key in self.given},
@@ -99,6 +107,22 @@ class Plan:
         if "size" in found.keys() - self.given.keys() and self._read(found).source.noun != "images":
             del found["size"]
         return found
+
+    @cached_property
+    def earlier(self) -> EarlierModel | None:
+        """The model of `start_from`, if its run has described it."""
+        start = self.options.start_from
+        return None if start is None else EarlierModel.beside(model_file(self.located(start)))
+
+    @property
+    def warnings(self) -> list[str]:
+        """The ways in which the data differ from those of the model of `start_from`."""
+        if self.options.start_from is None or self.data is None:
+            return []
+        if self.earlier is not None:
+            return self.earlier.warnings
+        text = "the file of 'start_from' has only weights, so its columns, classes and scales are not checked"
+        return [f"{text}; name the folder of its run, if there is one"]
 
     def _for_model(self) -> dict[str, Any]:
         """Return the defaults for the data that depend on the model."""

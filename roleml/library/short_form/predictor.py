@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import os
+from collections.abc import Iterator
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -11,6 +13,7 @@ import numpy as np
 
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.preparation import Preparation
+from roleml.library.data.schema import Schema
 from roleml.library.data.sources import Array, key_of, some
 from roleml.library.data.tables.formats import as_cell, grid_of
 from roleml.library.models.arrays import as_array, as_labels
@@ -18,6 +21,9 @@ from roleml.library.trees.forest import Forest
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["Predictor"]
+
+#: the limits for a block of samples that is prepared at once
+_BLOCK_BATCHES, _BLOCK_NUMBERS = 64, 2_000_000
 
 
 class Predictor:
@@ -46,7 +52,7 @@ class Predictor:
 
     def predict(self, samples: Any) -> list[Any]:
         """Return the classes, or the numbers, for new rows, image files, arrays or texts."""
-        return self.decide(self.scores(samples))
+        return [each for scores in self.score_blocks(samples) for each in self.decide(scores)]
 
     def predict_proba(self, samples: Any) -> Array:
         """Return an array with a row for each sample, and the probability of each of the `classes`.
@@ -60,10 +66,15 @@ class Predictor:
 
     def scores(self, samples: Any) -> Array:
         """Return the probabilities of the classes, or the predicted numbers."""
+        return np.concatenate(list(self.score_blocks(samples)))
+
+    def score_blocks(self, samples: Any) -> Iterator[Array]:
+        """Yield the result of `scores` in blocks, so that the memory does not grow with the samples."""
         if isinstance(self._model, Forest):
             if isinstance(samples, list) and samples and isinstance(samples[0], list):
                 samples = np.array(samples, object)
-            return (self._model.predict_proba if self.classes else self._model.predict)(samples)
+            yield (self._model.predict_proba if self.classes else self._model.predict)(samples)
+            return
         if self._partial:
             raise ValueError(
                 "the clients have kept a part of this model, so the server's copy of that part is untrained; "
@@ -72,14 +83,22 @@ class Predictor:
         preparation = self.preparation
         if preparation is None or preparation.schema.task == "text" or not hasattr(self._model, "scores"):
             raise TypeError("this run predicts neither classes nor numbers; use its 'model'")
-        x, step, schema = preparation.encode(samples), preparation.options.batch_size, preparation.schema
+        step, schema, done = preparation.options.batch_size, preparation.schema, 0
+        batches = min(_BLOCK_BATCHES, _BLOCK_NUMBERS // (step * math.prod(schema.shape)))
+        for x in preparation.blocks(samples, step * max(1, batches)):
+            yield self._block(x, schema, step, done)
+            done += len(x)
+
+    def _block(self, x: Array, schema: Schema, step: int, before: int) -> Array:
         if not len(x):
             return np.empty((0, schema.outputs))
         scores = np.concatenate(
             [as_array(self._model.scores(x[start : start + step])) for start in range(0, len(x), step)]
         )
         for at in np.flatnonzero(np.isnan(scores).reshape(len(x), -1).any(axis=1)):  # else the first class
-            raise ValueError(f"the model's output for sample {at} is NaN; check its values and their unit")
+            raise ValueError(
+                f"the model's output for sample {before + at} is NaN; check its values and their unit"
+            )
         if schema.task == "classification" and scores.size == len(x) and len(schema.classes) == 2:
             return np.column_stack([1 - scores.ravel(), scores.ravel()])  # one output, for the second class
         return scores.reshape(len(x), -1) if schema.task == "multilabel" else scores

@@ -31,6 +31,7 @@ TREES = Record.of(TreeOptions, "trees", "boosted trees")
 
 _OF_NETWORKS = {
     *"epochs loss optimizer fit evaluate script script_args per_round start_from device normalize".split(),
+    "scale_target",
     *(each.name for each in fields(BatchOptions)),
 }
 #: parameters of XGBoost's estimators that are options of the server

@@ -50,9 +50,11 @@ def test_the_loss_and_the_scores_suit_the_task_and_the_last_layer(
     assert (type(model.criterion).__name__, model.scores(X)[0].tolist()) == (loss, pytest.approx(scores))
 
 
-def test_the_loss_of_a_regression_is_in_units_of_the_deviation() -> None:
+def test_the_loss_of_a_regression_is_real_and_its_gradient_in_units_of_the_deviation() -> None:
     model = ModuleModel(module=constant([1.0]), shape=[1], task="regression", scale=[[5.0], [3.0]])
-    assert model.criterion(torch.tensor([[8.0]]), torch.tensor([2.0])).item() == pytest.approx(4)
+    loss = model.criterion(output := torch.tensor([[8.0]], requires_grad=True), torch.tensor([2.0]))
+    loss.backward()
+    assert (loss.item(), output.grad.item()) == pytest.approx((6**2, 2 * 6 / 3**2))
 
 
 @pytest.mark.parametrize(

@@ -109,7 +109,8 @@ class ModuleModel(SimpleTorchXYModel):
         criterion = _criterion(loss or _usual_loss(result, task, outputs), self._last)
         if scale is not None and self._last not in _LIMITED and getattr(result, "ndim", 3) <= 2:
             made = made if isinstance(made, Rescaled) else Rescaled(made, *scale)  # an earlier result has one
-            criterion = _StandardisedLoss(criterion, scale[1])
+            if loss is None or (type(loss) is str and loss.lower() in ("mse", "mae", "huber")):
+                criterion = _StandardisedLoss(criterion, scale[1])
         self._fit: Callable[..., Any] | None = as_definition(fit)
         self._evaluate: Callable[..., Any] | None = as_definition(evaluate)
         return made, make_optimizer(made, optimizer, optimizer_args, lr), criterion
@@ -160,6 +161,11 @@ class ModuleModel(SimpleTorchXYModel):
             return outputs if is_probability else outputs.sigmoid()
         return outputs.softmax(dim=1)
 
+    @property
+    def scales_target(self) -> bool:
+        """True if the module learns standardised numbers."""
+        return isinstance(self.module, Rescaled)
+
     def unwrapped(self) -> nn.Module:
         """Return the module, ready for new samples."""
         module = self.module.eval()
@@ -205,15 +211,20 @@ class Rescaled(nn.Module):
 
 
 class _StandardisedLoss(nn.Module):
-    """A loss of differences, in units of the labels' deviation, so that usual learning rates work."""
+    """A loss with the gradient of standardised numbers, so that usual learning rates work.
+
+    Its value is that of the real numbers.
+    """
 
     def __init__(self, loss: nn.Module, deviation: Sequence[float]) -> None:
         super().__init__()
-        self.loss, self.__name__ = loss, f"{type(loss).__name__} of standardised targets"
+        self.loss, self.__name__ = loss, type(loss).__name__
         self.register_buffer("deviation", torch.tensor(deviation), persistent=False)
 
     def forward(self, outputs: Any, y: Any) -> Any:
-        return self.loss(outputs / self.deviation, y.reshape(outputs.shape) / self.deviation)
+        y = y.reshape(outputs.shape)
+        standardised = self.loss(outputs / self.deviation, y / self.deviation)
+        return self.loss(outputs.detach(), y) + (standardised - standardised.detach())
 
 
 class CrossEntropyOfProbabilities(nn.Module):
