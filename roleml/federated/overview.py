@@ -26,7 +26,7 @@ from roleml.library.models.files import load_params, model_file
 from roleml.library.models.parameters import size_of
 from roleml.library.short_form.expansion import planning
 from roleml.library.short_form.methods import takes_optimizer
-from roleml.library.short_form.models import made
+from roleml.library.short_form.models import made, trial_in
 from roleml.library.short_form.options import form_of
 from roleml.library.short_form.saved import needs_model
 from roleml.library.short_form.scaling import own_training
@@ -173,6 +173,7 @@ class Overview:
             yield options.script, "runs in a process for each client"
         if options.model:
             yield _name(options.model), ", ".join(self._of_model())
+            yield from self._of_outputs()
         selected, metric = self._options.get("clients"), self._options.get("metric")
         share = "all clients" if selected == 1 else f"{100 * (selected or 0):g}% of the clients"
         who = counted(selected, "client") if isinstance(selected, int) else share
@@ -199,6 +200,26 @@ class Overview:
                     "the noise hides a whole client; with fewer than 100 of them, models learn little",
                 )
 
+    def _of_outputs(self) -> Iterator[Line]:
+        """Yield the guesses about the outputs of a torch module, unless they are the usual ones."""
+        trial, options = trial_in(self._coordinator["impl"]["model"]), self.plan.options
+        if not trial or options.evaluate or "failure" in trial:
+            return
+        if trial["match"] is None:
+            yield (
+                "note",
+                "the outputs are not one prediction for each label, so they have no scores; see 'evaluate'",
+            )
+        elif trial["match"] == "classes-last":
+            yield (
+                "note",
+                "the scores take the last dimension of the outputs for the classes; else use 'evaluate'",
+            )
+        elif trial["match"] == "each" and self.plan.schema.task != "regression":
+            kind = "probability" if trial["last"] == "Sigmoid" else "logit"
+            if options.loss is not None and type(self.model.criterion).__name__ != "BCELoss":
+                yield "note", f"the scores take each output for a {kind}; else use 'evaluate'"
+
     def _of_model(self) -> Iterator[str]:
         options, params = self.plan.options, self.model.get_params()
         trained = Entries.of(self.model).trained(params) if isinstance(params, Mapping) else params
@@ -217,8 +238,9 @@ class Overview:
         optimizer: Any = getattr(self.model, "optimizer", None)
         if hasattr(optimizer, "defaults") and (not options.fit or takes_optimizer(self.plan)):
             yield f"{type(optimizer).__name__} with lr {optimizer.defaults.get('lr')}"
-        yield f"batches of {options.batch_size}"
-        if (loss := getattr(self.model, "criterion", None)) is not None:
+        yield f"batches of {self.plan.assumed.get('batch_size', options.batch_size)}"
+        loss = getattr(self.model, "criterion", None)
+        if loss is not None and "failure" not in trial_in(self._coordinator["impl"]["model"]):
             yield getattr(loss, "__name__", type(loss).__name__)
 
     def summary(self, outcome: Outcome, command: str | None = None) -> str:

@@ -212,7 +212,7 @@ def test_fedbn_is_judged_by_the_clients() -> None:
         ({"lr": 0.1, "fit": lambda model, batches: 0}, "'lr' has no effect"),
         ({"fit": lambda model, batches, epochs: 0}, "'epochs'; set other arguments with functools.partial"),
         ({"data": X}, "'data' have no labels"),
-        ({"model": nn.Linear(4, 1), "loss": lambda outputs, y: outputs.sum()}, "add 'metric: loss'"),
+        ({"model": nn.Linear(4, 1), "loss": lambda out, y: out.sum(), "metric": "f1"}, "in 'evaluate'"),
         ({"optimizer": "adm"}, "did you mean 'adam'"),
         ({"optimizer": torch.optim.SGD(nn.Linear(1, 1).parameters())}, "each client needs its own"),
         ({"metric": "acuracy"}, "did you mean 'accuracy'"),

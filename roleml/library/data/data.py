@@ -6,13 +6,14 @@ import copy
 import logging
 import os
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import fields, replace
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.cache import Cache
 from roleml.library.data.description import describe
@@ -53,7 +54,7 @@ class Data:
         self.schema = Schema.of(options.schema) if options.schema else self._measure()
         self._take = self.preparation.encoder(source)
         self.warnings += getattr(self._take, "warnings", [])
-        shape = Finish(self.schema, "test", options)(self._take(self.indices("all")[:1])).shape[1:]
+        shape = self._shape()
         if self.schema.shape not in ((), shape):
             raise ValueError(
                 f"the samples of {name} have the shape {shape}, and the others {self.schema.shape}"
@@ -76,11 +77,11 @@ class Data:
         if not self.size(part) and (part == "train" or not self.options.share(part)):
             hint = "" if part == "train" else f"; add '{part}: 0.1' to the options of all parts"
             raise ValueError(f"{self.name} has no {self.source.noun} in the part {part!r}{hint}")
-        for warning in self.warnings:
+        for warning in (*self.warnings, *self._of_transforms()):
             warn_once(logger, warning)
         indices, finish = self.indices(part, client), Finish(self.schema, part, self.options)
         share = Share(self._take, indices, self.targets.y[indices], self.schema, finish)
-        share.data = self
+        share.data, share.datasets = self, self.source.datasets
         return share
 
     def batches(self, part: str = "train", client: int | str | None = None) -> Batches:
@@ -89,12 +90,18 @@ class Data:
         number = self.clients.index(client) if isinstance(client, str) else client
         return Batches(share, part, self.options, number, self.options.seed)
 
+    def sample(self, size: int) -> Any:
+        """Return the first samples for training as one batch. The random generators stay as they are."""
+        options = replace(self.options, batch_size=size, prefetch=0)
+        with rng_state.seeded("sample"):
+            return next(iter(Batches(self.share("train"), "test", options, None, 0)))
+
     def arrays(self, part: str = "train", client: int | str | None = None) -> tuple[Array, Array]:
         """Return samples and labels as two arrays."""
         share = self.share(part, client)
         if not len(share):
             return np.empty((0, *self.schema.shape), np.float32), share.y
-        return share.finish(self._take(share.indices)), share.y
+        return share.finish.pair(*share.read(np.arange(len(share))))
 
     @property
     def kinds(self) -> dict[str, str]:
@@ -113,7 +120,10 @@ class Data:
     @property
     def preparation(self) -> Preparation:
         """The way from new samples to the model's inputs."""
-        return Preparation(self.schema, self.options, bool(self.source.files))
+        options = self.options
+        if (datasets := self.source.datasets) is not None and datasets.raw:
+            options = replace(options, raw=True, columns=list(datasets.layout.columns))
+        return Preparation(self.schema, options, bool(self.source.files))
 
     def encode(self, samples: Any) -> Array:
         """Return new rows, images or arrays as the model gets them. They need no labels."""
@@ -121,17 +131,56 @@ class Data:
 
     def describe(self) -> list[tuple[str, str]]:
         """Return labelled lines that say what was understood, guessed and left out."""
-        notes = [*self.source.notes[:10], *self.targets.notes]
+        notes = [*self.source.notes[:10], *self.targets.notes, *self._of_datasets()]
         if (own := self.source.batch_size) not in (None, self.options.batch_size):
-            notes.append(f"only the samples of a loader are used; for its batches, add 'batch_size: {own}'")
+            notes.append(f"the loader's batch size is not used; for its batches, add 'batch_size: {own}'")
         return [
             *describe(Path(self.name).name or self.name, self.source, self.schema, self.parts),
             *(("note", note) for note in notes),
-            *(("warning", warning) for warning in (*self.warnings, self._unfit) if warning),
+            *(
+                ("warning", warning)
+                for warning in (*self.warnings, *self._of_transforms(), self._unfit)
+                if warning
+            ),
         ]
 
     def __deepcopy__(self, _: Any) -> Data:
         return self  # data never change, and configurations are copied for each client
+
+    def _shape(self) -> tuple[int, ...]:
+        """Return the shape of one sample, or `()` if raw samples have several."""
+        if not self.source.raw:
+            with rng_state.preserved() if self.source.datasets else nullcontext():
+                return Finish(self.schema, "test", self.options)(self._take(self.indices("all")[:1])).shape[
+                    1:
+                ]
+        shapes, layout = self.source.datasets.shapes, self.source.datasets.layout
+        return tuple(*shapes) if len(shapes) == len(layout.columns) == 1 else ()
+
+    def _of_datasets(self) -> Iterator[str]:
+        if (datasets := self.source.datasets) is None:
+            return
+        layout = datasets.layout
+        if datasets.raw or len(layout.keys) > 2:
+            target = f"the target is {some(layout.target)}" if layout.target else "there is no target"
+            yield (
+                f"of the fields {some(layout.keys)}, the model gets {some(layout.columns)}, and {target}; "
+                "else set 'columns' and 'target'"
+            )
+        if datasets.raw and self.schema.task != "custom" and not self.options.task:
+            yield f"the target is read for {self.schema.task}; else set 'task'"
+        if datasets.has_sampler(self.indices("train")):
+            yield f"the {some(datasets.samplers)} draws from each client's training part, and not in tests"
+
+    def _of_transforms(self) -> list[str]:
+        options = self.options
+        if self.source.raw:
+            for name in ("augment", "transforms", "normalize"):
+                if getattr(options, name):
+                    raise ValueError(f"{name!r} has no effect on raw batches; do this in the dataset")
+        if not (options.augment or options.transforms) or self.targets.y.ndim < 3:
+            return []
+        return Finish(self.schema, "train", options).warnings(self.schema.shape, self.targets.y.shape[1:])
 
     def _rows(self) -> TableSource:
         if isinstance(self.source, TableSource):
@@ -149,7 +198,7 @@ class Data:
             schema = replace(schema, target_mean=mean, target_std=std)
         if isinstance(source, TableSource):
             return replace(schema, inputs=inputs_of(source, train, self.options))
-        if self.options.normalize and source.noun != "texts":
+        if self.options.normalize and source.noun != "texts" and not source.raw:
             samples = map(Finish(schema, "test", self.options), map(source.take, blocks(train, 64)))
             _, mean, std = moments(np.moveaxis(x, 1, -1).reshape(-1, x.shape[1]) for x in samples)
             schema = replace(schema, mean=mean, std=std)

@@ -57,11 +57,14 @@ def plot(targets: Targets, parts: Parts, marks: str) -> list[str]:
     shares = {name: parts.indices("train", at) for at, name in enumerate(parts.clients[:_MOST_CLIENTS])}
     shares = shares or {"all": parts.indices("train")}
     if targets.task == "multilabel":
-        counts = np.array([targets.y[share].sum(axis=0) for share in shares.values()])
+        labels = targets.y.reshape(len(targets.y), len(targets.classes), -1).max(axis=2)
+        counts = np.array([labels[share].sum(axis=0) for share in shares.values()])
     else:
         labels = targets.y if targets.classes else targets.strata
         width = len(targets.classes) or labels.max() + 1
-        counts = np.array([np.bincount(labels[share].ravel(), minlength=width) for share in shares.values()])
+        counted = (labels >= 0) & (labels < width) & (labels != targets.ignored)
+        own = (labels[share][counted[share]].astype(int) for share in shares.values())
+        counts = np.array([np.bincount(each, minlength=width) for each in own])
     heights = np.ceil(counts / max(counts.max(), 1) * (len(marks) - 1)).astype(int)[:, :_MOST_CLASSES]
     named = 0 < len(targets.classes) <= 10
     titles = [name[:8] for name in targets.classes] if named else ["."] * heights.shape[1]

@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import nullcontext
 from typing import Any
 
 import numpy as np
 
+from roleml.core.actor import rng_state
 from roleml.library.data.batches import combine, sampler_for
+from roleml.library.data.items import NamedPair
+from roleml.library.data.masks import has_pixels, together, unpaired
 from roleml.library.data.options import BatchOptions, listed
 from roleml.library.data.schema import Schema
 from roleml.library.data.sources import Array, extra
@@ -28,20 +32,43 @@ class Finish:
         own = options.transforms.get(part) if isinstance(options.transforms, Mapping) else options.transforms
         given = [*(listed(options.augment) if part == "train" else ()), *listed(own)]
         self._transforms, self._schema = list(map(_transform, given)), schema
+        self._augmenting = len(given) - len(listed(own))
+
+    def pair(self, x: Array, y: Array) -> tuple[Array, Array]:
+        """Return samples and labels. `augment` moves a mask or a target image together with its input."""
+        if not self._augmenting or not has_pixels(x.shape[1:], y.shape[1:]):
+            return self(x), y
+        first, rest = self._transforms[: self._augmenting], self._transforms[self._augmenting :]
+        is_mask, samples, labels = self._schema.task != "regression", [], []
+        for sample, label in zip(x, y, strict=True):
+            with noted(
+                f"'augment' gets a sample of the shape {sample.shape} with its target of {label.shape}"
+            ):
+                moved = together(first, sample, label, is_mask=is_mask)
+            samples.append(self._transformed(moved[0], rest))
+            labels.append(moved[1])
+        return self._normalised(np.stack(samples)), np.stack(labels)
+
+    def warnings(self, shape: tuple[int, ...], labels: tuple[int, ...]) -> list[str]:
+        """Return the transforms that may move the pixels of samples, and not those of their targets."""
+        return unpaired(self._transforms, self._augmenting) if has_pixels(shape, labels) else []
 
     def __call__(self, x: Array) -> Array:
         if self._transforms:
-            x = np.stack([self._transformed(sample) for sample in x])
+            x = np.stack([self._transformed(sample, self._transforms) for sample in x])
+        return self._normalised(x)
+
+    def _normalised(self, x: Array) -> Array:
         if self._schema.mean:
             scales = (self._schema.mean, self._schema.std)
             mean, std = np.array(scales).reshape(2, -1, *[1] * (x.ndim - 2))
             x = ((x - mean) / np.where(std, std, 1)).astype(np.float32)
         return np.ascontiguousarray(x)  # torch keeps the order in memory, and 'view' fails on any other
 
-    def _transformed(self, sample: Array) -> Array:
+    def _transformed(self, sample: Array, transforms: Sequence[Any]) -> Array:
         tensor = extra("torch", "vision", "a transform").tensor(sample)
         with noted(f"'augment' and 'transforms' get each sample as a tensor of the shape {sample.shape}"):
-            for transform in self._transforms:
+            for transform in transforms:
                 tensor = transform(tensor)
         return np.asarray(tensor)
 
@@ -51,6 +78,8 @@ class Share:
 
     #: the `Data` that the samples belong to
     data: Any = None
+    #: the `Datasets` whose items the samples are
+    datasets: Any = None
 
     def __init__(
         self, take: Callable[[Array], Array], indices: Array, y: Array, schema: Schema, finish: Finish
@@ -63,12 +92,29 @@ class Share:
         return len(self.indices)
 
     def __getitem__(self, index: int) -> tuple[Any, Any]:
-        x, y = self.read([index])
-        return self.finish(x)[0], y[0]
+        x, y = self.finish.pair(*self.read([index]))
+        return x[0], y[0]
 
     def read(self, positions: Sequence[int] | Array) -> tuple[Array, Array]:
         """Return samples as they are before `finish`, and their labels."""
-        return self._take(self.indices[positions]), self.y[positions]
+        indices = self.indices[positions]
+        if self.datasets is None or self.data.source.take_pairs is None:
+            return self._take(indices), self.y[positions]
+        x, labels = self.data.source.take_pairs(indices)
+        return x, self.data.targets.again(indices, labels)
+
+    def check_records(self) -> None:
+        """Raise ValueError unless batches can be drawn from single records, each with the same chance."""
+        if self.datasets is not None and self.datasets.has_sampler(self.indices):
+            raise ValueError(
+                f"'of' is records, which draws each record with the same chance, and the loader has the "
+                f"sampler {self.datasets.samplers[0]}; remove the sampler, and weight the loss instead"
+            )
+        if self.datasets is not None and self.datasets.raw:
+            raise ValueError(
+                "'of' is records, which needs items that are pairs of one array and one label, all of the "
+                "same shape; pad the samples in the dataset, or protect whole clients"
+            )
 
 
 class Batches(DatasetBatchView):
@@ -87,14 +133,45 @@ class Batches(DatasetBatchView):
         )
         self.joins_single = training and not options.drop_last
         self.prefetch = options.prefetch
+        datasets = share.datasets
+        self.__is_drawn = training and datasets is not None and datasets.has_sampler(share.indices)
+        #: True if a pass draws numbers from the global generators
+        self.is_random = self.__is_drawn or bool(datasets is not None and datasets.is_random)
+        #: random items of the other parts are the same in each pass, so that tests can be compared
+        self.__is_fixed = self.is_random and not training
+
+    @property
+    def number_of_batches(self) -> int:
+        if not self.__is_drawn:
+            return super().number_of_batches
+        with rng_state.preserved():
+            return sum(1 for _ in self._index_batches())
+
+    def _index_batches(self) -> Iterator[list[int]]:
+        if not self.__is_drawn:
+            return super()._index_batches()
+        share = self.dataset
+        return iter(share.datasets.drawn(share.indices, self.batch_size, drop_last=self.drop_last))
 
     def _batches(self) -> Iterator[Any]:
         if self.modifier is not identity or self.combiner is not combine:
             return super()._batches()
         share, batches = self.dataset, self._index_batches()
-        read = _ahead(share.read, batches, self.prefetch) if self.prefetch else map(share.read, batches)
+        read = _ahead(self.__read, batches, self.prefetch) if self.prefetch else map(self.__read, batches)
+        if share.datasets is not None and share.datasets.raw:
+            return read
         # transforms draw from the generator of torch, as dropout does, so they run in the model's thread
-        return ((share.finish(x), y) for x, y in read)
+        pairs = (share.finish.pair(x, y) for x, y in read)
+        if share.datasets is None or 0 in (layout := share.datasets.layout).keys:
+            return pairs
+        return (NamedPair.of(pair, (*layout.columns, *layout.target)) for pair in pairs)
+
+    def __read(self, positions: list[int]) -> Any:
+        share = self.dataset
+        with rng_state.seeded(f"item {share.indices[positions[0]]}") if self.__is_fixed else nullcontext():
+            if share.datasets is not None and share.datasets.raw:
+                return share.datasets.batch(share.indices[positions])
+            return share.read(positions)
 
 
 def _ahead(read: Callable[[Any], Any], batches: Iterable[Any], count: int) -> Iterator[Any]:

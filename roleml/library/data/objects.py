@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import numpy as np
 
+from roleml.core.actor import rng_state
+from roleml.library.data.datasets import Datasets, plain
+from roleml.library.data.items import Layout, fields_of
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.sources import Array, Piece, Source, Store, blocks, name_of, some
 from roleml.library.data.tables.formats import as_cell
@@ -15,7 +20,7 @@ from roleml.library.data.tables.source import TARGETS
 from roleml.library.models.arrays import as_array
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["image_column", "read_objects", "stored"]
+__all__ = ["image_column", "is_itemised", "read_objects", "stored"]
 
 
 @dataclass
@@ -25,6 +30,8 @@ class _Samples:
     labels: Any
     classes: list[str] | None = None
     owners: Any = None
+    #: returns samples with their labels, if both have to come from one reading
+    pairs: Callable[[Array], tuple[Any, list[Any]]] | None = None
 
 
 def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
@@ -33,35 +40,87 @@ def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     Raises:
         ValueError: the samples have different shapes, or do not match their labels.
     """
-    found = [_samples(piece.content, options) for piece in pieces]
+    contents = [_as_items(piece.content) if options.raw else piece.content for piece in pieces]
+    itemised = [at for at, each in enumerate(contents) if _has_items(each, options)]
+    datasets = Datasets([contents[at] for at in itemised], options) if itemised else None
+    if datasets is not None and datasets.raw:
+        if len(itemised) < len(pieces):
+            raise ValueError("some of the data are not a dataset with a length; pass all in the same form")
+        source = Source("samples", _refuse_arrays, datasets.raw_labels(), *_places(pieces, datasets.each))
+    else:
+        of_datasets = {at: _of_dataset(datasets, own) for own, at in enumerate(itemised) if datasets}
+        found = [of_datasets.get(at) or _samples(each, options) for at, each in enumerate(contents)]
+        source = _of_pairs(pieces, found, options)
+    source.datasets = datasets
+    training = (piece.content for piece in pieces if piece.part in (None, "train"))
+    source.batch_size = next((each.batch_size for each in training if hasattr(each, "batch_sampler")), None)
+    if options.by and not pieces[0].client and source.owners[0] is None:
+        raise ValueError(
+            f"'by' is {options.by!r}, but the data have no columns; pass a list of the clients' data"
+        )
+    return source
+
+
+def _places(pieces: Sequence[Piece], contents: Sequence[Any]) -> tuple[Array, Array]:
+    return Source.places(pieces, list(map(len, contents)))
+
+
+def _refuse_arrays(_: Array) -> Array:
+    raise ValueError("the items are not pairs of one array and one label; use a torch module, or a 'script'")
+
+
+def _of_pairs(pieces: Sequence[Piece], found: Sequence[_Samples], options: ReadOptions) -> Source:
     sizes, filled = [each.size for each in found], [each for each in found if each.size]
     begins = np.cumsum([0, *sizes])
     if not filled:
         raise ValueError("the data have no samples")
 
-    def take(indices: Array) -> Array:
+    def gathered(indices: Array, read: Callable[[int, Array], tuple[Array, ...]]) -> list[Array]:
         where = np.searchsorted(begins, indices, side="right") - 1
-        own = [
-            _stacked(found[at].take(indices[where == at] - begins[at]), options) for at in np.unique(where)
-        ]
-        _check_shapes(each.shape[1:] for each in own)
-        return own[0] if len(own) == 1 else np.concatenate(own)[np.argsort(np.argsort(where, kind="stable"))]
+        own = [read(at, indices[where == at] - begins[at]) for at in np.unique(where)]
+        _check_shapes(each[0].shape[1:] for each in own)
+        if len(own) == 1:
+            return list(own[0])
+        order = np.argsort(np.argsort(where, kind="stable"))
+        return [np.concatenate(each)[order] for each in zip(*own, strict=True)]
 
-    first = take(begins[:-1][np.array(sizes) > 0])
-    labels = None if filled[0].labels is None else np.concatenate([_labels(each) for each in filled])
+    def take(indices: Array) -> Array:
+        return gathered(indices, lambda at, own: (_stacked(found[at].take(own), options),))[0]
+
+    def read_pairs(at: int, own: Array) -> tuple[Array, Array]:
+        if (pairs := found[at].pairs) is None:
+            assert labels is not None
+            return _stacked(found[at].take(own), options), labels[begins[at] + own]
+        x, y = pairs(own)
+        return _stacked(x, options), _labels(y, found[at].classes)
+
+    def take_pairs(indices: Array) -> tuple[Array, Array]:
+        x, y = gathered(indices, read_pairs)
+        return x, y
+
+    with rng_state.seeded("data") if any(each.pairs for each in found) else nullcontext():
+        first = take(begins[:-1][np.array(sizes) > 0])
+    labels = None
+    if filled[0].labels is not None:
+        labels = np.concatenate([_labels(each.labels, each.classes) for each in filled])
     noun = "texts" if first.dtype == object else "images" if first.ndim == 4 else "samples"
     source = Source(noun, take, labels, *Source.places(pieces, sizes))
-    training = (piece.content for piece in pieces if piece.part in (None, "train"))
-    source.batch_size = next((each.batch_size for each in training if hasattr(each, "batch_sampler")), None)
+    if labels is not None and any(each.pairs for each in found):
+        source.take_pairs = take_pairs
     if labels is not None and labels.dtype == object:
         source.classes = list({name: None for each in filled for name in each.classes or ()}) or None
     if filled[0].owners is not None:
         source.owners = np.array([name_of(owner) for each in filled for owner in each.owners], object)
-    elif options.by and not pieces[0].client:
-        raise ValueError(
-            f"'by' is {options.by!r}, but the data have no columns; pass a list of the clients' data"
-        )
     return source
+
+
+def is_itemised(data: Any, options: ReadOptions) -> bool:
+    """Tell whether a table is read item by item: a raw one, or one of Hugging Face with a transform."""
+    if options.raw:
+        return isinstance(data, list) or hasattr(data, "with_format")
+    if not hasattr(data, "with_format") or options.raw is False or options.by or options.text:
+        return False
+    return bool(data.format["type"] == "custom")
 
 
 def image_column(dataset: Any) -> str | None:
@@ -80,7 +139,7 @@ def stored(batches: Iterable[tuple[Any, Any]], options: ReadOptions) -> tuple[Ar
             x = _stacked(samples, options)
             first = x if first is None else first
             _check_shapes((first.shape[1:], x.shape[1:]))
-            labels.extend(map(_plain, y))
+            labels.extend(map(plain, y))
             if x.dtype == object:
                 texts.extend(x)
             else:
@@ -90,23 +149,46 @@ def stored(batches: Iterable[tuple[Any, Any]], options: ReadOptions) -> tuple[Ar
         return store.array(first.dtype).reshape(-1, *first.shape[1:]), labels
 
 
+def _as_items(data: Any) -> Any:
+    """Return a pair `(x, y)` as a list of pairs."""
+    if not isinstance(data, tuple):
+        return data
+    _pair(*data)
+    x, y = (each.astype(np.float32) if each.dtype == np.float64 else each for each in map(as_array, data))
+    return list(zip(x, y, strict=True))
+
+
+def _has_items(data: Any, options: ReadOptions) -> bool:
+    """Tell whether data are a dataset with indices, or a loader that makes batches of one."""
+    if hasattr(data, "batch_sampler"):
+        return data.batch_sampler is not None and _has_indices(data.dataset)
+    if hasattr(data, "column_names"):
+        return is_itemised(data, options)
+    is_array = isinstance(data, tuple) or hasattr(data, "shape")
+    is_texts = isinstance(data, list) and (not data or isinstance(data[0], str))
+    return not is_array and not is_texts and _has_indices(data)
+
+
+def _has_indices(data: Any) -> bool:
+    streams = any(each.__name__ == "IterableDataset" for each in type(data).__mro__)
+    return not streams and hasattr(data, "__getitem__") and hasattr(data, "__len__")
+
+
 def _samples(data: Any, options: ReadOptions) -> _Samples:
     if isinstance(data, tuple):
-        return _pair(*data)
-    if hasattr(data, "shape") and not hasattr(data, "column_names"):
-        return _pair(data, None)
-    if isinstance(data, list) and (not data or isinstance(data[0], str)):
-        return _pair(data, None)
+        x, y = data
+        is_image = y is x and getattr(x, "ndim", 0) > 2 and as_array(x).dtype in (np.uint8, np.uint16)
+        return _pair(x, _stacked(x, options) if is_image else y)  # an autoencoder's target is its input
     if column := image_column(data):
         return _of_hugging_face(data, column, options)
-    if hasattr(data, "batch_sampler"):
-        return _of_loader(data, options)
-    streams = any(each.__name__ == "IterableDataset" for each in type(data).__mro__)
-    if not streams and hasattr(data, "__getitem__") and hasattr(data, "__len__"):
-        return _of_dataset(data, options)
+    if hasattr(data, "shape") or isinstance(data, list):
+        return _pair(data, None)
     if not hasattr(data, "__iter__"):
         raise ValueError(f"a {type(data).__name__} is not data; pass a path, (x, y), a table or a dataset")
-    return _pair(*stored((([x], [y]) for x, y in (_split(item, options) for item in data)), options))
+    pairs = (_split(each, options) for each in data)
+    return _pair(
+        *stored(pairs if hasattr(data, "batch_sampler") else (([x], [y]) for x, y in pairs), options)
+    )
 
 
 def _pair(x: Any, y: Any) -> _Samples:
@@ -128,25 +210,9 @@ def _pair(x: Any, y: Any) -> _Samples:
     return _Samples(size, array.__getitem__, y)
 
 
-def _of_dataset(dataset: Any, options: ReadOptions) -> _Samples:
-    size, labels = len(dataset), getattr(dataset, "targets", None)
-    unchanged = type(dataset).__module__.startswith("torchvision.") and not dataset.target_transform
-    if labels is None or not unchanged:  # else the labels are known without reading the images
-        labels = [_plain(_split(dataset[at], options)[1]) for at in range(size)]
-    classes = list(map(name_of, getattr(dataset, "classes", ()))) if unchanged else None
-    return _Samples(
-        size, lambda indices: [_split(dataset[at], options)[0] for at in indices.tolist()], labels, classes
-    )
-
-
-def _of_loader(loader: Any, options: ReadOptions) -> _Samples:
-    """Return the samples of a DataLoader. One that selects or changes samples is read once."""
-    from torch.utils import data
-
-    whole = type(loader.sampler) in (data.SequentialSampler, data.RandomSampler)
-    if whole and loader.batch_size and loader.collate_fn is data.default_collate:
-        return _samples(loader.dataset, options)
-    return _pair(*stored((_split(batch, options) for batch in loader), options))
+def _of_dataset(datasets: Datasets, at: int) -> _Samples:
+    pairs, labels = partial(datasets.pairs, at), datasets.labels[at]
+    return _Samples(len(labels), lambda indices: pairs(indices)[0], labels, datasets.classes(at), pairs=pairs)
 
 
 def _of_hugging_face(dataset: Any, column: str, options: ReadOptions) -> _Samples:
@@ -163,29 +229,19 @@ def _of_hugging_face(dataset: Any, column: str, options: ReadOptions) -> _Sample
 
 
 def _split(item: Any, options: ReadOptions) -> tuple[Any, Any]:
-    """Return the sample and the label in an item of a dataset."""
-    if isinstance(item, Mapping):
-        target = [name for name in listed(options.target) or (*TARGETS, "y") if name in item][:1]
-        inputs = listed(options.columns or options.text) or [name for name in item if name not in target]
-        if not target or len(inputs) != 1 or inputs[0] not in item:
-            raise ValueError(
-                f"the items have the keys {some(item)}; name one in 'target' and one in 'columns'"
-            )
-        return item[inputs[0]], item[target[0]]
-    if not isinstance(item, tuple | list) or len(item) != 2:
-        raise ValueError("each item of the dataset must be a pair of a sample and its label")
-    return item[0], item[1]
+    """Return the sample and the label in an item of a stream."""
+    fields = fields_of(item)
+    layout = Layout.of(list(fields), options)
+    if (len(layout.columns), len(layout.target)) != (1, 1):
+        raise ValueError(
+            f"the items of the stream have the fields {some(fields)}; name one in 'target' and one in "
+            "'columns', pass a dataset with a length, or read the stream in a 'script'"
+        )
+    return fields[layout.columns[0]], fields[layout.target[0]]
 
 
-def _plain(label: Any) -> Any:
-    if not hasattr(label, "shape"):
-        return label
-    return as_array(label) if label.shape else label.item()
-
-
-def _labels(samples: _Samples) -> Array:
+def _labels(given: Any, classes: list[str] | None) -> Array:
     """Return labels as numbers, or as names with None for missing ones."""
-    given = samples.labels
     try:
         labels = as_array(given)
         if labels.dtype == object:
@@ -197,8 +253,8 @@ def _labels(samples: _Samples) -> Array:
         names = map(as_cell, labels[:, 0] if labels.shape[1:] == (1,) else labels)
         names = map(name_of, labels) if labels.ndim == 1 else names
         return np.array([None if name in ("", "nan", "<NA>") else name for name in names], object)
-    if samples.classes and labels.ndim == 1:
-        labels = np.array([*samples.classes, None], object)[np.nan_to_num(labels, nan=-1).astype(int)]
+    if classes and labels.ndim == 1:
+        labels = np.array([*classes, None], object)[np.nan_to_num(labels, nan=-1).astype(int)]
     return labels
 
 

@@ -14,7 +14,7 @@ import numpy as np
 
 from roleml.library.data.layout import PART_NAMES, Placed, files_in, placed
 from roleml.library.data.leaf import is_leaf, read_leaf
-from roleml.library.data.objects import image_column, read_objects
+from roleml.library.data.objects import image_column, is_itemised, read_objects
 from roleml.library.data.options import DataOptions
 from roleml.library.data.sources import Piece, Source, extra, name_of, some
 from roleml.library.data.tables.formats import FORMATS, as_cell, columns_of, has_images, is_frame, suffix_of
@@ -45,9 +45,13 @@ def open_source(source: Any, options: DataOptions) -> Source:
     if isinstance(first := pieces[0].content, tuple) and is_frame(first[0]):
         options = replace(options, target=_target_names(*first))
         pieces = [each._replace(content=_joined(options.target, *each.content)) for each in pieces]
-    kinds = {_kind(piece.content) for piece in pieces}
+    kinds = {_kind(piece.content, options) for piece in pieces}
     if len(kinds) > 1:
         raise ValueError(f"the data are a mix of {' and '.join(sorted(kinds))}; use one kind")
+    if options.raw and kinds != {"arrays"}:
+        raise ValueError(
+            f"'raw' is for datasets, loaders and arrays, and the data are {kinds.pop()}; remove it"
+        )
     readers = {"tables": read_tables, "files of LEAF": read_leaf, "arrays": read_objects}
     if kinds == {"image folders"}:
         from roleml.library.data.folders import read_folders  # needs Pillow
@@ -60,7 +64,9 @@ def open_source(source: Any, options: DataOptions) -> Source:
     return found
 
 
-def _kind(content: Any) -> str:
+def _kind(content: Any, options: DataOptions) -> str:
+    if is_itemised(content, options):
+        return "arrays"
     if isinstance(content, Path):
         return "image folders" if content.is_dir() else "files of LEAF" if is_leaf(content) else "tables"
     rows = isinstance(content, list) and content and isinstance(content[0], Mapping)
@@ -82,6 +88,11 @@ def _pieces(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
         if options.clients is None:
             raise ValueError("the data are a function of the client's number; add 'clients'")
         inner = [Piece(content(number), str(number), part) for number in range(options.clients)]
+    elif hasattr(content, "column_names") and hasattr(content, "take") and not hasattr(content, "__len__"):
+        raise ValueError(
+            "the data are an IterableDataset, and a stream cannot be divided among clients; load them "
+            "without streaming=True, or pass datasets.Dataset.from_list(list(stream.take(10_000)))"
+        )
     elif hasattr(type(content), "collect"):  # a LazyFrame of polars
         inner = [Piece(content.collect(), client, part)]
     elif isinstance(content, Mapping) and {"data", "target", "DESCR"} <= content.keys():  # of scikit-learn

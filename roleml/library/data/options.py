@@ -11,6 +11,7 @@ from roleml.shared.suggestions import did_you_mean
 
 __all__ = [
     "DIVISION",
+    "IGNORED",
     "PARTS",
     "BatchOptions",
     "DataOptions",
@@ -24,6 +25,8 @@ __all__ = [
 Part = Literal["train", "validation", "test"]
 Task = Literal["classification", "regression", "multilabel", "text"]
 PARTS: tuple[Part, ...] = get_args(Part)
+#: the label that the losses of torch ignore by default
+IGNORED = -100
 #: the options that divide data among simulated clients
 DIVISION = ("by", "clients", "alpha", "classes_per_client", "sizes", "division")
 
@@ -32,7 +35,7 @@ DIVISION = ("by", "clients", "alpha", "classes_per_client", "sizes", "division")
 class ReadOptions:
     """The options that decide which samples a source has."""
 
-    target: Annotated[Any, "the column to predict, or a list of columns; false for none"] = None
+    target: Annotated[Any, "the column or field to predict, or a list of them; false for none"] = None
     task: Annotated[Task | None, "classification, regression, multilabel or text"] = None
     classes: Annotated[list[Any] | None, "the names of all classes, in the order of their numbers"] = None
     by: Annotated[Any, "the column that names the client of a row, or 'folder' or 'file'"] = None
@@ -40,7 +43,9 @@ class ReadOptions:
     validation: Annotated[Any, "the share of the samples that chooses the model, or a path"] = 0.1
     schema: Annotated[dict[str, Any] | None, "the classes, columns and scales that all clients use"] = None
 
-    columns: Annotated[list[str] | None, "the columns that the model gets; by default all others"] = None
+    columns: Annotated[
+        list[Any] | None, "the columns or fields that the model gets; by default all others"
+    ] = None
     ignore: Annotated[list[str] | None, "columns to leave out"] = None
     types: Annotated[dict[str, Any] | None, "number, date, category or a list of categories, by column"] = (
         None
@@ -64,6 +69,9 @@ class ReadOptions:
         list[float] | None, "the values of black and white, for images with over 8 bits"
     ] = None
     keep: Annotated[bool, "keep up to 256 MB of scaled images in memory"] = True
+
+    raw: Annotated[bool | None, "pass on a dataset's batches as they are, without any preprocessing"] = None
+    ignore_index: Annotated[int | None, "the label that is not a class; by default that of the loss"] = None
 
 
 @dataclass(frozen=True, kw_only=True)

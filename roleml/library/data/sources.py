@@ -72,12 +72,21 @@ class Source:
     files: list[Path] = field(default_factory=list)
     #: the size of the batches, if the samples for training came in a loader
     batch_size: int | None = field(default=None, init=False)
+    #: the `Datasets`, if the samples are the items of datasets or loaders
+    datasets: Any = field(default=None, init=False)
+    #: returns samples and their labels from one reading, if an item may change from one reading to the next
+    take_pairs: Callable[[Array], tuple[Array, Array]] | None = field(default=None, init=False)
     #: the names of the clients, if a list defines their order
     clients: list[str] = field(default_factory=list, init=False)
     #: guesses that a user should check
     notes: list[str] = field(default_factory=list)
     #: samples that are left out, and other things that a user must know
     warnings: list[str] = field(default_factory=list)
+
+    @property
+    def raw(self) -> bool:
+        """True if the batches stay as the user's `collate_fn` makes them."""
+        return self.datasets is not None and bool(self.datasets.raw)
 
     @staticmethod
     def places(pieces: Sequence[Piece], sizes: Sequence[int] | int = 1) -> tuple[Array, Array]:

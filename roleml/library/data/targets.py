@@ -8,13 +8,15 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from roleml.library.data.options import PARTS, ReadOptions, listed
+from roleml.library.data.options import IGNORED, PARTS, ReadOptions, listed
 from roleml.library.data.sources import LEFT_OUT, Array, Source, as_typed, name_of, some
 
 __all__ = ["Targets", "positions"]
 
 #: YAML reads the names yes and no as true and false
 _SAME = {"yes": "true", "no": "false", "on": "true", "off": "false"}
+#: larger whole numbers in raw batches are not taken for classes
+_MOST_CLASSES = 10_000
 #: a list of names or whole numbers, as Python and JSON write it
 _LIST = re.compile(r"""\[(['"].*['"]|\d+(, \d+)*)?\]""")
 
@@ -54,13 +56,25 @@ class Targets:
         #: a number for each sample that is equal for similar labels, by which samples are divided
         self.strata: Array = np.zeros(size, np.int32)
         self.y: Array = np.zeros(size, np.int64)
+        #: the label that is not a class, if there is one
+        self.ignored = options.ignore_index
+        self._source = source
         task = schema.get("task") or options.task or source.task
+        if source.raw:
+            self._take_raw(source.labels, task)
+            return
         if source.labels is None:
             if options.task not in (None, "text") and options.target is not False:
                 raise ValueError(f"{name} has no labels for {task}; name their column with 'target'")
             self.task: str = "text" if source.noun == "texts" else "none"
             return
         labels = source.labels[:, 0] if source.labels.shape[1:] == (1,) else source.labels
+        if self.ignored is None and labels.ndim > 1 and labels.dtype.kind == "i" and task != "regression":
+            self.ignored = IGNORED if labels.min() == IGNORED and not _has_negative(labels) else None
+        if self.ignored is not None:
+            if task not in (None, "classification") or labels.dtype == object:
+                raise ValueError(f"'ignore_index' needs the numbers of classes in {self._where}; remove it")
+            task = "classification"
         self.task = task or self._guess(labels[self.usable & _present(labels)])
         if self.task != "multilabel" or labels.ndim > 1:  # else an empty cell is an empty list
             self._leave_out(self.usable & ~_present(labels))
@@ -74,7 +88,58 @@ class Targets:
         self.y = np.zeros((size, *y.shape[1:]), y.dtype)
         self.y[self.usable] = y
         if self.task == "classification" and y.ndim == 1:
-            self._compare_parts(name, source.parts[self.usable], y)
+            counted = y != self.ignored
+            self._compare_parts(name, source.parts[self.usable][counted], y[counted])
+
+    def again(self, indices: Array, labels: Array) -> Array:
+        """Return the labels that a dataset has just given for these samples, as the model gets them.
+
+        Raises:
+            ValueError: a label is not one of the classes.
+        """
+        assert self._source.labels is not None
+        if np.array_equal(labels, self._source.labels[indices]):
+            return np.asarray(self.y[indices])
+        labels = labels[:, 0] if labels.shape[1:] == (1,) else labels
+        if self.task != "classification":
+            return labels.astype(np.float32) if labels.dtype != object else self._as_columns(labels)
+        labels = labels.argmax(axis=1) if labels.ndim > self.y.ndim else labels
+        values, codes = _unique(labels)
+        numbers = positions(self._names(values), self.classes)
+        for value in values[(numbers < 0) & (values != self.ignored)]:
+            raise ValueError(f"the dataset gives the new label {value!r}; list all labels as 'classes'")
+        if self.ignored is not None:
+            numbers[values == self.ignored] = self.ignored
+        return np.asarray(numbers[codes])
+
+    def _take_raw(self, labels: Array | None, task: str | None) -> None:
+        """Find the task of labels that stay as they are. `custom` has no scores."""
+        self.task = "custom"
+        if labels is None:
+            if task not in (None, "custom"):
+                raise ValueError(f"'task' is {task}, which needs one field of numbers as 'target'")
+            return
+        labels = labels[:, 0] if labels.shape[1:] == (1,) else labels
+        self.y, self.ignored = labels, IGNORED if self.ignored is None else self.ignored
+        values = np.unique(labels[(labels != self.ignored) & (labels != IGNORED)])
+        is_binary = bool(np.isin(values, (0, 1)).all())
+        are_classes = len(values) and values[0] >= 0 and values[-1] < _MOST_CLASSES and not (values % 1).any()
+        if labels.dtype.kind != "f":
+            self.task = task or ("classification" if are_classes else "custom")
+        else:
+            self.task = task or (
+                ("multilabel", "classification")[labels.ndim == 1] if is_binary else "regression"
+            )
+        if self.task == "regression":
+            self.y, self.strata = self._numbers(labels)
+        elif self.task == "multilabel":
+            self.y, self.strata = self._several(labels)
+        elif self.task == "classification":
+            if not are_classes:
+                raise ValueError("with 'raw', the labels stay as they are, so classes have to count from 0")
+            self.classes = self.classes or list(map(str, range(max(2, int(values[-1]) + 1))))
+            counted = np.where((labels == self.ignored) | (labels == IGNORED), 0, labels)
+            self.strata = counted.reshape(len(labels), -1).max(axis=1).astype(np.int32)
 
     def _compare_parts(self, name: str, parts: Array, y: Array) -> None:
         """Report the classes of a given test or validation part that no model can learn."""
@@ -104,7 +169,13 @@ class Targets:
         if labels.ndim > 1:
             if labels.ndim == 2 and np.isin(labels, (0, 1)).all():
                 return "multilabel"
-            return "classification" if labels.ndim > 2 and labels.dtype.kind != "f" else "regression"
+            task = "classification" if labels.ndim > 2 and labels.dtype.kind != "f" else "regression"
+            if task == "regression" and (labels.dtype.kind != "f" or np.isin(labels, (0, 1)).all()):
+                other = "multilabel" if labels.dtype.kind == "f" else "classification"
+                self.notes.append(
+                    f"the labels are whole numbers, read for {task}; else write 'task: {other}'"
+                )
+            return task
         if labels.dtype == object:
             names = set(labels)
             lists = [re.split(" ?[|;] ?", name) for name in names - set(self.classes)]
@@ -138,18 +209,23 @@ class Targets:
     def _classes(self, labels: Array) -> tuple[Array, Array]:
         if _is_one_hot(labels):
             labels = labels.argmax(axis=1)
-        values = np.array(sorted(set(labels.flat)), object) if labels.dtype == object else np.unique(labels)
-        codes = np.searchsorted(values, labels)
+        values, codes = _unique(labels)
         if labels.dtype.kind == "f" and (values % 1).any() and len(values) > 20:
             raise ValueError(
                 f"{self._where} has {len(values):,} numbers, such as {values[values % 1 > 0][0]:g}, "
                 "which are too many classes; write 'task: regression'"
             )
-        names = list(map(name_of, values))
-        if labels.dtype != object and self.classes and not any(each[-1].isdigit() for each in self.classes):
-            by_number = {str(at): each for at, each in enumerate(self.classes)}
-            names = [by_number.get(name, name) for name in names]
-        y = self._numbers_of(names)[codes]
+        counted = values != self.ignored
+        names = self._names(values[counted])
+        if self.ignored is not None:
+            self.notes.append(
+                f"the label {self.ignored} is not a class, and has no scores; see 'ignore_index'"
+            )
+            if not self.classes and 0 <= self.ignored < len(names):  # no class may get its number
+                self.classes = [*names[: self.ignored], str(self.ignored), *names[self.ignored :]]
+        numbers = np.full(len(values), self.ignored or 0)
+        numbers[counted] = self._numbers_of(names)
+        y, codes = numbers[codes], np.where(counted[codes], codes, 0)
         if "NA" in names and not self._given:
             self.warnings.append(
                 f"{self._where} has the class 'NA'; if it marks a gap, write 'missing: [NA]'"
@@ -159,6 +235,14 @@ class Targets:
         elif labels.dtype != object and not self._given and not np.array_equal(y, labels):
             self.notes.append(f"the model gets the labels {some(names)} as 0 to {len(names) - 1}")
         return y, codes.reshape(len(codes), -1).max(axis=1)
+
+    def _names(self, values: Array) -> list[str]:
+        """Return the names of the classes that some labels stand for."""
+        names = list(map(name_of, values))
+        if values.dtype != object and self.classes and not any(each[-1].isdigit() for each in self.classes):
+            by_number = {str(at): each for at, each in enumerate(self.classes)}
+            names = [by_number.get(name, name) for name in names]
+        return names
 
     def _numbers_of(self, names: list[str]) -> Array:
         self.classes = self.classes or names
@@ -183,6 +267,10 @@ class Targets:
         return y, np.searchsorted(np.quantile(first, np.arange(1, 10) / 10), first)
 
     def _several(self, labels: Array) -> tuple[Array, Array]:
+        if labels.ndim > 2 and labels.dtype != object:  # masks, with a channel for each label
+            channels = labels.shape[1] if labels.ndim > 3 else 1
+            self.classes = self.classes or (list(map(str, range(channels))) if channels > 1 else ["1"])
+            return labels.astype(np.float32), labels.reshape(len(labels), -1).any(axis=1).astype(np.int32)
         if labels.ndim == 2 and np.isin(labels, (0, 1)).all():
             self.classes = self.classes or list(map(str, range(labels.shape[1])))
             y = labels.astype(np.float32)
@@ -191,14 +279,33 @@ class Targets:
         else:
             cells = set(labels) - {None}
             sign = next((sign for sign in "|;," if any(sign in cell for cell in cells)), None)
-            sign = "," if all(map(_LIST.fullmatch, cells)) else sign
-            lists = {cell: {each.strip(" []'\"") for each in cell.split(sign)} - {""} for cell in cells}
-            names = sorted(set().union(*lists.values()))
-            numbers = dict(zip(names, self._numbers_of(names), strict=True))
-            y = np.zeros((len(labels), len(self.classes)), np.float32)
-            for row, cell in zip(y, labels, strict=True):
-                row[[numbers[name] for name in lists.get(cell, ())]] = 1
+            self._sign = "," if all(map(_LIST.fullmatch, cells)) else sign
+            self._numbers_of(sorted(set().union(*map(self._listed, cells))))
+            y = self._as_columns(labels)
         return y, (y / (y.sum(axis=0) + 1)).argmax(axis=1)  # the rarest label of each sample
+
+    def _listed(self, cell: str) -> set[str]:
+        return {each.strip(" []'\"") for each in cell.split(self._sign)} - {""}
+
+    def _as_columns(self, labels: Array) -> Array:
+        """Return lists of names as a column of 0 and 1 for each class."""
+        lists = {cell: self._listed(cell) for cell in set(labels) - {None}}
+        names = sorted(set().union(*lists.values()))
+        numbers = dict(zip(names, positions(names, self.classes), strict=True))
+        y = np.zeros((len(labels), len(self.classes)), np.float32)
+        for row, cell in zip(y, labels, strict=True):
+            row[[numbers[name] for name in lists.get(cell, ())]] = 1
+        return y
+
+
+def _unique(labels: Array) -> tuple[Array, Array]:
+    """Return the different labels in sorted order, and the position of each label among them."""
+    values = np.array(sorted(set(labels.flat)), object) if labels.dtype == object else np.unique(labels)
+    return values, np.searchsorted(values, labels)
+
+
+def _has_negative(labels: Array) -> bool:
+    return bool(((labels < 0) & (labels != IGNORED)).any())
 
 
 def _are_lists(names: set[str]) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -17,12 +18,12 @@ from roleml.library.models.arrays import as_array
 from roleml.library.models.bases import Scoring
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["SCORES", "Tally", "check_scores"]
+__all__ = ["OF_NUMBERS", "SCORES", "Tally", "check_scores"]
 
 Array = npt.NDArray[Any]
 
-_OF_NUMBERS = ("mae", "rmse", "r2")
-SCORES = ("f1", "precision", "recall", "auc", "confusion", "per_class", *_OF_NUMBERS)
+OF_NUMBERS = ("mae", "rmse", "r2")
+SCORES = ("f1", "precision", "recall", "auc", "confusion", "per_class", *OF_NUMBERS)
 #: For the AUC, probabilities are equal if their log-odds round to the same multiple of this step.
 _STEP = 1 / 512
 #: the numbers in a key of each table; a row that travels has the count after them
@@ -31,13 +32,15 @@ _KEYS = {"classes": 1, "pairs": 2, "hits": 3, "ranks": 3, "sums": 2}
 #: step of asinh(log-odds).
 _BINS, _BIN_STEP = 1024, 1 / 128
 _MOST_CLASSES = 100_000
+#: the share of a sum of squares that may be an error of rounding
+_ROUNDING = 1e-14
 
 
 def check_scores(names: Collection[str]) -> None:
     """Raise ValueError unless one model can have all these scores."""
     for name in set(names) - set(SCORES):
         raise ValueError(f"'scores' has {name!r}{did_you_mean(str(name), SCORES, list_all_up_to=10)}")
-    if len({name in _OF_NUMBERS for name in names}) > 1:
+    if len({name in OF_NUMBERS for name in names}) > 1:
         raise ValueError("'scores' has metrics for classes and for a regression; keep one kind")
 
 
@@ -59,7 +62,8 @@ class Tally:
             raise ValueError(  # noqa: TRY004  # the option is wrong
                 f"'scores' needs a model with the method scores(x), which {type(model).__name__} lacks"
             )
-        add = self._add_numbers if set(self._names) <= set(_OF_NUMBERS) else self._add_classes
+        of_classes = partial(self._add_classes, ignored=getattr(model, "ignore_index", None))
+        add = self._add_numbers if set(self._names) <= set(OF_NUMBERS) else of_classes
         for x, y in data:
             if len(y):
                 add(as_array(model.scores(x)).astype(float), as_array(y))
@@ -112,12 +116,17 @@ class Tally:
         for key, value in np.ndenumerate(np.sum([np.ones_like(y), abs(error), error**2, y, y**2], axis=1)):
             self._tables["sums"][key] += value
 
-    def _add_classes(self, chances: Array, y: Array) -> None:
+    def _add_classes(self, chances: Array, y: Array, ignored: int | None = None) -> None:
         if (chances < 0).any() or (chances > 1).any():
             raise ValueError(f"'scores' has {', '.join(self._names)}, but the model predicts numbers")
         if chances.size == len(y):
             chances = np.column_stack([1 - chances.ravel(), chances.ravel()])
-        if y.shape == chances.shape and np.allclose(chances.sum(axis=1), 1, rtol=0, atol=1e-9):
+        y = y.reshape(chances.shape) if y.size == chances.size else y  # a mask may lack its one channel
+        if (
+            y.shape == chances.shape
+            and y.shape[1] > 1
+            and np.allclose(chances.sum(axis=1), 1, rtol=0, atol=1e-9)
+        ):
             y = y.argmax(axis=1)  # one class, as a probability for each
         size, several = chances.shape[1], y.shape == chances.shape
         chances = np.nan_to_num(np.moveaxis(chances, 1, -1).reshape(-1, size))
@@ -126,7 +135,9 @@ class Tally:
             true = np.moveaxis(y, 1, -1).reshape(-1, size) > 0.5
             self._add("hits", np.arange(size), true, chances > 0.5)
         else:
-            counted = (y.ravel() >= 0) & (y.ravel() < size)  # a loss may ignore a label
+            counted = (
+                (y.ravel() >= 0) & (y.ravel() < size) & (y.ravel() != ignored)
+            )  # a loss may ignore a label
             chances, y = chances[counted], y.ravel()[counted]
             true = y[:, None] == np.arange(size)
             self._add("pairs", y, chances.argmax(axis=1))
@@ -144,9 +155,12 @@ class Tally:
             return {}
         targets = sorted({target for _, target in sums})
         count, absolute, squared, y, y2 = np.array([[sums[at, each] for each in targets] for at in range(5)])
-        with np.errstate(divide="ignore", invalid="ignore"):  # all targets may be equal
-            each = absolute / count, np.sqrt(squared / count), 1 - squared / (y2 - y**2 / count)
-        return dict(zip(_OF_NUMBERS, np.mean(each, axis=1).tolist(), strict=True))
+        spread = y2 - y**2 / count
+        varies = spread > _ROUNDING * y2
+        # as in scikit-learn, a constant target has 1 if it is met exactly, and else 0
+        r2 = np.where(varies, 1 - squared / np.where(varies, spread, 1), squared == 0)
+        each = absolute / count, np.sqrt(squared / count), r2
+        return dict(zip(OF_NUMBERS, np.mean(each, axis=1).tolist(), strict=True))
 
     def _of_classes(self) -> dict[str, Any]:
         classes, pairs, hits = (self._tables[name] for name in ("classes", "pairs", "hits"))

@@ -13,14 +13,16 @@ from typing import TYPE_CHECKING, Any
 from roleml.core.builders.errors import ConfigError, Problems, places_in_code
 from roleml.core.builders.value_types import without_empty
 from roleml.library.data.data import not_warning
+from roleml.library.data.options import listed
 from roleml.library.federated.algorithm import make_algorithm
 from roleml.library.federated.evaluation import CLIENTS, plain_name
 from roleml.library.federated.scores import SCORES
 from roleml.library.federated.stopping import Goal
 from roleml.library.models.files import model_file
 from roleml.library.short_form.changes import changed, value_at
+from roleml.library.short_form.fitting import fitted
 from roleml.library.short_form.methods import Method, method_of, record_options, steps_of, takes_optimizer
-from roleml.library.short_form.models import constructed, model_of
+from roleml.library.short_form.models import constructed, model_of, trial_in
 from roleml.library.short_form.options import STUDY, form_of, is_short
 from roleml.library.short_form.plan import Plan
 from roleml.library.short_form.tables import table_roles, uses_columns
@@ -78,7 +80,8 @@ def planning(
     problems.raise_if_any()
     try:
         with importing_from([folder]):
-            yield Plan(config[form.name], folder, schema, is_study=form is STUDY)
+            plan = Plan(config[form.name], folder, schema, is_study=form is STUDY)
+            yield plan if uses_columns(config) else fitted(plan)
     except ConfigError:
         raise
     except (ValueError, TypeError, OSError, ImportError, AttributeError, NameError, SyntaxError) as error:
@@ -156,7 +159,7 @@ def _coordinator(plan: Plan, method: Method, model: Config | None) -> Config:
         plan.refuse({"scores", "loss", "evaluate", "model_args", "device", "scale_target"}, "without 'model'")
         plan.refuse({"metric", "patience"}, "without 'model' and 'data', with which the server tests")
     else:
-        own |= _choice(plan, method, Pipeline(steps), as_definition(model["class"]))
+        own |= _choice(plan, method, Pipeline(steps), model)
         parts = {"dataset_validation": "validation", "dataset": "test"} if plan.data is not None else {}
         elements |= {
             name: plan.dataset(part, of_clients=False) for name, part in parts.items() if plan.has(part)
@@ -169,7 +172,7 @@ def _coordinator(plan: Plan, method: Method, model: Config | None) -> Config:
     }
 
 
-def _choice(plan: Plan, method: Method, updates: Pipeline, model: type) -> Config:
+def _choice(plan: Plan, method: Method, updates: Pipeline, model: Config) -> Config:
     """Return the coordinator's options that say who tests the model, and which round is the best."""
     options, algorithm = plan.options, make_algorithm(method.algorithm)
     may_ask = not (updates.private or options.epsilon or options.script) and (
@@ -177,13 +180,32 @@ def _choice(plan: Plan, method: Method, updates: Pipeline, model: type) -> Confi
     )
     # only the clients have a personal model
     at_clients = plan.data is None or algorithm.partial is True or algorithm.spec["type"] == "ditto"
-    metric: str | None = options.metric or ("accuracy" if plan.schema.task == "classification" else "loss")
+    trial = trial_in(model)
+    has_accuracy = plan.schema.task == "classification" and (options.evaluate or trial.get("accuracy", True))
+    metric: str | None = options.metric or ("accuracy" if has_accuracy else "loss")
+    if "failure" in trial and not options.evaluate and (plan.has("validation") or plan.has("test")):
+        raise ValueError(
+            f"RoleML cannot test the model with these batches ({trial['failure']}); add 'evaluate', or train "
+            "on all samples with 'test: 0' and 'validation: 0', or test in a 'script'"
+        )
     if not plan.has("validation") or (plan.data is None and not may_ask):
         plan.refuse({"metric", "patience"}, "without a validation part to choose the model")
         metric = None
     elif at_clients and may_ask:
         metric = f"{CLIENTS}{str(metric).removeprefix(CLIENTS)}"
-    may_add = hasattr(model, "scores") and not options.evaluate  # a score would replace its result
+    may_add = (
+        hasattr(as_definition(model["class"]), "scores") and not options.evaluate
+    )  # a score would replace its result
+    if trial.get("match", "each") is None:
+        for name in ("scores", "metric"):
+            if set(map(plain_name, listed(getattr(options, name)))) & set(SCORES) and (
+                may_add or name == "scores"
+            ):
+                raise ValueError(
+                    f"{name!r} needs one output for each label or class, and the model has other outputs; "
+                    "compute your scores in 'evaluate'"
+                )
+        may_add = False
     usual = {"regression": ["mae", "rmse", "r2"], "multilabel": ["f1"]} if may_add else {}
     scores = list(usual.get(plan.schema.task, []) if options.scores is None else options.scores)
     if metric and plain_name(metric) in set(SCORES) - set(scores) and may_add:

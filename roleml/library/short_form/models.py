@@ -24,13 +24,15 @@ from roleml.shared.extras import missing_extra
 from roleml.shared.importing import as_definition
 from roleml.shared.named import Named, with_objects
 
-__all__ = ["constructed", "is_a", "made", "model_of"]
+__all__ = ["constructed", "is_a", "made", "model_of", "module_of", "trial_in"]
 
 Config = dict[str, Any]
 
 _RESTORING = "roleml.library.models.files.restoring"
 #: options that are passed to a torch model under their own names
 _OF_TORCH = ("loss", "optimizer", "lr", "fit", "evaluate", "device")
+#: the number of samples in a trial
+_FEW = 5
 #: the usual names of parameters that get the sizes of the data
 _OUTPUTS = "classes num_classes n_classes outputs out_features output_dim output_size".split()
 _INPUTS = "inputs in_features n_features num_features input_dim".split()
@@ -51,6 +53,11 @@ def model_of(plan: Plan) -> Config:
             return _pretrained(plan, name=plan.located(name))
         if "." not in name or ":" in name:
             raise _unknown(plan)
+    if _is_raw(plan) and module_of(plan) is None:
+        raise ValueError(
+            "'model' needs samples that are pairs of one array and one label; for other batches, use a "
+            "plain torch module, or a 'script'"
+        )
     if plan.schema.task == "none":
         raise ValueError("'data' have no labels; name their column as 'target', or pass (x, y), or (x, x)")
     try:
@@ -81,6 +88,28 @@ def model_of(plan: Plan) -> Config:
     )
 
 
+def module_of(plan: Plan) -> Any:
+    """Return the plain torch module that `model` stands for, or None for any other model."""
+    name = plan.options.model
+    if not isinstance(name, Named) and (type(name) is not str or "." not in name or plan.names_pretrained):
+        return None
+    try:
+        given = as_definition(name)
+    except (AttributeError, ImportError, ValueError):  # `model_of` explains it
+        return None
+    if (isinstance(given, type) and issubclass(given, TrainableModel)) or _has_texts(plan):
+        return None
+    if callable(given) and not is_a(given, "torch.nn", "Module"):
+        given = made({"class": given, "constructor_args": with_objects(_arguments(plan, given))})
+    return given if is_a(given, "torch.nn", "Module") else None
+
+
+def trial_in(model: Mapping[str, Any] | None) -> Config:
+    """Return what the trial of a torch module has found, if that is unusual: see `findings_of`."""
+    is_module = model is not None and model["class"] == "torch-module"
+    return dict((is_module and value_at(model, "constructor_args", "trial")) or {})
+
+
 def _unknown(plan: Plan) -> ValueError:
     name = plan.options.model
     return ValueError(f"'model' is {name!r}, which is unknown; {instead_of(name, plan.folder)}")
@@ -106,14 +135,40 @@ def _options_of(element: Mapping[str, Any]) -> Config:
 
 def _module(plan: Plan, example: Any, more: Config) -> Config:
     arguments = {"module": plan.options.model, **more, "shape": list(plan.schema.shape), **_task(plan)}
-    if plan.data is not None and next(iter(plan.data.batches("train")))[0].dtype.kind in "iu":
+    if plan.data is not None and not _is_raw(plan) and plan.data.sample(1)[0].dtype.kind in "iu":
         arguments["dtype"] = "int64"
+    if (ignored := plan.reading.get("ignore_index")) is not None:
+        arguments["ignore_index"] = ignored
+    if plan.data is not None and (trial := _trial(plan, plan.data, arguments | _passed(plan))):
+        arguments["trial"] = trial
     if not all(each.requires_grad for each in example.parameters()):
         arguments |= {"skip_frozen": True, "seed": max(plan.options.seed, 0)}  # equal frozen weights
     raw = {"class": "torch-module", "constructor_args": arguments | _passed(plan)}
     is_converted = is_a(example, "roleml.library.models.torch.wrapped", "Rescaled")  # the result of a run
     scale = _scale(plan, lambda: not is_converted and predicts_target(plan, lambda: made(raw)), wraps=True)
     return {**raw, "constructor_args": arguments | scale | _passed(plan)}
+
+
+def _trial(plan: Plan, data: Data, arguments: Config) -> Config | None:
+    """Try a module and its loss with a few real samples, or with a whole batch if they need one."""
+    is_raw, whole = data.source.raw, data.options.batch_size
+    if plan.options.script and not is_raw:
+        return None
+    failure = None
+    for size in dict.fromkeys((min(whole, _FEW) if is_raw else _FEW, whole)):
+        try:
+            model = made(
+                {"class": "torch-module", "constructor_args": {**arguments, "sample": data.sample(size)}}
+            )
+        except (TypeError, ValueError) as error:
+            failure = failure or error
+        else:
+            return dict(model.findings or {})
+    assert failure is not None
+    if not (plan.options.fit or plan.options.script):
+        raise failure
+    reason = str(failure.__cause__ or failure).partition("\n")[0]  # the user's loop calls them in its own way
+    return {"raw": is_raw, "match": None, "accuracy": False, "unusual": True, "failure": reason}
 
 
 def _estimator(plan: Plan, example: Any, more: Config) -> Config:
@@ -207,9 +262,21 @@ def _arguments(plan: Plan, make: Any) -> Config:
     if len(shape) == 3:
         sizes |= dict.fromkeys(("channels", "in_channels", "num_channels"), shape[0])
     sizes |= dict.fromkeys(_INPUTS, math.prod(shape))
+    if _is_raw(plan):  # a sequence need not have all tags, or the same length as others
+        is_known = plan.data is not None and plan.data.targets.y.ndim == 1 and plan.schema.outputs
+        sizes = {name: size for name, size in sizes.items() if (is_known if name in _OUTPUTS else shape)}
+        sizes |= {name: plan.schema.outputs for name in _OUTPUTS if _is_required(make, name)}
     signature = inspect.signature(make)
-    found = {name: size for name, size in sizes.items() if name in signature.parameters}
-    if getattr(make, "__module__", "").startswith("torchvision.models") and inspect.isfunction(make):
+    found = {
+        name: size
+        for name, size in sizes.items()
+        if name in signature.parameters and (size or not _is_raw(plan))
+    }
+    if (
+        getattr(make, "__module__", "").startswith("torchvision.models")
+        and inspect.isfunction(make)
+        and (plan.schema.outputs or not _is_raw(plan))
+    ):
         found["num_classes"] = plan.schema.outputs  # these functions pass it on as one of their **kwargs
     found |= plan.options.model_args or {}
     try:
@@ -217,6 +284,11 @@ def _arguments(plan: Plan, make: Any) -> Config:
     except TypeError as error:
         raise TypeError(f"'model_args' do not fit the model: {error}") from None
     return found
+
+
+def _is_required(make: Any, name: str) -> bool:
+    parameter = inspect.signature(make).parameters.get(name)
+    return parameter is not None and parameter.default is parameter.empty
 
 
 def _task(plan: Plan) -> Config:
@@ -238,7 +310,11 @@ def _passed(plan: Plan) -> Config:
 
 
 def _has_texts(plan: Plan) -> bool:
-    return not plan.schema.shape
+    return not plan.schema.shape and not _is_raw(plan)
+
+
+def _is_raw(plan: Plan) -> bool:
+    return plan.data is not None and plan.data.source.raw
 
 
 def _refuse_texts(plan: Plan) -> None:

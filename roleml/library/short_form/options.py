@@ -155,6 +155,8 @@ def _study() -> Record:
         "pixel_range",
         "keep",
         "normalize",
+        "raw",
+        "ignore_index",
     }
     unused |= {each.name for each in fields(BatchOptions)}
     changed = {

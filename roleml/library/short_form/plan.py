@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import sys
 from collections.abc import Mapping
@@ -51,10 +52,21 @@ class Plan:
         self.is_study = is_study
         self.folder = folder
         self._schema = schema
+        self.assumed: dict[str, Any] = {}
+        """The options of the data that follow from the model and the loss."""
         if self.options.data is None and self.options.script is None:
             raise ValueError("'data' is missing; name a folder or a file, or try 'digits'")
         if self.options.data is None:
             self.refuse(set(DATA_KEYS) - {"clients"}, "without 'data'")
+
+    def assuming(self, **options: Any) -> Plan:
+        """Return this plan with further options for the data. Those that the user has written win."""
+        other = copy.copy(self)
+        for name, member in vars(Plan).items():
+            if isinstance(member, cached_property):
+                vars(other).pop(name, None)
+        other.assumed = self.assumed | options
+        return other
 
     def refuse(self, names: Any, reason: str) -> None:
         """Raise ValueError if one of these options is given."""
@@ -88,7 +100,7 @@ class Plan:
         if not isinstance(with_objects(self.options.data), Data):
             if self.is_study:
                 found = {**found, "target": found.get("target", False), "test": 0, "validation": 0}
-            found = self._for_model() | found
+            found = self._for_model() | self.assumed | found
         if self._schema is not None:
             return {
                 **{key: each for key, each in found.items() if key not in DIVISION},

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+from roleml.library.data.items import new_batches
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Schema
@@ -24,6 +25,9 @@ __all__ = ["Predictor"]
 
 #: the limits for a block of samples that is prepared at once
 _BLOCK_BATCHES, _BLOCK_NUMBERS = 64, 2_000_000
+_NOT_BY_SAMPLE = (
+    "the outputs do not have the samples in their first dimension; call the run's 'model' yourself"
+)
 
 
 class Predictor:
@@ -51,7 +55,14 @@ class Predictor:
         return list(as_labels(self.preparation.schema.classes).tolist()) if self.preparation else []
 
     def predict(self, samples: Any) -> list[Any]:
-        """Return the classes, or the numbers, for new rows, image files, arrays or texts."""
+        """Return the classes, or the numbers, for new rows, image files, arrays or texts.
+
+        If the outputs of a torch module are neither, return those of each sample, with lists for tensors.
+        """
+        if not getattr(self._model, "has_scores", True):
+            return [
+                each for x, size in self._batches(samples) for each in _rows(self._model.outputs(x), size)
+            ]
         return [each for scores in self.score_blocks(samples) for each in self.decide(scores)]
 
     def predict_proba(self, samples: Any) -> Array:
@@ -75,6 +86,20 @@ class Predictor:
                 samples = np.array(samples, object)
             yield (self._model.predict_proba if self.classes else self._model.predict)(samples)
             return
+        preparation = self._preparation()
+        step, schema, done = preparation.options.batch_size, preparation.schema, 0
+        if preparation.options.raw:
+            for x, size in self._batches(samples):
+                yield self._checked(as_array(self._model.scores(x)), size, schema, done)
+                done += size
+            return
+        batches = min(_BLOCK_BATCHES, _BLOCK_NUMBERS // (step * math.prod(schema.shape)))
+        for x in preparation.blocks(samples, step * max(1, batches)):
+            yield self._block(x, schema, step, done)
+            done += len(x)
+
+    def _preparation(self) -> Preparation:
+        """Return the preparation of a model that can predict."""
         if self._partial:
             raise ValueError(
                 "the clients have kept a part of this model, so the server's copy of that part is untrained; "
@@ -83,11 +108,15 @@ class Predictor:
         preparation = self.preparation
         if preparation is None or preparation.schema.task == "text" or not hasattr(self._model, "scores"):
             raise TypeError("this run predicts neither classes nor numbers; use its 'model'")
-        step, schema, done = preparation.options.batch_size, preparation.schema, 0
-        batches = min(_BLOCK_BATCHES, _BLOCK_NUMBERS // (step * math.prod(schema.shape)))
-        for x in preparation.blocks(samples, step * max(1, batches)):
-            yield self._block(x, schema, step, done)
-            done += len(x)
+        return preparation
+
+    def _batches(self, samples: Any) -> Iterator[tuple[Any, int]]:
+        """Yield the inputs of a torch module, each batch with its number of samples."""
+        preparation = self._preparation()
+        options = preparation.options
+        if options.raw:
+            return new_batches(samples, options.columns or [0], options.batch_size)
+        return ((x, len(x)) for x in preparation.blocks(samples, options.batch_size) if len(x))
 
     def _block(self, x: Array, schema: Schema, step: int, before: int) -> Array:
         if not len(x):
@@ -95,13 +124,19 @@ class Predictor:
         scores = np.concatenate(
             [as_array(self._model.scores(x[start : start + step])) for start in range(0, len(x), step)]
         )
-        for at in np.flatnonzero(np.isnan(scores).reshape(len(x), -1).any(axis=1)):  # else the first class
+        return self._checked(scores, len(x), schema, before)
+
+    def _checked(self, scores: Array, size: int, schema: Schema, before: int) -> Array:
+        if len(scores) != size:
+            raise TypeError(_NOT_BY_SAMPLE)
+        for at in np.flatnonzero(np.isnan(scores).reshape(size, -1).any(axis=1)):  # else the first class
             raise ValueError(
                 f"the model's output for sample {before + at} is NaN; check its values and their unit"
             )
-        if schema.task == "classification" and scores.size == len(x) and len(schema.classes) == 2:
+        if schema.task == "classification" and scores.size == size and len(schema.classes) == 2:
             return np.column_stack([1 - scores.ravel(), scores.ravel()])  # one output, for the second class
-        return scores.reshape(len(x), -1) if schema.task == "multilabel" else scores
+        is_mask = scores.ndim > 2 and scores.size > size * len(schema.classes)
+        return scores.reshape(size, -1) if schema.task == "multilabel" and not is_mask else scores
 
     def cells(self, file: str | os.PathLike[str], column: str) -> list[str]:
         """Return a column of a table as it is written, with a cell for each row that gets a prediction.
@@ -124,5 +159,34 @@ class Predictor:
         if not len(labels):
             return [(row.item() if row.size == 1 else row.tolist()) for row in scores]
         if self.preparation is not None and self.preparation.schema.task == "multilabel":
+            if scores.ndim > 2:  # masks
+                return list((scores > 0.5).astype(int).tolist())
             return [labels[row > 0.5].tolist() for row in scores]
+        if scores.shape[1] > len(labels) and labels.tolist() == list(range(len(labels))):
+            labels = np.arange(scores.shape[1])  # such as tokens that the data lack
         return list(labels[scores.argmax(axis=1)].tolist())
+
+
+def _rows(outputs: Any, size: int) -> list[Any]:
+    """Return the outputs of each sample of a batch. Single numbers, such as a loss, are left out."""
+    if (
+        isinstance(outputs, list)
+        and len(outputs) == size
+        and all(isinstance(each, Mapping) for each in outputs)
+    ):
+        return [
+            {key: as_array(value).tolist() for key, value in each.items()} for each in outputs
+        ]  # detections
+    if not isinstance(outputs, Mapping | tuple | list):
+        if as_array(outputs).shape[:1] != (size,):
+            raise TypeError(_NOT_BY_SAMPLE)
+        return [row.item() if row.size == 1 else row.tolist() for row in as_array(outputs)]
+    named = outputs.items() if isinstance(outputs, Mapping) else enumerate(outputs)
+    nested = Mapping | tuple | list
+    own = {
+        key: _rows(each, size) for key, each in named if isinstance(each, nested) or getattr(each, "ndim", 0)
+    }
+    if not own:
+        raise TypeError(_NOT_BY_SAMPLE)
+    rows = zip(*own.values(), strict=True)
+    return [dict(zip(own, row, strict=True)) for row in rows] if isinstance(outputs, Mapping) else list(rows)

@@ -37,10 +37,13 @@ __all__ = ["NEW_DATA", "MissingCodeError", "described", "fingerprint_of", "needs
 Config = dict[str, Any]
 
 FORMAT = 1
-_OF_DATA = (*NEW_DATA, *"columns text files size grey pixel_range normalize batch_size".split())
+_OF_DATA = (*NEW_DATA, *"columns text files size grey pixel_range normalize batch_size raw".split())
 #: RoleML's classes around a user's model: the argument with that model, and the others that predictions need
 _WRAPPERS = {
-    "torch-module": ("module", "arguments shape dtype task outputs scale loss skip_frozen seed"),
+    "torch-module": (
+        "module",
+        "arguments shape dtype task outputs scale loss skip_frozen seed ignore_index trial",
+    ),
     "estimator": ("estimator", "arguments features task outputs scale classes standard seed"),
     "pretrained": ("module", "name task outputs rank layers max_tokens dtype images"),
 }
@@ -114,6 +117,9 @@ def fingerprint_of(config: Any, description: Mapping[str, Any], folder: Path) ->
         Exception: the model cannot be made here, or refuses made-up samples.
     """
     if not needs_model(description) or description["model"]["class"] == "pretrained":
+        return None
+    trial = description["model"]["arguments"].get("trial") or {}
+    if trial.get("raw") or trial.get("match", "each") is None:  # there are no scores for made-up samples
         return None
     model = made(value_at(config, "roles", "server", "coordinator", "impl", "model"))
     load_params(model, model_file(folder))

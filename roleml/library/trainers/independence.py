@@ -18,6 +18,7 @@ from torch import nn
 from torch.overrides import TorchFunctionMode
 
 from roleml.core.actor import rng_state
+from roleml.library.data.loading import Share
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.batches import as_batch, fitted
 from roleml.library.trainers.dp_sgd import backward, gradients_of_records, refusal, summed_loss
@@ -46,6 +47,8 @@ def check_independence(model: SimpleTorchModel, dataset: Any) -> None:
 
     Item `i` of `dataset` is a record `(x, y)`. The model and the random generators stay as they are.
     """
+    if isinstance(dataset, Share):
+        dataset.check_records()
     if not len(dataset):
         return
     with rng_state.preserved(), torch.enable_grad():

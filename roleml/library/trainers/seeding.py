@@ -41,7 +41,8 @@ def _kind(model: Any, data: Any) -> tuple[Any, ...] | None:
     parts = [part for part in (model, *getattr(model, "__dict__", {}).values()) if isinstance(part, module)]
     layers = [layer for part in parts for layer in part.modules()]
     rates = [value for layer in layers for value in vars(layer).values() if isinstance(value, float)]
-    return (type(model), type(data), *map(type, layers), *rates) if layers else None
+    is_random = getattr(data, "is_random", False) is True
+    return (type(model), type(data), is_random, *map(type, layers), *rates) if layers else None
 
 
 def _positions() -> list[Any]:

@@ -214,9 +214,9 @@ def targets(labels: Any, parts: Any = None, **options: Any) -> Targets:
     wide=([10, 20, 31] * 2, "regression", ["the labels are"]),
     fractions=([0.5, 1.5], "regression", []),
     flags=([[0, 1], [1, 1]], "multilabel", []),
-    pairs=([[0, 2], [1, 1]], "regression", []),
+    pairs=([[0, 2], [1, 1]], "regression", ["the labels are"]),
     masks=([[[0, 1]], [[1, 1]]], "classification", []),
-    maps=([[[0.0, 1]], [[1, 1]]], "regression", []),
+    maps=([[[0.0, 1]], [[1, 1]]], "regression", ["the labels are"]),
     twenty_names=(WORDS[:20], "classification", []),
     names_twice=(WORDS[:30] * 2, "classification", []),
 )

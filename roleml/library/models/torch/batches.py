@@ -13,7 +13,19 @@ from torch.overrides import TorchFunctionMode
 from roleml.core.logs import warn_once
 from roleml.library.models.torch.normalisation import outputs_of
 
-__all__ = ["MeanLoss", "as_batch", "clear_gradients", "computes_ahead", "count_correct", "fitted", "loss_of"]
+__all__ = [
+    "OF_CLASSES",
+    "OF_NUMBERS",
+    "THRESHOLDS",
+    "BroadcastWatch",
+    "MeanLoss",
+    "as_batch",
+    "clear_gradients",
+    "computes_ahead",
+    "count_correct",
+    "fitted",
+    "loss_of",
+]
 
 logger = logging.getLogger("roleml.models")
 
@@ -92,8 +104,15 @@ def loss_of(
     labels = fitted(criterion, outputs, y)
     if type(criterion) in OF_CLASSES or not _are_crossed(outputs, labels):
         return criterion(outputs, labels), y
-    with _BroadcastWatch():
-        return criterion(outputs, labels), y
+    with BroadcastWatch() as watch:
+        loss = criterion(outputs, labels)
+    if watch.has_seen:
+        warn_once(
+            logger,
+            "the loss combines the shapes (n, 1) and (n,) to (n, n), so it may compare each output with "
+            "the labels of all samples; write labels.reshape(outputs.shape) in it",
+        )
+    return loss, y
 
 
 def _are_crossed(first: Any, second: Any) -> bool:
@@ -102,20 +121,18 @@ def _are_crossed(first: Any, second: Any) -> bool:
     return len(row) == 1 and row[0] > 1 and column == (*row, 1)
 
 
-class _BroadcastWatch(TorchFunctionMode):
-    """Warns if a loss of one's own compares each output with the labels of all samples.
+class BroadcastWatch(TorchFunctionMode):
+    """A check whether a loss of one's own compares each output with the labels of all samples.
 
     The labels cannot get another shape instead, since the loss may reshape them itself.
     """
 
+    has_seen = False
+
     def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         result = func(*args, **(kwargs or {}))
         if len(args) > 1 and _are_crossed(*args[:2]) and getattr(result, "shape", ()) == (len(args[0]),) * 2:
-            warn_once(
-                logger,
-                "the loss combines the shapes (n, 1) and (n,) to (n, n), so it may compare each output with "
-                "the labels of all samples; write labels.reshape(outputs.shape) in it",
-            )
+            self.has_seen = True
         return result
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import copy
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
-from contextlib import suppress
-from functools import partial
+from contextlib import nullcontext
+from itertools import chain
+from types import MappingProxyType
 from typing import Any
 
 import torch
@@ -14,14 +15,21 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.role.helpers import check_cancelled
+from roleml.library.data.items import Inputs, NamedPair, RawBatch
+from roleml.library.data.options import IGNORED
 from roleml.library.models.arrays import as_metrics
-from roleml.library.models.torch.batches import as_batch
+from roleml.library.models.torch.batches import OF_CLASSES, MeanLoss, as_batch, clear_gradients
+from roleml.library.models.torch.calls import call, computing_loss, loss_for, moved, prediction_in, unpacked
 from roleml.library.models.torch.classification import SimpleTorchXYModel
+from roleml.library.models.torch.devices import move
+from roleml.library.models.torch.loss_terms import backward
+from roleml.library.models.torch.losses import LOSSES, CrossEntropyOfProbabilities, by_name, criterion_of
+from roleml.library.models.torch.trial import Settings, convert_inputs, findings_of, tried
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
-from roleml.shared.suggestions import did_you_mean
 
 __all__ = [
+    "LOSSES",
     "CrossEntropyOfProbabilities",
     "ModuleModel",
     "Rescaled",
@@ -30,27 +38,7 @@ __all__ = [
     "make_optimizer",
 ]
 
-LOSSES: dict[str, type[nn.Module]] = {
-    "cross-entropy": nn.CrossEntropyLoss,
-    "nll": nn.NLLLoss,
-    "binary": nn.BCEWithLogitsLoss,
-    "mse": nn.MSELoss,
-    "mae": nn.L1Loss,
-    "huber": nn.HuberLoss,
-}
-#: The class of a function tells which labels it needs, and what the outputs mean.
-_CLASSES: dict[Any, type[nn.Module]] = {
-    nn.functional.cross_entropy: nn.CrossEntropyLoss,
-    nn.functional.nll_loss: nn.NLLLoss,
-    nn.functional.binary_cross_entropy: nn.BCELoss,
-    nn.functional.binary_cross_entropy_with_logits: nn.BCEWithLogitsLoss,
-    nn.functional.mse_loss: nn.MSELoss,
-    nn.functional.l1_loss: nn.L1Loss,
-    nn.functional.huber_loss: nn.HuberLoss,
-    nn.functional.smooth_l1_loss: nn.SmoothL1Loss,
-}
-#: Operations in autograd's graph that only arrange numbers, and those whose results have a limited range.
-_ARRANGING = ("View", "UnsafeView", "ReshapeAlias", "Squeeze", "Unsqueeze", "Select", "Slice", "Clone")
+#: operations in autograd's graph whose results have a limited range
 _LIMITED = ("Sigmoid", "Softmax", "Tanh", "Hardtanh", "Relu", "Softplus", "Exp", "Abs", "Clamp", "ClampMin")
 OPTIMIZERS = {"sgd": torch.optim.SGD, "adam": torch.optim.Adam, "adamw": torch.optim.AdamW}
 #: The learning rate of SGD. Its own default of 0.001 hardly changes a model in a few rounds.
@@ -59,6 +47,10 @@ SGD_LR = 0.05
 
 class ModuleModel(SimpleTorchXYModel):
     """A model around any module that maps a batch of samples to a batch of outputs."""
+
+    #: the result of the trial: see `findings_of`
+    __found: Mapping[str, Any] = MappingProxyType({})
+    __is_usual = True
 
     def build_model(  # type: ignore[override]  # the options of this model
         self,
@@ -75,6 +67,9 @@ class ModuleModel(SimpleTorchXYModel):
         lr: float | None = None,
         fit: Any = None,
         evaluate: Any = None,
+        ignore_index: int | None = None,
+        trial: Mapping[str, Any] | None = None,
+        sample: Any = None,
     ) -> tuple[nn.Module, Optimizer, nn.Module]:
         """
         Args:
@@ -90,6 +85,9 @@ class ModuleModel(SimpleTorchXYModel):
             fit: a function that trains for one epoch. It gets the module and the batches, and `optimizer`
                 if it has this parameter. It may return the loss, or metrics by name.
             evaluate: a function that tests. It gets the module and the batches; see `as_metrics`.
+            ignore_index: the label that is not a class.
+            trial: the `findings` of a model that has got a `sample`. Without both, a batch of zeros is tried.
+            sample: a real batch, with which the module and the loss are tried.
 
         Raises:
             TypeError, ValueError: the module does not fit the data.
@@ -102,12 +100,25 @@ class ModuleModel(SimpleTorchXYModel):
         )
         if not isinstance(made, nn.Module):
             raise TypeError(f"{module} makes a {type(made).__qualname__}; a torch module is needed")
-        result = _tried(made.cpu(), shape, getattr(torch, dtype))
-        if hasattr(result, "logits"):
-            made, result = _Logits(made), result.logits
-        self._task, self._last = task, _last_operation(result)
-        criterion = _criterion(loss or _usual_loss(result, task, outputs), self._last)
-        if scale is not None and self._last not in _LIMITED and getattr(result, "ndim", 3) <= 2:
+        is_lazy = any(map(nn.parameter.is_lazy, chain(made.parameters(), made.buffers())))
+        if is_lazy and (isinstance(sample, RawBatch) or (trial or {}).get("raw")):
+            raise ValueError("the model has lazy layers, and the batches are raw; call it once with a batch")
+        device = torch.device("cpu") if is_lazy else self.device  # the seed is that of the CPU
+        move(made, device)
+        if trial is None:
+            settings = Settings(task, outputs, loss, ignore_index, checks_loss=evaluate is None)
+            found, self.__is_usual = findings_of(made, sample, (shape, dtype), settings, device)
+        else:
+            found = dict(trial)
+            if is_lazy:
+                tried(made.eval(), torch.zeros(2, *shape, dtype=getattr(torch, dtype)), device)
+            if found.get("converts"):
+                convert_inputs(made, found["converts"])
+        self.__found, self._task, self._last = found, task, found.get("last", "")
+        if found.get("logits") and not found.get("raw"):
+            made = _Logits(made)
+        criterion = criterion_of(loss or found.get("loss", "mse"), self._last, ignore_index)
+        if scale is not None and self._last not in _LIMITED and found.get("flat"):
             made = made if isinstance(made, Rescaled) else Rescaled(made, *scale)  # an earlier result has one
             if loss is None or (type(loss) is str and loss.lower() in ("mse", "mae", "huber")):
                 criterion = _StandardisedLoss(criterion, scale[1])
@@ -115,11 +126,34 @@ class ModuleModel(SimpleTorchXYModel):
         self._evaluate: Callable[..., Any] | None = as_definition(evaluate)
         return made, make_optimizer(made, optimizer, optimizer_args, lr), criterion
 
+    @property
+    def findings(self) -> dict[str, Any] | None:
+        """The value for `trial`, in plain types. None if a batch of zeros tells as much as the `sample`."""
+        return None if self.__is_usual else dict(self.__found)
+
+    @property
+    def ignore_index(self) -> int | None:
+        """The label that has no scores."""
+        ignored: int | None = self.__found.get("ignored", getattr(self.criterion, "ignore_index", None))
+        return ignored
+
+    @property
+    def has_scores(self) -> bool:
+        """True if the outputs stand for classes or numbers to predict. Otherwise, see `outputs`."""
+        return self.__found.get("match", "each") is not None
+
+    def saved_parts(self) -> Mapping[str, Any]:
+        parts = super().saved_parts()
+        return {name: each for name, each in parts.items() if not name.startswith("_ModuleModel__")}
+
     def drop_gradients(self) -> None:
         if self._fit is None:  # such a function may add the gradients of the next round
             super().drop_gradients()
 
     def train(self, data: Iterable[Any], **options: Any) -> dict[str, float]:
+        if self._fit is None and self.__found.get("arranges"):
+            with self.adjusted(**options):
+                return self.__train(data)
         if self._fit is None:
             return super().train(data, **options)
         wanted = "optimizer" in inspect.signature(self._fit).parameters
@@ -135,7 +169,7 @@ class ModuleModel(SimpleTorchXYModel):
 
     def test(self, data: Iterable[Any]) -> dict[str, float]:
         if self._evaluate is None:
-            return super().test(data)
+            return self.__test(data) if self.__found.get("unusual") else super().test(data)
         if isinstance(data, Sized) and not len(data):
             return {}
         with torch.no_grad():
@@ -149,17 +183,80 @@ class ModuleModel(SimpleTorchXYModel):
 
     def scores(self, x: Any) -> torch.Tensor:
         """Return the probabilities of the classes, or the predicted numbers, as the task needs."""
-        if isinstance(self.criterion, nn.PoissonNLLLoss):
+        if isinstance(self.criterion, nn.PoissonNLLLoss) and not isinstance(x, Inputs):
             return super().scores(x)
+        if (prediction := prediction_in(self.outputs(x))) is None or not self.has_scores:
+            raise TypeError("the model's outputs are neither classes nor numbers to predict; use 'predict'")
+        return self.__meaning(prediction)
+
+    def outputs(self, x: Any) -> Any:
+        """Return the module's outputs for a batch, as they are."""
         with torch.no_grad():
-            samples, _ = as_batch(self.module, self.criterion, x, [0], self.device)
-            outputs: torch.Tensor = self.module.eval()(samples).cpu().double()
-        if self._task == "regression" or self._last == "Softmax":
+            return call(self.module.eval(), self.__inputs(x), self.device)
+
+    def __meaning(self, prediction: torch.Tensor) -> torch.Tensor:
+        """Return the scores for some outputs. Classes are in the second dimension."""
+        outputs, match = prediction.detach().cpu().double(), self.__found.get("match")
+        if self._task == "regression":
+            if getattr(self.criterion, "log_input", False):
+                return outputs.exp()
+            return outputs.sigmoid() if self.__found.get("link") == "sigmoid" else outputs
+        outputs = outputs.movedim(-1, 1) if match == "classes-last" else outputs
+        if self._last == "Softmax":
             return outputs
-        if self._task == "multilabel" or outputs.numel() == len(outputs):
-            is_probability = self._last == "Sigmoid" or isinstance(self.criterion, nn.BCELoss)
-            return outputs if is_probability else outputs.sigmoid()
-        return outputs.softmax(dim=1)
+        is_single = outputs.numel() == len(outputs)
+        if not (self._task == "multilabel" or match == "each" or is_single):
+            return outputs.softmax(dim=1)
+        if self.__found.get("link") == "softmax":
+            return outputs.softmax(dim=1)
+        is_probability = self._last == "Sigmoid" or isinstance(self.criterion, nn.BCELoss)
+        chances = outputs if is_probability else outputs.sigmoid()
+        if self._task == "multilabel":
+            return chances[:, None] if chances.dim() == 3 else chances  # a mask without a channel
+        if is_single:
+            return chances
+        chances = chances.squeeze(1)
+        return torch.stack([1 - chances, chances], dim=1)
+
+    def __inputs(self, x: Any) -> Any:
+        return x if isinstance(x, Inputs) else as_batch(self.module, self.criterion, x, [0], self.device)[0]
+
+    def __forward(self, batch: Any, mean: MeanLoss) -> tuple[Any, Any, Any]:
+        """Return the outputs, the loss and the labels of a batch, and add the loss to a mean."""
+        check_cancelled()
+        x, targets, size = unpacked(batch, self.module, self.criterion, self.device)
+        outputs = call(self.module, x, self.device)
+        given = outputs.logits if self.__found.get("logits") and isinstance(x, Inputs) else outputs
+        loss = loss_for(self.criterion, given, targets, classes_last=self.__found["match"] == "classes-last")
+        y = next(iter(targets.values()), None)
+        counted = (
+            y.flatten() if type(self.criterion) in OF_CLASSES and self.__found["match"] != "each" else None
+        )
+        mean.add(loss.item(), torch.empty(size) if counted is None else counted.long())
+        return outputs, loss, y
+
+    def __train(self, data: Iterable[Any]) -> dict[str, float]:
+        self.module.train()
+        mean = MeanLoss(self.criterion)
+        for batch in data:
+            clear_gradients(self.optimizer)
+            backward(self.__forward(batch, mean)[1], self.optimizer)
+            self.optimizer.step()
+        return mean.metrics()
+
+    def __test(self, data: Iterable[Any]) -> dict[str, float]:
+        self.module.eval()
+        mean, correct, counted = MeanLoss(self.criterion), 0, 0
+        with torch.no_grad(), computing_loss(self.module) if self.__found.get("trains") else nullcontext():
+            for batch in data:
+                outputs, _, y = self.__forward(batch, mean)
+                if self.__found["accuracy"] and (prediction := prediction_in(outputs)) is not None:
+                    chances, y = self.__meaning(prediction), y.cpu().flatten()
+                    said = chances > 0.5 if chances.numel() == len(y) else chances.argmax(dim=1)
+                    is_class = (y != IGNORED) & (y != self.ignore_index)
+                    correct += int(((said.flatten() == y) & is_class).sum())
+                    counted += int(is_class.sum())
+        return {**({"accuracy": correct / counted} if counted else {}), **mean.metrics()}
 
     @property
     def scales_target(self) -> bool:
@@ -179,10 +276,14 @@ class TensorBatches:
         self._batches, self._device = batches, device
         self.dataset = getattr(batches, "dataset", batches)
 
-    def __iter__(self) -> Iterator[tuple[Any, ...]]:
+    def __iter__(self) -> Iterator[Any]:
         for batch in self._batches:
             check_cancelled()
-            yield tuple(self._converted(part) for part in batch)
+            if isinstance(batch, RawBatch):
+                yield moved(batch.whole, self._device)
+            else:
+                parts = tuple(self._converted(part) for part in batch)
+                yield NamedPair.of(parts, batch.names) if isinstance(batch, NamedPair) else parts
 
     def __len__(self) -> int:
         # the length of a view is in samples
@@ -227,13 +328,6 @@ class _StandardisedLoss(nn.Module):
         return self.loss(outputs.detach(), y) + (standardised - standardised.detach())
 
 
-class CrossEntropyOfProbabilities(nn.Module):
-    """The cross entropy for a module that ends with a softmax, which torch's own loss would apply again."""
-
-    def forward(self, outputs: Any, y: Any) -> Any:
-        return nn.functional.nll_loss(outputs.clamp_min(torch.finfo(outputs.dtype).tiny).log(), y)
-
-
 class _Logits(nn.Module):
     """A module of transformers, which returns its outputs within an object."""
 
@@ -241,8 +335,14 @@ class _Logits(nn.Module):
         super().__init__()
         self.module = module
 
-    def forward(self, x: torch.Tensor) -> Any:
-        return self.module(x).logits
+    def forward(self, *inputs: Any, **named: Any) -> Any:
+        """Return the logits, with all outputs as attributes. A call with names gets the object itself."""
+        outputs = self.module(*inputs, **named)
+        if named:
+            return outputs
+        logits = outputs.logits.view_as(outputs.logits)
+        vars(logits).update(outputs if isinstance(outputs, Mapping) else {"logits": outputs.logits})
+        return logits
 
 
 def make_optimizer(
@@ -252,7 +352,7 @@ def make_optimizer(
 
     `optimizer` is a name in `OPTIMIZERS`, a class or function, or its dotted name.
     """
-    make = _named(optimizer, OPTIMIZERS, "optimizer")
+    make = by_name(optimizer, OPTIMIZERS, "optimizer")
     if not callable(make):
         raise TypeError(
             f"'optimizer' is one object, and each client needs its own; write {type(make).__name__}"
@@ -275,75 +375,3 @@ def implied_lr(arguments: Mapping[str, Any]) -> dict[str, Any]:
     if lr is None and callable(make):
         lr = getattr(inspect.signature(make).parameters.get("lr"), "default", None)
     return {"lr": lr} if isinstance(lr, int | float) else {}
-
-
-def _named(value: Any, known: Mapping[str, Any], option: str) -> Any:
-    if type(value) is not str or "." in value:
-        return as_definition(value)
-    if value.lower() not in known:
-        raise ValueError(f"{option!r} is {value!r}, which is unknown{did_you_mean(value, known)}")
-    return known[value.lower()]
-
-
-def _tried(module: nn.Module, shape: Sequence[int], dtype: torch.dtype) -> Any:
-    """Return the outputs for a batch of zeros. This gives lazy layers their shape.
-
-    If the module fails, it gets a hook that converts the samples to the type of its weights. So whole numbers
-    reach an embedding as they are, and a linear layer as floats.
-    """
-    samples = torch.zeros(2, *shape, dtype=dtype)
-    own = next((each.dtype for each in module.parameters() if each.is_floating_point()), dtype)
-    try:
-        with torch.enable_grad():
-            if own != dtype:
-                with suppress(RuntimeError, ValueError):
-                    return module.eval()(samples)
-                module.register_forward_pre_hook(partial(_converted, own))
-            return module.eval()(samples)
-    except (RuntimeError, AssertionError, IndexError) as error:
-        fix = "the options 'size' and 'grey'" if len(shape) == 3 else "the number of its inputs"
-        if "channels" in str(error) and (len(shape) == 2 or (len(shape) == 3 and shape[0] > 4)):
-            fix = "the images to the shape (channels, height, width)"
-        raise ValueError(
-            f"the model cannot read samples of the shape {tuple(shape)}: {error}; change {fix}, or use lazy "
-            "layers such as nn.LazyLinear"
-        ) from error
-
-
-def _converted(dtype: torch.dtype, _: nn.Module, inputs: tuple[Any, ...]) -> tuple[Any, ...]:
-    return inputs[0].to(dtype), *inputs[1:]
-
-
-def _last_operation(result: Any) -> str:
-    """Return the name of the operation that has computed a tensor, such as `Sigmoid`."""
-    node = getattr(result, "grad_fn", None)
-    while node is not None:
-        if (name := str(node.name()).partition("Backward")[0]) not in _ARRANGING:
-            return name
-        node = node.next_functions[0][0]
-    return ""
-
-
-def _criterion(loss: Any, last: str) -> Any:
-    """Return a loss. That of a name does not repeat the sigmoid or softmax with which the module ends."""
-    if type(loss) is str and (loss.lower(), last) in (("binary", "Sigmoid"), ("cross-entropy", "Softmax")):
-        return nn.BCELoss() if last == "Sigmoid" else CrossEntropyOfProbabilities()
-    found = _named(loss, LOSSES, "loss")
-    found = _CLASSES.get(found, found) if inspect.isfunction(found) else found
-    return found() if isinstance(found, type) else found
-
-
-def _usual_loss(result: Any, task: str, outputs: int) -> str:
-    if not isinstance(result, torch.Tensor):
-        raise TypeError(f"the model returns a {type(result).__qualname__}; return a tensor, or add a 'loss'")
-    of_pixels = task == "classification" and result.dim() > 2 and result.shape[1] == outputs
-    found = outputs if of_pixels else result[0].numel()
-    if task == "classification" and (found, outputs) == (1, 2):
-        return "binary"
-    if found != outputs:
-        what = "classes" if task == "classification" else "values to predict"
-        raise ValueError(
-            f"the model has {found} outputs, and the data have {outputs} {what}; give its last layer "
-            f"{outputs} outputs"
-        )
-    return {"classification": "cross-entropy", "multilabel": "binary"}.get(task, "mse")

@@ -1,0 +1,261 @@
+"""A dataset or loader of the user's, which is used as it is: its items, `collate_fn` and sampler.
+
+The *fields* of a batch are the values of a dict, by key, or the members of a tuple, by position.
+"""
+
+from __future__ import annotations
+
+import random
+import sys
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from numbers import Number
+from typing import Any
+
+import numpy as np
+
+from roleml.library.data.options import ReadOptions, listed
+from roleml.library.data.sources import Array, some
+from roleml.library.data.tables.source import TARGETS
+from roleml.library.models.arrays import as_array
+
+__all__ = [
+    "LABELS",
+    "Inputs",
+    "Items",
+    "Layout",
+    "NamedPair",
+    "RawBatch",
+    "collate",
+    "fields_of",
+    "new_batches",
+    "next_draws",
+]
+
+#: the usual keys of labels
+LABELS = (*TARGETS, "y", "targets", "mask", "tags")
+
+
+class Inputs(dict[Any, Any]):
+    """The fields of a batch that the model gets."""
+
+
+class RawBatch(tuple[Inputs, Any]):
+    """A batch as `collate_fn` has made it, seen as `(x, y)`. `y` is the first target, or None."""
+
+    whole: Any
+    targets: dict[Any, Any]
+    #: the number of samples
+    size: int
+
+
+class NamedPair(tuple[Any, Any]):
+    """A batch `(x, y)` of items that are dicts. It can also be read by their keys."""
+
+    names: Sequence[str] = ()
+
+    @staticmethod
+    def of(pair: Any, names: Sequence[str]) -> NamedPair:
+        made = NamedPair(pair)
+        made.names = names
+        return made
+
+    def __getitem__(self, key: Any) -> Any:
+        return dict(self.items())[key] if isinstance(key, str) else super().__getitem__(key)
+
+    def keys(self) -> Sequence[str]:
+        return self.names
+
+    def values(self) -> tuple[Any, ...]:
+        return tuple(self)
+
+    def items(self) -> list[tuple[str, Any]]:
+        return list(zip(self.names, self, strict=True))
+
+
+def fields_of(batch: Any) -> dict[Any, Any]:
+    """Return the fields of a batch or an item. Anything but a dict, tuple or list is a single field."""
+    if isinstance(batch, Mapping):
+        return dict(batch)
+    is_packed = hasattr(batch, "batch_sizes")  # a PackedSequence is a tuple
+    return dict(enumerate(batch)) if isinstance(batch, tuple | list) and not is_packed else {0: batch}
+
+
+@dataclass(frozen=True)
+class Layout:
+    """The fields of the batches: all of them, those for the model, and those for the loss."""
+
+    keys: tuple[Any, ...]
+    columns: tuple[Any, ...]
+    target: tuple[Any, ...]
+
+    @staticmethod
+    def of(keys: Sequence[Any], options: ReadOptions) -> Layout:
+        """Return the layout that the options name. By default, the label is last, or has a usual key."""
+        by_text = {str(key): key for key in keys}
+
+        def named(option: str, value: Any) -> list[Any]:
+            for name in listed(value):
+                if str(name) not in by_text:
+                    raise ValueError(
+                        f"{option!r} has {name!r}, and the items have the fields {some(keys)}; name one in "
+                        "'target' and one in 'columns', or several"
+                    )
+            return [by_text[str(name)] for name in listed(value)]
+
+        columns = named("columns", options.columns or options.text)
+        usual = [key for key in LABELS if key in keys][:1] if 0 not in keys else list(keys[1:][-1:])
+        if columns and 0 in keys:
+            usual = [key for key in keys if key not in columns][-1:]
+        target = named("target", options.target) or usual
+        columns = columns or [key for key in keys if key not in target]
+        if 0 in target and not options.columns:  # an autoencoder
+            columns = [0] if len(keys) <= 2 else columns
+        unlabelled = options.raw and options.target is False
+        return Layout(tuple(keys), tuple(columns or keys), () if unlabelled else tuple(target))
+
+    def split(self, batch: Any, size: int) -> RawBatch:
+        """Return a batch with its inputs and targets. New samples may lack the targets."""
+        fields = fields_of(batch) if self.keys != (0,) or len(fields_of(batch)) == 1 else {0: batch}
+        targets = {key: fields[key] for key in self.target if key in fields}
+        inputs = Inputs({key: fields[key] for key in self.columns if key in fields})
+        made = RawBatch((inputs, next(iter(targets.values()), None)))
+        made.whole, made.targets, made.size = batch, targets, size
+        return made
+
+
+def collate(items: Sequence[Any]) -> Any:
+    """Work like the `default_collate` of torch, but take a list of numbers for a tensor."""
+    import torch
+
+    def converted(field: Any) -> Any:
+        numbers = field
+        while isinstance(numbers, list) and numbers:
+            numbers = numbers[0]
+        return torch.as_tensor(field) if isinstance(field, list) and isinstance(numbers, Number) else field
+
+    def with_tensors(item: Any) -> Any:
+        if isinstance(item, Mapping):
+            return {key: converted(each) for key, each in item.items()}
+        return tuple(map(converted, item)) if type(item) is tuple else item
+
+    try:
+        return torch.utils.data.default_collate(list(map(with_tensors, items)))
+    except (RuntimeError, TypeError) as error:
+        raise ValueError(
+            f"the samples have different shapes, or cannot be stacked ({error}); pass a DataLoader whose "
+            "collate_fn makes the batches"
+        ) from error
+
+
+def new_batches(samples: Any, columns: Sequence[Any], size: int) -> Iterator[tuple[Inputs, int]]:
+    """Yield the inputs of new samples in raw batches, in their order, each with its number of samples.
+
+    The samples are a loader, a dataset, a list of items, or one batch as an array, a tuple or a dict.
+
+    Raises:
+        ValueError: the items lack the fields that the model gets.
+    """
+    if isinstance(samples, tuple | Mapping) or (
+        hasattr(samples, "shape") and not hasattr(samples, "features")
+    ):
+        fields = fields_of(samples)
+        rows = zip(*fields.values(), strict=True)
+        samples = [row if 0 in fields else dict(zip(fields, row, strict=True)) for row in rows]
+    items = Items(samples)
+    for begin in range(0, len(items), size := getattr(samples, "batch_size", None) or size):
+        positions = range(begin, min(begin + size, len(items)))
+        fields = fields_of((items.collate or collate)(items.read(positions)))
+        if 0 in fields and len(fields) == len(columns):  # there are no labels
+            fields = dict(zip(columns, fields.values(), strict=True))
+        inputs = Inputs({key: fields[key] for key in columns if key in fields})
+        if not inputs or any(key not in (*inputs, *LABELS) and key != columns[-1] for key in columns):
+            raise ValueError(
+                f"the samples have the fields {some(fields)}, and the model gets {some(columns)}"
+            )
+        yield inputs, len(positions)
+
+
+def next_draws() -> tuple[float, ...]:
+    """Return the next number of each global generator, which tells whether code has drawn any before."""
+    torch = sys.modules.get("torch")
+    return random.random(), np.random.random(), torch.rand(()).item() if torch else 0.0
+
+
+class Items:
+    """The items of a dataset, or those that a loader selects from its dataset, each index once."""
+
+    def __init__(self, data: Any) -> None:
+        self.is_loader = hasattr(data, "batch_sampler")
+        self.dataset = data.dataset if self.is_loader else data
+        #: the loader's `collate_fn`, unless it is the default one
+        self.collate: Callable[[list[Any]], Any] | None = None
+        #: the index in the dataset of each item
+        self.indices: Array = np.arange(len(self.dataset))
+        #: the loader's sampler, if it does more than to select and shuffle
+        self.sampler: Any = None
+        self.draws_batches = False
+        self._lock = threading.Lock()  # all clients share the sampler
+        if self.is_loader:
+            self._take_from(data)
+
+    def __len__(self) -> int:
+        return len(self.indices)
+
+    def read(self, positions: Sequence[int]) -> list[Any]:
+        """Return items, each from one call of the dataset."""
+        return [self.dataset[index] for index in self.indices[list(positions)].tolist()]
+
+    def drawn(self, positions: Array) -> list[list[int]]:
+        """Return what the sampler draws from these items in one pass, as places in `positions`.
+
+        The result has a list for each batch of a `batch_sampler`, and else one list.
+        """
+        from torch.utils import data
+
+        sampler, indices = self.sampler, self.indices[positions]
+        if type(sampler) in (data.WeightedRandomSampler, data.RandomSampler):
+            count = max(1, round(len(sampler) * len(indices) / len(self)))
+            if isinstance(sampler, data.RandomSampler):
+                return [list(data.RandomSampler(range(len(indices)), sampler.replacement, count))]
+            weights = sampler.weights[indices]
+            most = count if sampler.replacement and weights.any() else int(weights.count_nonzero())
+            count = min(count, most)
+            return [list(data.WeightedRandomSampler(weights, count, sampler.replacement))] if count else []
+        places = {index: at for at, index in enumerate(indices.tolist())}
+        return [own for each in self._pass() if (own := [places[at] for at in each if at in places])]
+
+    def _pass(self) -> list[list[int]]:
+        with self._lock:
+            return [list(map(int, each)) for each in (self.sampler if self.draws_batches else [self.sampler])]
+
+    def _take_from(self, loader: Any) -> None:
+        from torch.utils import data
+
+        self.collate = None if loader.collate_fn is data.default_collate else loader.collate_fn
+        self.draws_batches = type(loader.batch_sampler) is not data.BatchSampler
+        sampler = self.sampler = loader.batch_sampler if self.draws_batches else loader.batch_sampler.sampler
+        if type(sampler) is data.WeightedRandomSampler:
+            self.indices = np.arange(len(sampler.weights))
+        elif type(sampler) in (data.SequentialSampler, data.RandomSampler):
+            self.indices = np.arange(len(sampler.data_source))
+            if not getattr(sampler, "replacement", False) and len(sampler) == len(self):
+                self.sampler = None
+        else:
+            if isinstance(sampler, Iterator) or not hasattr(sampler, "__len__"):
+                raise ValueError(
+                    f"the loader's sampler, a {type(sampler).__name__}, has no length; give it one, or use "
+                    "the loader in a 'script'"
+                )
+            is_subset = type(sampler) is data.SubsetRandomSampler
+            passes = (
+                [as_array(sampler.indices)] if is_subset else [np.concatenate(self._pass()) for _ in "12"]
+            )
+            if set(passes[0].tolist()) == set(passes[-1].tolist()):  # else it may draw any item
+                self.indices = np.array(list(dict.fromkeys(passes[0].tolist())), np.int64)
+            selects = is_subset or isinstance(sampler, data.DistributedSampler | list | range | np.ndarray)
+            if selects and not self.draws_batches and len(self) == len(passes[0]):
+                self.sampler = None
+            else:
+                self.indices = np.sort(self.indices)
