@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import zipfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -13,8 +14,8 @@ from urllib.parse import unquote
 
 import numpy as np
 
-from roleml.library.data.options import ReadOptions
-from roleml.library.data.sources import Array, extra, name_of, some
+from roleml.library.data.options import ReadOptions, listed
+from roleml.library.data.sources import Array, extra, key_of, name_of, some
 from roleml.library.data.tables.delimited import TextFile, read_delimited
 from roleml.library.data.tables.grid import Chunk, Grid, Rows, chunk_rows, grid_of_rows, unique_names
 from roleml.library.data.tables.records import Records, flat, json_records
@@ -66,7 +67,7 @@ def grid_of(table: Any, options: ReadOptions) -> Grid:
         return FORMATS.get(suffix_of(table), read_delimited)(table, options)
     if isinstance(table, list):
         return _records("the table", lambda: enumerate(table, 1))
-    return _frame(table)
+    return _frame(table, options)
 
 
 def as_cell(value: Any) -> str:
@@ -122,7 +123,57 @@ def _numbered(blocks: Iterable[Sequence[Any]]) -> Iterator[Chunk]:
             line += size
 
 
-def _frame(frame: Any) -> Grid:
+def _class_labels(schema: Any, options: ReadOptions) -> dict[str, list[str]]:
+    """Return the names of the classes that Hugging Face has written into an Arrow schema, by column."""
+    try:
+        features = json.loads(schema.metadata[b"huggingface"])["info"]["features"]
+        labels = {
+            name: list(map(str, each["names"]))
+            for name, each in features.items()
+            if isinstance(each, dict) and each.get("_type") == "ClassLabel"
+        }
+    except (AttributeError, KeyError, TypeError, ValueError):  # another program has written the table
+        return {}
+    whole = {each.name for each in schema if str(each.type).startswith(("int", "uint"))}
+    return {
+        name: classes
+        for name, classes in labels.items()
+        if name in whole and not _wants_numbers(name, classes, options)
+    }
+
+
+def _wants_numbers(column: str, classes: list[str], options: ReadOptions) -> bool:
+    """Tell whether the options, or the schema of a saved model, know a column's classes by their numbers."""
+    key, schema = key_of(column), options.schema or {}
+    described = [
+        each
+        for name, each in [*(options.types or {}).items(), *(options.rename or {}).items()]
+        if key_of(name) == key
+    ]
+    inputs = [each for each in schema.get("inputs", ()) if key_of(each["name"]) == key]
+    described += [each.get("categories") or each["kind"] for each in inputs]
+    if key in map(key_of, listed(options.target) or schema.get("target") or ["label", "labels"]):
+        is_regression = "regression" in (options.task, schema.get("task"))
+        described.append("number" if is_regression else options.classes or schema.get("classes"))
+    return "number" in described or any(
+        each and isinstance(each, list | Mapping) and set(classes).isdisjoint(map(name_of, each))
+        for each in described
+    )
+
+
+def _named(numbers: Any, classes: Sequence[str], column: str) -> list[str | None]:
+    """Return the classes with these numbers. Hugging Face marks a missing label with -1."""
+    numbers = numbers.to_pylist() if hasattr(numbers, "to_pylist") else numbers
+    try:
+        return [None if at is None or at < 0 else classes[at] for at in numbers]
+    except IndexError:
+        raise ValueError(
+            f"the column {column!r} has a number that is not one of its {len(classes)} classes "
+            f"({some(classes)}); correct the names of its ClassLabel"
+        ) from None
+
+
+def _frame(frame: Any, options: ReadOptions) -> Grid:
     plain = isinstance(frame, Mapping)
     names = columns_of(frame)
     sizes = {len(frame[name]) for name in names} if plain else {len(frame)}
@@ -130,14 +181,14 @@ def _frame(frame: Any) -> Grid:
         raise ValueError(f"the columns {some(names)} have different lengths: {some(sorted(sizes))}")
     features = frame.features if hasattr(type(frame), "features") else {}  # of Hugging Face
     labels = {name: each.names for name, each in features.items() if hasattr(each, "names")}
+    if hasattr(type(frame), "schema") and not labels:  # of Arrow
+        labels = _class_labels(frame.schema, options)
 
     def block(rows: slice) -> list[Any]:
         if hasattr(frame, "iloc"):
             return [column for _, column in frame.iloc[rows].items()]  # not a dict
         found = {name: frame[name][rows] for name in names} if plain else frame[rows]
-        for name, classes in labels.items():
-            found[name] = [None if at is None or at < 0 else classes[at] for at in found[name]]
-        return [found[name] for name in names]
+        return [_named(found[name], labels[name], name) if name in labels else found[name] for name in names]
 
     step = chunk_rows(len(names))
     slices = [slice(begin, begin + step) for begin in range(0, sizes.pop(), step)]
@@ -190,7 +241,7 @@ def _reading_parquet(path: Path) -> Iterator[Any]:
         raise ValueError(f"{path} cannot be read as Parquet: {error}") from error
 
 
-def _parquet(path: Path, _: ReadOptions) -> Grid:
+def _parquet(path: Path, options: ReadOptions) -> Grid:
     arrow = extra("pyarrow", "tables", path)
 
     def flattened(table: Any) -> Any:
@@ -201,15 +252,20 @@ def _parquet(path: Path, _: ReadOptions) -> Grid:
             for batch in file.iter_batches(chunk_rows(len(names)), use_threads=False):
                 columns = flattened(arrow.Table.from_batches([batch])).columns
                 own = [each.to_pylist() if arrow.types.is_dictionary(each.type) else each for each in columns]
+                for at in (at for at, name in enumerate(names) if name in labels):
+                    own[at] = _named(own[at], labels[names[at]], names[at])
                 yield [[cell] * len(batch) for cell in partition.values()] + own
 
     with _reading_parquet(path) as file:
         names = flattened(file.schema_arrow.empty_table()).column_names
+        labels = _class_labels(file.schema_arrow, options)
     # a partitioned table has some columns only in the names of its folders, such as site=north
     folders = takewhile(lambda folder: "=" in folder.name, path.parents)
     pairs = (unquote(each.name).removesuffix("__HIVE_DEFAULT_PARTITION__").split("=", 1) for each in folders)
     partition = {name: cell for name, cell in pairs if name not in names}
-    return Grid(str(path), unique_names([*partition, *names]), lambda: _numbered(blocks()))
+    grid = Grid(str(path), unique_names([*partition, *names]), lambda: _numbered(blocks()))
+    grid.categories = dict(labels)
+    return grid
 
 
 def _workbook(path: Path, options: ReadOptions) -> Grid:
