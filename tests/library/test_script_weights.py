@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import numpy as np
 import pytest
 from sklearn.linear_model import SGDClassifier
@@ -58,3 +60,16 @@ def test_a_perceptron_that_is_trained_with_fit_continues(done: int, most: int, w
     model.n_iter_ = done
     weights_in(model).load(weights_in(model).read())
     assert model.warm_start is warm
+
+
+@pytest.mark.parametrize("options", [{"warm_start": True}, {"max_iter": 1}])
+def test_a_script_may_give_a_perceptron_batches_that_lack_classes(options: dict[str, Any]) -> None:
+    model, plain = MLPClassifier((2,), random_state=0, **options), MLPClassifier((2,), random_state=0)
+    weights = weights_in(model)
+    for at in (0, 1):
+        with weights.training():
+            model.partial_fit(X[[at]], Y[[at]], classes=Y)
+        weights.load(weights.read())
+        plain.partial_fit(X[[at]], Y[[at]], classes=Y)
+    np.testing.assert_equal(model.coefs_, plain.coefs_)
+    assert model.warm_start  # for `fit`

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import numpy as np
 from sklearn.base import BaseEstimator, clone, is_classifier
+from sklearn.neural_network import MLPClassifier
 from sklearn.pipeline import Pipeline
 from sklearn.utils.class_weight import compute_sample_weight
 
@@ -17,7 +20,7 @@ from roleml.library.models.pipelines import Steps
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
-__all__ = ["EstimatorModel", "load_weights", "weights_of"]
+__all__ = ["EstimatorModel", "any_classes", "load_weights", "weights_of"]
 
 _SUITABLE = (
     "use LogisticRegression, SGDClassifier, SGDRegressor, MLPClassifier or MLPRegressor, or the model 'trees'"
@@ -48,6 +51,32 @@ def load_weights(estimator: Any, weights: Mapping[str, Any]) -> None:
     for name in ("coef_", "intercept_"):
         own = np.asarray(getattr(estimator, name))
         setattr(estimator, name, np.array(weights[name], dtype=own.dtype, order="C").reshape(own.shape))
+
+
+@contextmanager
+def any_classes(estimator: Any) -> Iterator[None]:
+    """Let `partial_fit` take batches that lack classes, within the context.
+
+    With `warm_start`, a perceptron refuses them. Its `fit` needs that option, so it cannot just be removed.
+    """
+    if not (
+        isinstance(estimator, MLPClassifier) and estimator.warm_start and hasattr(estimator, "partial_fit")
+    ):
+        yield
+        return
+    estimator.partial_fit = partial(_partial_fit, estimator)
+    try:
+        yield
+    finally:
+        del estimator.partial_fit
+
+
+def _partial_fit(estimator: Any, *args: Any, **options: Any) -> Any:
+    before, estimator.warm_start = estimator.warm_start, False
+    try:
+        return type(estimator).partial_fit(estimator, *args, **options)
+    finally:
+        estimator.warm_start = before
 
 
 class EstimatorModel:
@@ -150,14 +179,16 @@ class EstimatorModel:
         if self._task == "classification":
             data = ((x, self._labels[y]) for x, y in data)
         if self._fit is not None:
-            result = self._fit(self.estimator, [(self._inputs(x), y) for x, y in data])
+            with any_classes(self.estimator):
+                result = self._fit(self.estimator, [(self._inputs(x), y) for x, y in data])
             return dict(result) if isinstance(result, Mapping) else {}
         scaled = self._task == "regression"
         batches = ((self._inputs(x), (y - self._mean) / self._deviation if scaled else y) for x, y in data)
         if hasattr(self.estimator, "partial_fit"):
-            for x, y in batches:
-                check_cancelled()
-                self.estimator.partial_fit(x, y)
+            with any_classes(self.estimator):
+                for x, y in batches:
+                    check_cancelled()
+                    self.estimator.partial_fit(x, y)
         elif every := list(batches):
             x, y = map(np.concatenate, zip(*every, strict=True))
             # `fit` would drop the classes that this client lacks, so each gets a sample without weight

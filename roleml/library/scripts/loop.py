@@ -122,7 +122,8 @@ def rounds(model: Any, data: Any = None, **options: Any) -> Iterator[Round]:
     """
     weights, own = weights_in(model), {"source": data, **options}
     if CLIENT not in os.environ:
-        yield (this := Round(1, _Share(own, {}, weights)))
+        with weights.training():
+            yield (this := Round(1, _Share(own, {}, weights)))
         this._result()
         return
     if SOCKET not in os.environ:
@@ -132,7 +133,8 @@ def rounds(model: Any, data: Any = None, **options: Any) -> Iterator[Round]:
         try:
             share = _Share(own, actor.recv(), weights)
             if not weights.exist():
-                yield Round(0, share)
+                with weights.training():
+                    yield Round(0, share)
                 weights.forget()
             actor.send((weights.read(), weights.kinds()))
             for number in itertools.count(1):
@@ -140,7 +142,8 @@ def rounds(model: Any, data: Any = None, **options: Any) -> Iterator[Round]:
                 weights.load(arrays)
                 if last:
                     return
-                yield (this := Round(number, share))
+                with weights.training():
+                    yield (this := Round(number, share))
                 actor.send((weights.read(), *this._result()))
         except (EOFError, ConnectionError):
             raise SystemExit("the actor of this script has ended before the last round") from None

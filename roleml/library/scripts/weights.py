@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import zlib
 from collections.abc import Mapping
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 import numpy as np
@@ -38,6 +39,10 @@ class ArrayWeights:
     def batches(self, batches: Any) -> Any:
         """Return batches of arrays in the form that the model reads."""
         return batches
+
+    def training(self) -> AbstractContextManager[None]:
+        """Return the context in which the script trains the model."""
+        return nullcontext()
 
     def read(self) -> dict[str, Any]:
         return {name: as_array(value) for name, value in self.model.items()}
@@ -84,6 +89,11 @@ class _EstimatorWeights(ArrayWeights):
     def exist(self) -> bool:
         return hasattr(self.model, "n_features_in_")
 
+    def training(self) -> AbstractContextManager[None]:
+        from roleml.library.models.estimators import any_classes
+
+        return any_classes(self.model)
+
     def forget(self) -> None:
         draw, arrays = np.random.default_rng(0), self.read()
         for name in sorted(arrays.keys() - {CLASSES}):
@@ -107,7 +117,7 @@ class _EstimatorWeights(ArrayWeights):
                 "train with partial_fit(x, y, classes=...), and name all of them"
             )
         load_weights(self.model, arrays)
-        # otherwise `fit` would begin anew; a perceptron's `partial_fit` then needs all classes in each batch
+        # otherwise `fit` would begin anew; a perceptron that has used `partial_fit` does not need it
         if not hasattr(self.model, "coefs_") or self.model.n_iter_ > 1 or self.model.max_iter == 1:
             self.model.set_params(warm_start=True)
 

@@ -18,7 +18,7 @@ from sklearn.linear_model import (
     SGDClassifier,
     SGDRegressor,
 )
-from sklearn.neural_network import MLPRegressor
+from sklearn.neural_network import MLPClassifier, MLPRegressor
 from sklearn.pipeline import Pipeline, make_pipeline
 from sklearn.preprocessing import MinMaxScaler, PolynomialFeatures, StandardScaler
 
@@ -192,3 +192,15 @@ def test_the_perceptron_continues_from_a_checkpoint_with_its_momentum() -> None:
     resumed.load_state_dict(first.state_dict())
     assert first.train([(X, Y)] * 2) == resumed.train([(X, Y.astype(float))] * 2)
     np.testing.assert_equal(resumed.state_dict(), first.state_dict())
+
+
+@pytest.mark.parametrize("fit", [None, lambda model, batches: [model.partial_fit(*each) for each in batches]])
+def test_a_perceptron_with_warm_start_takes_batches_that_lack_classes(fit: Any) -> None:
+    warm, cold = (
+        EstimatorModel(MLPClassifier((3,), warm_start=each), 1, outputs=3, fit=fit) for each in (True, False)
+    )
+    for model in (warm, cold):
+        model.train([(X[:2], Y[:2]), (X[2:], Y[2:])])
+    np.testing.assert_equal(warm.get_params(), cold.get_params())
+    assert warm.unwrapped().warm_start
+    assert "partial_fit" not in vars(warm.unwrapped())
