@@ -37,6 +37,8 @@ def load_params(model: Any, file: str | os.PathLike[str], *, complete: bool = Fa
         from safetensors.torch import load_file
 
         saved = load_file(file)
+    if hasattr(model, "upgraded_params"):  # an earlier version of the model may have had other parameters
+        saved = model.upgraded_params(saved)
     params = model.get_params()
     own = named(params) if isinstance(params, Mapping | list | tuple) else {"params": params}
     if complete and (lacking := [name for name in own if name not in saved and is_numeric(own[name])]):

@@ -10,7 +10,7 @@ import math
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -21,7 +21,9 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.role.helpers import check_cancelled
+from roleml.library.models.torch.adapters import save_statistics, train_in_float32, with_layers
 from roleml.library.models.torch.base import SimpleTorchModel
+from roleml.library.models.torch.tokens import Tokens
 from roleml.library.models.torch.wrapped import implied_lr, make_optimizer
 from roleml.shared.importing import as_definition
 from roleml.shared.named import Named
@@ -42,8 +44,10 @@ class _Base:
     tokenizer: Any
     #: the layers that the files lack, such as a last one for new classes
     new: Sequence[str] = ()
-    #: a tokenizer cannot serve two threads at once
-    lock: threading.Lock = field(default_factory=threading.Lock)
+    #: the new layers that saved parameters may lack, since earlier versions did not train them
+    optional: Sequence[str] = ()
+    #: None for images
+    tokens: Tokens | None = None
 
 
 _bases: WeakValueDictionary[Any, _Base] = WeakValueDictionary()
@@ -81,7 +85,7 @@ class PretrainedModel(SimpleTorchModel):
             optimizer: see `make_optimizer`.
             images: the samples are images `(channels, height, width)` from 0 to 1.
         """
-        self.skip_frozen, self._task, self._images = True, task, images
+        self.skip_frozen, self._task = True, task
         key = (name, module.token if isinstance(module, Named) else module, task, outputs, dtype, self.device)
         load = _load_for_images if images else _load
         with _loading, torch.random.fork_rng(devices=[]), _quiet():
@@ -106,6 +110,7 @@ class PretrainedModel(SimpleTorchModel):
                 raise ValueError(
                     f"cannot add adapters: {error}; try 'model_args: {{layers: all-linear}}'"
                 ) from error
+        train_in_float32(made)
         return (
             made,
             make_optimizer(made, optimizer, optimizer_args, lr),
@@ -159,7 +164,21 @@ class PretrainedModel(SimpleTorchModel):
 
     def unwrapped(self) -> nn.Module:
         """Return the model of peft. It is a copy, since merging its adapters changes the shared weights."""
-        return copy.deepcopy(self.module).eval()
+        module = copy.deepcopy(self.module)
+        if isinstance(module, peft.PeftModel):  # a model of transformers can hold adapters itself
+            save_statistics(module)
+        return module.eval()
+
+    def upgraded_params(self, saved: Mapping[str, Any]) -> dict[str, Any]:
+        """Return saved parameters, with the new layers that an earlier version has left untrained."""
+        return with_layers(saved, self._module, self._base.optional)
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        params = self.upgraded_params(state_dict["module"])
+        if params.keys() - {*state_dict["module"], *state_dict.get("dropped", ())}:
+            # the saved optimiser is for other parameters
+            state_dict = {**state_dict, "module": params, "optimizer": self.optimizer.state_dict()}
+        super().load_state_dict(state_dict)
 
     def saved_parts(self) -> Mapping[str, Any]:
         return {}
@@ -169,7 +188,9 @@ class PretrainedModel(SimpleTorchModel):
         return self._params_of(self._module, keep_vars=True)
 
     def _inputs(self, samples: Any) -> Any:
-        return {"pixel_values": self._pixels(samples)} if self._images else self._tokens(samples)
+        if self._base.tokens is None:
+            return {"pixel_values": self._pixels(samples)}
+        return self._base.tokens.of(samples, self._max_tokens).to(self.device)
 
     def _pixels(self, images: Any) -> torch.Tensor:
         """Return images with the size, channels and scale that the model has learnt from."""
@@ -193,18 +214,6 @@ class PretrainedModel(SimpleTorchModel):
             pixels = (pixels - mean) / deviation
         return pixels.to(model.dtype)
 
-    def _tokens(self, texts: Iterable[str]) -> Any:
-        tokenizer = self._base.tokenizer
-        end = (tokenizer.eos_token or "") if self._task == "text" else ""  # teaches the model to stop
-        options = {
-            "padding": True,
-            "truncation": True,
-            "max_length": self._max_tokens,
-            "return_tensors": "pt",
-        }
-        with self._base.lock:
-            return tokenizer([f"{text}{end}" for text in texts], **options).to(self.device)
-
     def _outputs(self, data: Iterable[Any]) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         """Yield the outputs and labels of each batch. The labels of a language model are the next tokens."""
         for samples, y in data:
@@ -221,7 +230,6 @@ class PretrainedModel(SimpleTorchModel):
 
 
 def _load(name: str | None, given: Any, task: str, outputs: int, dtype: str) -> _Base:
-    new: list[str] = []
     module: Any
     if given is not None:
         given = as_definition(given)
@@ -239,7 +247,10 @@ def _load(name: str | None, given: Any, task: str, outputs: int, dtype: str) -> 
             module, found = cls.from_pretrained(
                 name, dtype=dtype, output_loading_info=True, **head, **_NO_CODE
             )
-            new = sorted({key.rpartition(".")[0] for key in found["missing_keys"]})
+            new = _new_layers(found)
+            optional = new - _new_layers({**found, "mismatched_keys": ()})
+        else:
+            new = optional = set() if task == "text" else _layers_without_files(module)
         tokenizer: Any = transformers.AutoTokenizer.from_pretrained(name, padding_side="right", **_NO_CODE)
     except OSError as error:
         raise ValueError(f"cannot load {name!r} from a folder or from Hugging Face: {error}") from error
@@ -252,8 +263,37 @@ def _load(name: str | None, given: Any, task: str, outputs: int, dtype: str) -> 
     module.config.pad_token_id = tokenizer.pad_token_id
     if not hasattr(module, "peft_config"):
         module.requires_grad_(False)
-    # peft trains the whole `classifier` anyway
-    return _Base(module, tokenizer, [layer for layer in new if not layer.startswith("classifier.")])
+    new = {layer for layer in new if not layer.startswith("classifier.")}  # peft trains all of it anyway
+    optional = (optional & new) - {"classifier", "score"}
+    return _Base(module, tokenizer, sorted(new), sorted(optional), Tokens(tokenizer, ends=task == "text"))
+
+
+def _new_layers(report: Mapping[str, Any]) -> set[str]:
+    """Return the layers that got random weights, according to the report of `from_pretrained`."""
+    keys = [*report["missing_keys"], *(each[0] for each in report["mismatched_keys"])]
+    return {key.rpartition(".")[0] for key in keys}
+
+
+def _layers_without_files(module: Any) -> set[str]:
+    """Return the new layers of a model that the user has loaded. Only loading it again reveals them."""
+    if hasattr(module, "peft_config") or not isinstance(module, transformers.PreTrainedModel):
+        return set()
+    options: dict[str, Any] = {
+        "config": copy.deepcopy(module.config),
+        "dtype": "auto",
+        "local_files_only": True,
+    }
+    try:
+        _, report = type(module).from_pretrained(
+            module.name_or_path, ignore_mismatched_sizes=True, output_loading_info=True, **options
+        )
+    except (
+        OSError,
+        TypeError,
+        ValueError,
+    ):  # it was made from a configuration, or its class needs further arguments
+        return set()
+    return _new_layers(report)
 
 
 def _load_for_images(name: str | None, _: Any, task: str, outputs: int, dtype: str) -> _Base:
@@ -268,8 +308,7 @@ def _load_for_images(name: str | None, _: Any, task: str, outputs: int, dtype: s
     except ValueError as error:
         raise ValueError(f"{name} cannot classify images: {str(error).splitlines()[0]}") from error
     module.requires_grad_(False)
-    new = {key.rpartition(".")[0] for key in found["missing_keys"]}
-    new |= {key[0].rpartition(".")[0] for key in found["mismatched_keys"]}
+    new = _new_layers(found)
     linear = [layer for layer, each in module.named_modules() if isinstance(each, nn.Linear)]
     return _Base(module, processor, sorted(new | set(linear[-1:])))  # the last layer is always trained
 

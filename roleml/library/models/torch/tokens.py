@@ -1,0 +1,73 @@
+"""The tokens of texts for a pretrained model, with each special token once."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+__all__ = ["Tokens"]
+
+#: stands for the content of a message in a chat template
+_CONTENT = "RoleMLContent"
+
+
+class Tokens:
+    """A tokenizer of Hugging Face that several threads can use.
+
+    A text in the form of the chat template gets exactly the tokens of `apply_chat_template`. Other texts get
+    the tokenizer's special tokens. With `ends`, they also get the end token, which teaches a model to stop.
+    """
+
+    def __init__(self, tokenizer: Any, *, ends: bool) -> None:
+        self._tokenizer, self._ends = tokenizer, ends
+        self._lock = threading.Lock()
+        frames = list(_frames(tokenizer))
+        self._first_words = tuple({"".join(before.split()[:1]) for before, _ in frames})
+        #: the last word of each kind of chat, and the white space after it
+        self._last_words = {"".join(after.split()[-1:]): after[len(after.rstrip()) :] for _, after in frames}
+
+    def of(self, texts: Iterable[str], max_tokens: int) -> Any:
+        """Return the padded tensors of a batch. Longer texts are cut off."""
+        with self._lock:
+            encoded = [self._encode(str(text), max_tokens) for text in texts]
+            return self._tokenizer.pad(encoded, return_tensors="pt")
+
+    def _encode(self, text: str, max_tokens: int) -> dict[str, list[int]]:
+        tokenizer, options = self._tokenizer, {"truncation": True, "max_length": max_tokens}
+        if (chat := self._as_chat(text)) is not None:
+            return dict(tokenizer(chat, add_special_tokens=False, **options))
+        end = (tokenizer.eos_token or "") if self._ends else ""
+        encoded = tokenizer(text if text.rstrip().endswith(end) else text + end, **options)
+        # the text and the tokenizer may both have added a token
+        numbers = encoded["input_ids"]
+        first = 1 if numbers[:2] == [tokenizer.bos_token_id] * 2 and len(numbers) > 2 else 0
+        last = -1 if self._ends and numbers[first:][-2:] == [tokenizer.eos_token_id] * 2 else None
+        return {name: values[first:last] for name, values in encoded.items()}
+
+    def _as_chat(self, text: str) -> str | None:
+        """Return a text as the chat template wrote it, or None if it does not have that form."""
+        bare = text.strip()
+        first = max((word for word in self._first_words if bare.startswith(word)), key=len, default=None)
+        last = max((word for word in self._last_words if bare.endswith(word)), key=len, default=None)
+        if first is None or last is None or not (first or last):
+            return None
+        # the cells of a table have lost their last line break
+        return text + self._last_words[last] if text.endswith(bare) else text
+
+
+def _frames(tokenizer: Any) -> Iterator[tuple[str, str]]:
+    """Yield the text that the chat template puts before and after the messages of each kind of chat."""
+    if not tokenizer.chat_template:
+        return
+    from jinja2 import TemplateError  # a dependency of torch
+
+    for roles in ("user", "user assistant", "system user", "system user assistant"):
+        chat = [{"role": role, "content": _CONTENT} for role in roles.split()]
+        for prompt in (False, True):
+            try:
+                text = tokenizer.apply_chat_template(chat, tokenize=False, add_generation_prompt=prompt)
+            except (TemplateError, TypeError, ValueError):  # the template is not for such a chat
+                continue
+            if _CONTENT in text:
+                yield text.partition(_CONTENT)[0], text.rpartition(_CONTENT)[2]
