@@ -55,7 +55,7 @@ $(VENV)/.compiled: $(VENV)/.dev
 	@$(BIN)/python -m pytest --collect-only >/dev/null 2>&1; touch $@
 
 combinations: $(VENV)/.dev ## train with every pair of algorithm, merger, optimiser and updates (a quarter of an hour)
-	ROLEML_ALL_COMBINATIONS=1 $(BIN)/python -m pytest --numprocesses 2 tests/combinations $(ARGS)
+	ROLEML_ALL_COMBINATIONS=1 $(BIN)/python -m pytest --numprocesses 2 tests/combinations tests/accelerator $(ARGS)
 
 mutants: $(VENV)/.dev broker ## count the wrong changes that the tests notice, as in ARGS="roleml/library --count 20"
 	$(BIN)/python -m tests.mutants $(ARGS)

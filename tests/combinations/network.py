@@ -57,7 +57,7 @@ class Everything(SimpleTorchXYModel):
             "a variance is negative": bool((module.norm.running_var < 0).any()),
             "tied weights differ": module.decoder.weight is not module.encoder.weight,
             "the counter has another type": module.steps.dtype != torch.int64,
-            "the frozen layer has changed": not torch.equal(module.frozen.weight, Tied0.frozen.weight),
+            "the frozen layer has changed": not torch.equal(module.frozen.weight.cpu(), Tied0.frozen.weight),
             "the loss is not finite": not math.isfinite(found["loss"]),
         }
         if wrong := [text for text, is_wrong in broken.items() if is_wrong]:

@@ -10,7 +10,7 @@ import threading
 import time
 import zlib
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any
 
@@ -28,19 +28,27 @@ _within: ContextVar[bool] = ContextVar("roleml_seeded", default=False)
 
 
 def capture() -> dict[str, Any]:
-    """Return the states of the generators of `random`, and of numpy and torch if they are imported."""
+    """Return the states of the generators of `random`, and of numpy and torch if they are imported.
+
+    Each type of accelerator has a list of states, under a name such as `torch.mps`.
+    """
     states: dict[str, Any] = {"random": random.getstate()}
     if (numpy := _imported("numpy")) is not None:
         states["numpy"] = numpy.random.get_state()
     if (torch := _imported("torch")) is not None:
         states["torch"] = torch.get_rng_state()
-        if torch.cuda.is_initialized():
-            states["torch.cuda"] = torch.cuda.get_rng_state_all()
+        for name, devices in _accelerators(torch).items():
+            if _is_ready(devices) and hasattr(devices, "get_rng_state"):
+                several = hasattr(devices, "get_rng_state_all")
+                states[name] = devices.get_rng_state_all() if several else [devices.get_rng_state()]
     return states
 
 
 def restore(states: Mapping[str, Any]) -> None:
-    """Restore the states of the generators. Imports numpy and torch if the states include theirs."""
+    """Restore the states of the generators. Imports numpy and torch if the states include theirs.
+
+    The states of devices that this machine lacks are ignored.
+    """
     if "random" in states:
         random.setstate(states["random"])
     if "numpy" in states:
@@ -49,9 +57,15 @@ def restore(states: Mapping[str, Any]) -> None:
             state = (state[0], state[1].tolist(), *state[2:])
         importlib.import_module("numpy.random").set_state(state)
     if "torch" in states:
-        importlib.import_module("torch").set_rng_state(states["torch"])
-    if "torch.cuda" in states:
-        importlib.import_module("torch.cuda").set_rng_state_all(states["torch.cuda"])
+        torch = importlib.import_module("torch")
+        torch.set_rng_state(states["torch"])
+        for name, devices in _accelerators(torch).items():
+            if name not in states or not devices.is_available():
+                continue
+            if hasattr(devices, "set_rng_state_all"):
+                devices.set_rng_state_all(states[name][: devices.device_count()])
+            else:
+                devices.set_rng_state(states[name][0])
 
 
 def seed(text: str) -> None:
@@ -62,8 +76,9 @@ def seed(text: str) -> None:
         numpy.random.seed(number)
     if (torch := _imported("torch")) is not None:
         torch.default_generator.manual_seed(number)
-        if torch.cuda.is_initialized():
-            torch.cuda.manual_seed_all(number)
+        for devices in filter(_is_ready, _accelerators(torch).values()):
+            if manual_seed := getattr(devices, "manual_seed_all", getattr(devices, "manual_seed", None)):
+                manual_seed(number)
 
 
 @contextmanager
@@ -115,6 +130,20 @@ def seeded(text: str) -> Iterator[None]:
 def own_seed() -> int | None:
     """Return a seed for a new generator within `seeded`, and None elsewhere."""
     return random.getrandbits(64) if _within.get() else None
+
+
+def _accelerators(torch: Any) -> dict[str, Any]:
+    """Return torch's module for each type of accelerator, by its name. A plugin can add a type."""
+    kinds = ["cuda", "mps", "xpu"]
+    with suppress(RuntimeError):  # torch 2.6 raises it if there is no accelerator
+        if (current := torch.accelerator.current_accelerator()) is not None:
+            kinds.append(current.type)
+    return {f"torch.{kind}": getattr(torch, kind) for kind in kinds if hasattr(torch, kind)}
+
+
+def _is_ready(devices: Any) -> bool:
+    """Tell whether generators can be used without starting their device, which takes time and memory."""
+    return bool(devices.is_initialized() if hasattr(devices, "is_initialized") else devices.is_available())
 
 
 def _imported(name: str) -> Any:

@@ -63,12 +63,17 @@ def as_array(value: Any) -> npt.NDArray[Any]:
 
 
 def as_like(array: npt.NDArray[Any], like: Any) -> Any:
-    """Convert a merged array to a tensor if `like` is one, and to its type if that is a float type."""
+    """Convert a merged array to a tensor if `like` is one, and to its type if that is a float type.
+
+    A mean of integers stays on the CPU, since not every device has float64.
+    """
     if is_tensor(like):
         import torch
 
         tensor = torch.from_numpy(np.asarray(array, order="C"))  # keeps arrays without dimensions
-        return tensor.to(like.device, like.dtype if like.dtype.is_floating_point else tensor.dtype)
+        if like.dtype.is_floating_point:
+            return tensor.to(like.dtype).to(like.device)
+        return tensor if tensor.dtype == torch.float64 else tensor.to(like.device)
     kind = np.asarray(like).dtype
     return array.astype(kind) if np.issubdtype(kind, np.floating) else array
 

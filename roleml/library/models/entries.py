@@ -154,7 +154,7 @@ def in_form(merged: Any, like: Any) -> Any:
     if not np.array_equal(whole, array):
         return merged  # such as a mean of 3 and 4
     if is_tensor(like):
-        return merged.to(like.dtype)
+        return merged.to(like.dtype).to(like.device)
     return whole if isinstance(like, np.ndarray | np.generic) else whole.item()
 
 

@@ -88,6 +88,8 @@ def moved(model: Any, before: Any, after: Any, weight: float, statistics: Collec
         return model
     if np.array_equal(as_array(after), as_array(before)):
         return model  # a mask has infinities, whose difference is not a number
+    if is_tensor(model):  # an answer arrives on the CPU
+        before, after = before.to(model.device), after.to(model.device)
     return model + weight * (after - before)
 
 

@@ -47,5 +47,6 @@ def _kind(model: Any, data: Any) -> tuple[Any, ...] | None:
 
 def _positions() -> list[Any]:
     states = rng_state.capture()
-    arrays = [states["torch"], *states.get("torch.cuda", ()), *states.get("numpy", ())]
+    on_devices = [state for name in states if name.startswith("torch.") for state in states[name]]
+    arrays = [states["torch"], *on_devices, *states.get("numpy", ())]
     return [random.getstate(), *(each.tolist() if hasattr(each, "tolist") else each for each in arrays)]

@@ -16,7 +16,7 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.logs import warn_once
-from roleml.library.models.arrays import named
+from roleml.library.models.arrays import leaves, named
 from roleml.library.models.bases import Kind
 from roleml.library.models.torch.devices import choose_device, move
 from roleml.library.models.torch.kinds import module_kinds, origins
@@ -77,10 +77,8 @@ class SimpleTorchModel(FreeableModel, ABC):
             with _SEEDED_BUILD, torch.random.fork_rng(devices=[]):
                 torch.default_generator.manual_seed(seed)  # a hundred times as fast: no accelerators
                 self.module, self.optimizer, self.criterion = self.build_model(**options)
-        # this moves the data of the parameters, so the optimiser still refers to the same parameters
-        move(self.module, self.device)
-        if hasattr(self.criterion, "to"):  # else it is a function
-            self.criterion.to(self.device)
+        optimizers = [each for each in leaves(vars(self)) if isinstance(each, Optimizer)]
+        move(self.module, self.device, loss=self.criterion, optimizers=optimizers)
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)

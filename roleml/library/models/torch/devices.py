@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import logging
 import os
-from functools import cache
-from itertools import chain
+from collections.abc import Iterable
+from functools import cache, reduce
+from typing import Any
 
 import torch
 from torch import nn
+from torch.optim import Optimizer
 
 from roleml.core.logs import warn_once
 
@@ -77,16 +79,40 @@ def _is_available(kind: str) -> bool:
     return torch.cuda.is_available() if kind == "cuda" else kind == _accelerator()
 
 
-def move(module: nn.Module, device: torch.device) -> None:
-    """Move a module to a device. Unlike `module.to`, this keeps buffers that several layers share."""
-    if all(tensor.device == device for tensor in chain(module.parameters(), module.buffers())):
+def move(
+    module: nn.Module, device: torch.device, *, loss: Any = None, optimizers: Iterable[Optimizer] = ()
+) -> None:
+    """Move a module and its loss to a device, together with the optimisers of their parameters.
+
+    `module.to` makes new buffers, and on devices such as `xla` also new parameters. This function keeps
+    shared ones shared, and gives the new parameters to the optimisers.
+    """
+    modules = [each for each in (module, loss) if isinstance(each, nn.Module)]
+    if not isinstance(loss, nn.Module) and hasattr(loss, "to"):
+        loss.to(device)
+    before = [
+        (each, name, tensor)
+        for each in modules
+        for named in (each.named_parameters, each.named_buffers)
+        for name, tensor in named(remove_duplicate=False)
+    ]
+    if all(tensor.device == device for _, _, tensor in before):
         return
-    before, moved = list(module.named_buffers(remove_duplicate=False)), dict[int, torch.Tensor]()
-    module.to(device)
-    for name, buffer in before:
-        path, _, attribute = name.rpartition(".")
-        layer = module.get_submodule(path)
-        setattr(layer, attribute, moved.setdefault(id(buffer), getattr(layer, attribute)))
+    for each in modules:
+        each.to(device)
+    moved: dict[torch.Tensor, torch.Tensor] = {}
+    for each, name, tensor in before:
+        *path, attribute = name.split(".")
+        layer = reduce(getattr, path, each)
+        if moved.setdefault(tensor, new := getattr(layer, attribute)) is not new:
+            setattr(layer, attribute, moved[tensor])
+    for optimizer in optimizers:
+        state = optimizer.state_dict() if optimizer.state else None  # Adagrad has one before its first step
+        for group in optimizer.param_groups:
+            # in place, since LBFGS also holds this list
+            group["params"][:] = [moved.get(each, each) for each in group["params"]]
+        if state is not None:
+            optimizer.load_state_dict(state)  # this moves the state to the device of the parameters
 
 
 def check_devices(devices: str) -> None:

@@ -1,0 +1,20 @@
+"""The checks on an imitated accelerator. It changes torch for good, so they have their own process."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+HERE = Path(__file__).resolve().parent
+
+
+@pytest.mark.extra
+@pytest.mark.slow
+def test_runs_on_an_accelerator_have_the_results_of_the_cpu(tmp_path: Path) -> None:
+    options = ["-q", "--tb=short", "-p", "no:cacheprovider", f"--basetemp={tmp_path / 'checks'}"]
+    command = [sys.executable, "-m", "pytest", str(HERE / "checks.py"), *options]
+    done = subprocess.run(command, cwd=HERE.parents[1], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
