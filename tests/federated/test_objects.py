@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -70,6 +71,12 @@ def test_other_samplers_select_samples_or_keep_their_batches() -> None:
     batches = data.batches("train", 0)
     assert [set(x[:, 0] % 4) for x, _ in batches] == [{0}, {1}, {2}, {3}]
     assert sorted(numbers_in(batches)) == data.indices("train", 0).tolist()
+
+
+def test_a_sampler_needs_an_end_but_no_length() -> None:
+    assert read(DataLoader(NUMBERED, 4, sampler=iter(range(20)))).size("all") == 20
+    with pytest.raises(ValueError, match="a cycle, does not end"):
+        read(DataLoader(NUMBERED, 4, sampler=cycle(range(20))))
 
 
 def test_the_privacy_of_records_refuses_a_weighted_sampler() -> None:
@@ -157,6 +164,13 @@ def test_a_loss_gets_a_column_of_labels_if_it_would_broadcast_a_row() -> None:
         nn.Linear(4, 1), (X, X[:, :1]), loss=lambda out, y: (out - y).square().mean(), rounds=5, lr=0.2
     )
     assert run.result["test_r2"] > 0.99
+
+
+def test_a_loss_of_distances_has_no_accuracy_and_one_of_classes_has() -> None:
+    distances = train(mlp(4, 2), (X, Y), loss=lambda out, y: (out @ out.T * (y[:, None] != y)).mean())
+    classes = train(mlp(4, 2), (X, Y), loss=lambda out, y: nn.functional.cross_entropy(out, y))
+    assert ["test_accuracy" in run.result for run in (distances, classes)] == [False, True]
+    np.testing.assert_allclose(distances.predict(TensorDataset(X)), distances.model(X).detach(), atol=1e-6)
 
 
 def test_a_constant_target_has_the_r2_of_scikit_learn() -> None:

@@ -42,6 +42,8 @@ class Datasets:
         self.raw = bool(options.raw)
         #: the shapes of one sample's first input; `()` stands for a value that is not an array
         self.shapes: set[tuple[int, ...]] = set()
+        #: True if the samples are images of whole numbers, which are scaled unless they are raw
+        self.has_pixels = False
         with rng_state.seeded("data"):
             self.each = [Items(each) for each in given]
             self._begins = np.cumsum([0, *map(len, self.each)])
@@ -163,14 +165,15 @@ class Datasets:
     def _label(self, at: int, position: int) -> Any:
         """Return the label of an item, and record whether the item is a plain pair."""
         (item,), own = self.each[at].read([position]), self._collates[at]
-        x, y = self.layout.split(own([item]) if own else item, 1)
-        x = next(iter(x.values()), None)
+        inputs, y = self.layout.split(own([item]) if own else item, 1)
+        x: Any = next(iter(inputs.values()), None)
         if own:
             stacked = [getattr(each, "shape", ())[:1] == (1,) or _is_one_text(each) for each in (x, y)]
             self.raw |= not all(stacked)
             x, y = (each[0] if is_stacked else each for each, is_stacked in zip((x, y), stacked, strict=True))
         self.raw |= not (_is_array(x) and _is_array(y))
         self.shapes.add(tuple(getattr(x, "shape", ())))
+        self.has_pixels |= hasattr(x, "getbands") or ("uint" in str(getattr(x, "dtype", "")) and x.ndim > 1)
         if hasattr(y, "getbands"):  # a mask as an image of Pillow
             return np.asarray(y)
         is_numbers = self.raw and isinstance(y, list) and all(isinstance(each, Number) for each in y)

@@ -10,6 +10,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from numbers import Number
 from typing import Any
 
@@ -35,6 +36,8 @@ __all__ = [
 
 #: the usual keys of labels
 LABELS = (*TARGETS, "y", "targets", "mask", "tags")
+#: a sampler that draws each item this often in a pass is taken for endless
+_MOST_DRAWS = 100
 
 
 class Inputs(dict[Any, Any]):
@@ -63,6 +66,9 @@ class NamedPair(tuple[Any, Any]):
 
     def __getitem__(self, key: Any) -> Any:
         return dict(self.items())[key] if isinstance(key, str) else super().__getitem__(key)
+
+    def __contains__(self, key: Any) -> bool:
+        return key in self.names
 
     def keys(self) -> Sequence[str]:
         return self.names
@@ -228,7 +234,18 @@ class Items:
 
     def _pass(self) -> list[list[int]]:
         with self._lock:
-            return [list(map(int, each)) for each in (self.sampler if self.draws_batches else [self.sampler])]
+            drawn = self._drawn_by(self.sampler)
+        return [list(map(int, each)) for each in (drawn if self.draws_batches else [drawn])]
+
+    def _drawn_by(self, sampler: Any) -> list[Any]:
+        most = len(sampler) if hasattr(sampler, "__len__") else 0
+        drawn = list(islice(sampler, (most := max(most, _MOST_DRAWS * len(self.dataset))) + 1))
+        if len(drawn) > most:
+            raise ValueError(
+                f"the loader's sampler, a {type(sampler).__name__}, does not end; let it end after an "
+                "epoch, or use the loader in a 'script'"
+            )
+        return drawn
 
     def _take_from(self, loader: Any) -> None:
         from torch.utils import data
@@ -243,11 +260,7 @@ class Items:
             if not getattr(sampler, "replacement", False) and len(sampler) == len(self):
                 self.sampler = None
         else:
-            if isinstance(sampler, Iterator) or not hasattr(sampler, "__len__"):
-                raise ValueError(
-                    f"the loader's sampler, a {type(sampler).__name__}, has no length; give it one, or use "
-                    "the loader in a 'script'"
-                )
+            sampler = self.sampler = self._drawn_by(sampler) if isinstance(sampler, Iterator) else sampler
             is_subset = type(sampler) is data.SubsetRandomSampler
             passes = (
                 [as_array(sampler.indices)] if is_subset else [np.concatenate(self._pass()) for _ in "12"]

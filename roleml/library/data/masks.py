@@ -20,7 +20,10 @@ _POLICIES = re.compile("Augment|AugMix")
 
 def has_pixels(sample: tuple[int, ...], label: tuple[int, ...]) -> bool:
     """Tell by their shapes whether the label of a sample is an image of the same scene."""
-    return min(len(sample), len(label)) >= 2 and sample[-2] * label[-1] == sample[-1] * label[-2]
+    if min(len(sample), len(label)) < 2:
+        return False
+    is_scaled = sample[-2] * label[-1] == sample[-1] * label[-2] and min(label[-2:]) > 4  # not boxes
+    return is_scaled or sample[-2:] == label[-2:]
 
 
 def together(transforms: Sequence[Any], x: Array, y: Array, *, is_mask: bool) -> tuple[Array, Array]:

@@ -43,6 +43,14 @@ def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     contents = [_as_items(piece.content) if options.raw else piece.content for piece in pieces]
     itemised = [at for at, each in enumerate(contents) if _has_items(each, options)]
     datasets = Datasets([contents[at] for at in itemised], options) if itemised else None
+    if (
+        datasets is not None
+        and datasets.raw
+        and options.schema
+        and options.target is False
+        and not options.raw
+    ):
+        return _unlabelled(pieces, datasets, options)
     if datasets is not None and datasets.raw:
         if len(itemised) < len(pieces):
             raise ValueError("some of the data are not a dataset with a length; pass all in the same form")
@@ -59,6 +67,15 @@ def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
             f"'by' is {options.by!r}, but the data have no columns; pass a list of the clients' data"
         )
     return source
+
+
+def _unlabelled(pieces: Sequence[Piece], datasets: Datasets, options: ReadOptions) -> Source:
+    """Return new samples for a model that was trained on pairs."""
+
+    def take(indices: Array) -> Array:
+        return _stacked(next(iter(datasets.batch(indices)[0].values())), options)
+
+    return Source("samples", take, None, *_places(pieces, datasets.each))
 
 
 def _places(pieces: Sequence[Piece], contents: Sequence[Any]) -> tuple[Array, Array]:

@@ -270,7 +270,7 @@ class Targets:
         if labels.ndim > 2 and labels.dtype != object:  # masks, with a channel for each label
             channels = labels.shape[1] if labels.ndim > 3 else 1
             self.classes = self.classes or (list(map(str, range(channels))) if channels > 1 else ["1"])
-            return labels.astype(np.float32), labels.reshape(len(labels), -1).any(axis=1).astype(np.int32)
+            return labels.astype(np.float32), np.array(labels.reshape(len(labels), -1).any(axis=1), np.int32)
         if labels.ndim == 2 and np.isin(labels, (0, 1)).all():
             self.classes = self.classes or list(map(str, range(labels.shape[1])))
             y = labels.astype(np.float32)

@@ -182,9 +182,10 @@ def _rows(outputs: Any, size: int) -> list[Any]:
             raise TypeError(_NOT_BY_SAMPLE)
         return [row.item() if row.size == 1 else row.tolist() for row in as_array(outputs)]
     named = outputs.items() if isinstance(outputs, Mapping) else enumerate(outputs)
-    nested = Mapping | tuple | list
     own = {
-        key: _rows(each, size) for key, each in named if isinstance(each, nested) or getattr(each, "ndim", 0)
+        key: _rows(each, size)
+        for key, each in named
+        if isinstance(each, Mapping | tuple | list) or getattr(each, "shape", None)
     }
     if not own:
         raise TypeError(_NOT_BY_SAMPLE)

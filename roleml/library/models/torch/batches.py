@@ -60,8 +60,14 @@ def as_batch(
     have any type.
 
     Raises:
+        TypeError: the samples are the fields of a raw batch.
         ValueError: the loss needs classes, and a label is not a whole number.
     """
+    if isinstance(x, dict):
+        raise TypeError(
+            "this model needs batches of one array and one label; for other batches, simulate a plain torch "
+            "module with 'model' and 'data', or use a 'script'"
+        )
     x, y = torch.as_tensor(x), torch.as_tensor(y)
     if torch.float64 in (x.dtype, y.dtype):
         own = next((each.dtype for each in module.parameters() if each.is_floating_point()), torch.float32)

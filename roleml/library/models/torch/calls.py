@@ -175,7 +175,7 @@ def loss_for(criterion: Any, outputs: Any, targets: Mapping[Any, Any], *, classe
             y = y.long()
         return criterion(prediction, fitted(criterion, prediction, y))
     takes = Parameters.of(criterion)
-    values = values if takes.most > 1 and (takes.required != 1 or not takes.names) else []
+    values = values if takes.most > 1 else []
     if isinstance(outputs, tuple | list) and 1 + len(values) < takes.required == len(outputs) + len(values):
         # such as loss(reconstruction, x, mu, logvar)
         places = [at for at, name in enumerate(takes.names[: len(outputs) + 1]) if name in (*LABELS, "x")]

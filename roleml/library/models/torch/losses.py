@@ -62,7 +62,7 @@ def criterion_of(loss: Any, last: str = "", ignore_index: int | None = None) -> 
     if loss == OWN:
         return OwnLoss()
     if type(loss) is str and (loss.lower(), last) in (("binary", "Sigmoid"), ("cross-entropy", "Softmax")):
-        found = nn.BCELoss if last == "Sigmoid" else CrossEntropyOfProbabilities
+        found: Any = nn.BCELoss if last == "Sigmoid" else CrossEntropyOfProbabilities
     else:
         found = by_name(loss, LOSSES, "loss")
     found = _CLASSES.get(found, found) if inspect.isfunction(found) else found

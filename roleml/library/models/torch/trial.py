@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import math
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -70,7 +71,9 @@ def findings_of(
     blank = torch.zeros(2, *zeros[0], dtype=getattr(torch, zeros[1]), device=device)
     x, targets, size = (blank, {}, 2) if sample is None else unpacked(sample, module, nn.Identity(), device)
     outputs, converts = tried(module.eval(), x, device)
-    trains = is_raw and bool(targets.keys() & x.keys()) and isinstance(outputs, list)  # detections
+    trains = (
+        isinstance(x, Inputs) and bool(targets.keys() & x.keys()) and isinstance(outputs, list)
+    )  # detections
     if trains:
         with computing_loss(module):
             outputs, _ = tried(module, x, device)
@@ -96,7 +99,7 @@ def findings_of(
     if last is None and task != "regression" and type(loss) is str and loss != OWN:
         _require_logits(prediction)
     criterion = criterion_of(loss, last or "", settings.ignore_index)
-    found = {"last": last or "", "converts": converts, "logits": has_logits and not is_raw}
+    found: dict[str, Any] = {"last": last or "", "converts": converts, "logits": has_logits and not is_raw}
     found |= {"flat": not is_raw and getattr(given, "ndim", 3) <= 2} | (
         {} if settings.loss else {"loss": loss}
     )
@@ -104,7 +107,9 @@ def findings_of(
         is_mask = task == "classification" and getattr(given, "ndim", 0) > 2 and given.shape[1] == 1
         return found | ({"match": "each", "accuracy": True, "unusual": True} if is_mask else {}), True
     if settings.checks_loss or is_raw:
-        found |= _try_loss(criterion, given, targets, match, settings.ignore_index)
+        found |= _try_loss(_copy(criterion, device), given, targets, match, settings.ignore_index)
+        if match == "classes" and not is_usual(criterion) and _are_features(criterion, given, targets):
+            match = None
     if loss == OWN and match == "classes-last" and not _predicts_in_place(outputs, y):
         match = None
     is_binary = task == "classification" and match == "each"
@@ -117,7 +122,7 @@ def findings_of(
         found["ignored"] = settings.ignore_index
     if task == "regression" and type(criterion) is nn.BCEWithLogitsLoss:
         found["link"] = "sigmoid"
-    elif task == "multilabel" and type(criterion) is nn.CrossEntropyLoss and (is_raw or given.ndim > 2):
+    elif task != "classification" and match == "each" and type(criterion) is nn.CrossEntropyLoss:
         found["link"] = "softmax"
     is_plain = match == "classes" or (match == "each" and not is_binary)
     is_plain |= is_binary and type(criterion) in THRESHOLDS and getattr(y, "ndim", 0) == 1
@@ -134,6 +139,29 @@ def _has_one_label(loss: Any, match: str | None, prediction: Any, classes: int) 
         return True
     others = Parameters.of(loss).names[2:] if loss else []
     return bool(others) and all(name == "w" or "weight" in name for name in others)
+
+
+def _are_features(loss: Any, outputs: Any, targets: dict[Any, Any]) -> bool:
+    """Tell whether a loss ignores the order of the outputs, as one of distances does, and none of classes."""
+    if not isinstance(outputs, torch.Tensor) or outputs.dim() != 2:
+        return False
+    steps = torch.arange(1, outputs.numel() + 1, dtype=torch.float64)
+    made_up = (steps**2 * 2**0.5 % 1).reshape(outputs.shape)
+    made_up = made_up.to(torch.promote_types(outputs.dtype, torch.float32)).to(outputs.device)
+    try:
+        with eagerly():
+            first, second = (
+                loss_for(_copy(loss, outputs.device), each, targets, classes_last=False).item()
+                for each in (made_up, made_up.roll(1, dims=1))
+            )
+    except FAILURES:  # it needs real outputs
+        return False
+    return math.isclose(first, second, rel_tol=1e-5)
+
+
+def _copy(loss: Any, device: torch.device | str) -> Any:
+    """Return a loss for a trial, which must not change the state of the user's object."""
+    return copy.deepcopy(loss).to(device) if isinstance(loss, nn.Module) else loss
 
 
 def _reads(module: nn.Module, x: torch.Tensor) -> bool:
@@ -153,9 +181,6 @@ def _try_loss(
         raise ValueError(
             f"{type(criterion).__name__} cannot ignore the label {ignored}; use a 'loss' that does"
         )
-    if isinstance(criterion, nn.Module):
-        tensors = (each for each in targets.values() if isinstance(each, torch.Tensor))
-        criterion = copy.deepcopy(criterion).to(next((each.device for each in tensors), "cpu"))
     errors = []
     for given in (outputs, *([outputs.logits] if hasattr(outputs, "logits") else [])):
         try:

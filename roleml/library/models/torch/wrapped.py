@@ -185,7 +185,8 @@ class ModuleModel(SimpleTorchXYModel):
         """Return the probabilities of the classes, or the predicted numbers, as the task needs."""
         if isinstance(self.criterion, nn.PoissonNLLLoss) and not isinstance(x, Inputs):
             return super().scores(x)
-        if (prediction := prediction_in(self.outputs(x))) is None or not self.has_scores:
+        prediction = prediction_in(self.outputs(x))
+        if prediction is None or not (self.has_scores or self._task in ("regression", "custom")):
             raise TypeError("the model's outputs are neither classes nor numbers to predict; use 'predict'")
         return self.__meaning(prediction)
 
@@ -197,7 +198,9 @@ class ModuleModel(SimpleTorchXYModel):
     def __meaning(self, prediction: torch.Tensor) -> torch.Tensor:
         """Return the scores for some outputs. Classes are in the second dimension."""
         outputs, match = prediction.detach().cpu().double(), self.__found.get("match")
-        if self._task == "regression":
+        if self.__found.get("link") == "softmax":
+            return outputs.softmax(dim=1)
+        if self._task in ("regression", "custom"):
             if getattr(self.criterion, "log_input", False):
                 return outputs.exp()
             return outputs.sigmoid() if self.__found.get("link") == "sigmoid" else outputs
@@ -206,8 +209,6 @@ class ModuleModel(SimpleTorchXYModel):
             return outputs
         is_single = outputs.numel() == len(outputs)
         if not (self._task == "multilabel" or match == "each" or is_single):
-            return outputs.softmax(dim=1)
-        if self.__found.get("link") == "softmax":
             return outputs.softmax(dim=1)
         is_probability = self._last == "Sigmoid" or isinstance(self.criterion, nn.BCELoss)
         chances = outputs if is_probability else outputs.sigmoid()
@@ -228,7 +229,7 @@ class ModuleModel(SimpleTorchXYModel):
         outputs = call(self.module, x, self.device)
         given = outputs.logits if self.__found.get("logits") and isinstance(x, Inputs) else outputs
         loss = loss_for(self.criterion, given, targets, classes_last=self.__found["match"] == "classes-last")
-        y = next(iter(targets.values()), None)
+        y: Any = next(iter(targets.values()), None)
         counted = (
             y.flatten() if type(self.criterion) in OF_CLASSES and self.__found["match"] != "each" else None
         )
