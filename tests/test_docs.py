@@ -103,6 +103,10 @@ WRITTEN_BY_READERS = {"my_roles.py", "screening.py", "train.py"}
 OF_OTHERS = {
     "ClientApp",
     "DataLoader",
+    "DistributedSampler",
+    "GradScaler",
+    "SubsetRandomSampler",
+    "WeightedRandomSampler",
     "ProcedureInvoker",
     "Random",
     "DataFrame",

@@ -1,7 +1,4 @@
-"""A dataset or loader of the user's, which is used as it is: its items, `collate_fn` and sampler.
-
-The *fields* of a batch are the values of a dict, by key, or the members of a tuple, by position.
-"""
+"""A dataset or loader of the user's, which is used as it is: its items, `collate_fn` and sampler."""
 
 from __future__ import annotations
 
@@ -18,66 +15,13 @@ import numpy as np
 
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.sources import Array, some
-from roleml.library.data.tables.source import TARGETS
 from roleml.library.models.arrays import as_array
+from roleml.library.models.fields import LABELS, Inputs, RawBatch
 
-__all__ = [
-    "LABELS",
-    "Inputs",
-    "Items",
-    "Layout",
-    "NamedPair",
-    "RawBatch",
-    "collate",
-    "fields_of",
-    "new_batches",
-    "next_draws",
-]
+__all__ = ["Items", "Layout", "collate", "fields_of", "new_batches", "next_draws"]
 
-#: the usual keys of labels
-LABELS = (*TARGETS, "y", "targets", "mask", "tags")
 #: a sampler that draws each item this often in a pass is taken for endless
 _MOST_DRAWS = 100
-
-
-class Inputs(dict[Any, Any]):
-    """The fields of a batch that the model gets."""
-
-
-class RawBatch(tuple[Inputs, Any]):
-    """A batch as `collate_fn` has made it, seen as `(x, y)`. `y` is the first target, or None."""
-
-    whole: Any
-    targets: dict[Any, Any]
-    #: the number of samples
-    size: int
-
-
-class NamedPair(tuple[Any, Any]):
-    """A batch `(x, y)` of items that are dicts. It can also be read by their keys."""
-
-    names: Sequence[str] = ()
-
-    @staticmethod
-    def of(pair: Any, names: Sequence[str]) -> NamedPair:
-        made = NamedPair(pair)
-        made.names = names
-        return made
-
-    def __getitem__(self, key: Any) -> Any:
-        return dict(self.items())[key] if isinstance(key, str) else super().__getitem__(key)
-
-    def __contains__(self, key: Any) -> bool:
-        return key in self.names
-
-    def keys(self) -> Sequence[str]:
-        return self.names
-
-    def values(self) -> tuple[Any, ...]:
-        return tuple(self)
-
-    def items(self) -> list[tuple[str, Any]]:
-        return list(zip(self.names, self, strict=True))
 
 
 def fields_of(batch: Any) -> dict[Any, Any]:

@@ -12,12 +12,12 @@ import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.library.data.batches import combine, sampler_for
-from roleml.library.data.items import NamedPair
 from roleml.library.data.masks import has_pixels, together, unpaired
 from roleml.library.data.options import BatchOptions, listed
 from roleml.library.data.schema import Schema
 from roleml.library.data.sources import Array, extra
 from roleml.library.data.views import DatasetBatchView, identity
+from roleml.library.models.fields import NamedPair
 from roleml.shared.errors import noted
 from roleml.shared.importing import load_definition
 from roleml.shared.suggestions import did_you_mean

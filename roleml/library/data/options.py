@@ -11,7 +11,6 @@ from roleml.shared.suggestions import did_you_mean
 
 __all__ = [
     "DIVISION",
-    "IGNORED",
     "PARTS",
     "BatchOptions",
     "DataOptions",
@@ -25,8 +24,6 @@ __all__ = [
 Part = Literal["train", "validation", "test"]
 Task = Literal["classification", "regression", "multilabel", "text"]
 PARTS: tuple[Part, ...] = get_args(Part)
-#: the label that the losses of torch ignore by default
-IGNORED = -100
 #: the options that divide data among simulated clients
 DIVISION = ("by", "clients", "alpha", "classes_per_client", "sizes", "division")
 

@@ -8,8 +8,9 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from roleml.library.data.options import IGNORED, PARTS, ReadOptions, listed
+from roleml.library.data.options import PARTS, ReadOptions, listed
 from roleml.library.data.sources import LEFT_OUT, Array, Source, as_typed, name_of, some
+from roleml.library.models.fields import IGNORED
 
 __all__ = ["Targets", "positions"]
 

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import nn
 
-from roleml.library.data.items import LABELS, Inputs, NamedPair, RawBatch
+from roleml.library.models.fields import LABELS, Inputs, NamedPair, RawBatch
 from roleml.library.models.torch.batches import OF_CLASSES, OF_NUMBERS, as_batch, fitted
 
 __all__ = [

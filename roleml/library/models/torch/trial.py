@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import nn
 
-from roleml.library.data.items import Inputs, RawBatch
+from roleml.library.models.fields import Inputs, RawBatch
 from roleml.library.models.torch.batches import OF_CLASSES, OF_NUMBERS, THRESHOLDS, BroadcastWatch
 from roleml.library.models.torch.calls import (
     Parameters,

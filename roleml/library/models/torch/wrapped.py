@@ -15,9 +15,8 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.role.helpers import check_cancelled
-from roleml.library.data.items import Inputs, NamedPair, RawBatch
-from roleml.library.data.options import IGNORED
 from roleml.library.models.arrays import as_metrics
+from roleml.library.models.fields import IGNORED, Inputs, NamedPair, RawBatch
 from roleml.library.models.torch.batches import OF_CLASSES, MeanLoss, as_batch, clear_gradients
 from roleml.library.models.torch.calls import call, computing_loss, loss_for, moved, prediction_in, unpacked
 from roleml.library.models.torch.classification import SimpleTorchXYModel
