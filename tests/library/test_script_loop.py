@@ -93,7 +93,7 @@ def test_a_script_starts_at_its_first_use_and_again_after_its_end(started: Mock)
     script, running = Script("/a.py", [1], data={"source": "s"}, seed=4), started.return_value
     script.close()
     assert (script.param_kinds(), script.param_kinds()["w"]) == ({"w": "trained", "n": "other"}, "trained")
-    started.assert_called_once_with(["/a.py", "1"], 0, 1)
+    started.assert_called_once_with(["/a.py", "1"], 0, 1, 4)
     running.ask.assert_called_once_with({"seed": 4, "source": "s"})
     running.ended = True
     script.finish()
