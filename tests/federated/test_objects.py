@@ -195,6 +195,14 @@ def test_the_lines_before_the_training_name_each_guess_with_its_option(capsys: A
     assert "test_r2" not in run.result
 
 
+@pytest.mark.parametrize("name", ["survival", "autoencoder", "tagging_padded_by_batch"])
+def test_a_model_of_raw_batches_is_trained_further(name: str) -> None:
+    task = TASKS[name]()
+    first = train(task.model, task.data, loss=task.loss)
+    second = train(task.model, task.data, loss=task.loss, start_from=first, lr=1e-9)
+    assert second.result["test_loss"] == pytest.approx(first.result["test_loss"])
+
+
 def test_token_numbers_in_a_dataset_of_hugging_face_stay_integers() -> None:
     import datasets
 

@@ -204,14 +204,17 @@ class Items:
             if not getattr(sampler, "replacement", False) and len(sampler) == len(self):
                 self.sampler = None
         else:
-            sampler = self.sampler = self._drawn_by(sampler) if isinstance(sampler, Iterator) else sampler
+            if isinstance(sampler, Iterator):
+                self.sampler = self._drawn_by(sampler)
             is_subset = type(sampler) is data.SubsetRandomSampler
             passes = (
-                [as_array(sampler.indices)] if is_subset else [np.concatenate(self._pass()) for _ in "12"]
+                [as_array(sampler.indices)] if is_subset else [np.concatenate(self._pass()) for _ in range(2)]
             )
             if set(passes[0].tolist()) == set(passes[-1].tolist()):  # else it may draw any item
                 self.indices = np.array(list(dict.fromkeys(passes[0].tolist())), np.int64)
-            selects = is_subset or isinstance(sampler, data.DistributedSampler | list | range | np.ndarray)
+            selects = is_subset or isinstance(
+                self.sampler, data.DistributedSampler | list | range | np.ndarray
+            )
             if selects and not self.draws_batches and len(self) == len(passes[0]):
                 self.sampler = None
             else:

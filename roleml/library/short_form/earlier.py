@@ -59,6 +59,8 @@ class EarlierModel:
                     "gets other numbers; pass the source itself, without 'read' and 'schema'"
                 )
             return dict(given)
+        if self._options.get("raw"):  # nothing is numbered or scaled
+            return {"raw": True, **given}
         given = self._with_options(given)
         if given.get("task", self.schema.task) != self.schema.task:
             self._warn(f"has learnt {self.schema.task}, not {given['task']}")

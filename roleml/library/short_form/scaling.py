@@ -35,6 +35,10 @@ def scale_of(plan: Plan, is_trained: Callable[[], bool], *, wraps: bool) -> list
     if plan.schema.task != "regression":
         plan.refuse({"scale_target"}, f"on the task {plan.schema.task}")
         return None
+    if plan.data is not None and plan.data.source.raw:
+        if options.scale_target:
+            raise ValueError("'scale_target' has no effect on raw batches; scale the target in the dataset")
+        return None
     seen_by = own_training(plan)
     if plan.earlier is not None and plan.earlier.schema.task == "regression":
         scale: list[list[float]] | None = plan.earlier.scale
