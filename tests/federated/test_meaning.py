@@ -15,6 +15,7 @@ from sklearn.neural_network import MLPRegressor
 
 from roleml import federated
 from roleml.core.builders.errors import ConfigError
+from tests.federated.tutorial_tasks import TASKS
 
 pytestmark = pytest.mark.usefixtures("in_own_folder")
 
@@ -186,3 +187,77 @@ def test_the_memory_of_a_prediction_does_not_grow_with_the_width_of_all_rows():
         tracemalloc.stop()
     assert predicted == run.predict(rows(400)) * 100
     assert peak < 40_000 * 400 * 4 / 3
+
+
+CLASSES = (X[:, 0] > 0).astype(np.int64)
+IMAGES = DRAW.normal(size=(60, 1, 6, 6)).astype(np.float32)
+
+
+class Twice(torch.nn.Linear):
+    def forward(self, first, second):
+        return super().forward(first + second)
+
+
+def dataset(*fields):
+    return torch.utils.data.TensorDataset(*map(torch.tensor, fields))
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["segmentation_with_a_void_label", "survival", "sample_weights", "several_heads", "packed_lstm"],
+)
+def test_a_task_with_its_own_dataset_and_loss_is_continued(name, caplog):
+    task = TASKS[name]()
+    earlier = train(task.model, task.data, loss=task.loss, rounds=1)
+    later = train(task.model, task.data, loss=task.loss, start_from=earlier, **STILL)
+    assert later.result["test_loss"] == pytest.approx(earlier.result["test_loss"])
+    assert later.classes == earlier.classes
+    assert "start_from" not in caplog.text
+
+
+def test_a_model_is_continued_with_larger_images_and_its_own_scales():
+    module = torch.nn.Sequential(torch.nn.Conv2d(1, 2, 3), torch.nn.AdaptiveAvgPool2d(1), torch.nn.Flatten())
+    earlier = train(module, (IMAGES[..., :4, :4], CLASSES[:60]), normalize=True, rounds=1)
+    later = train(module, (IMAGES + 3, CLASSES[:60]), start_from=earlier, **STILL)
+    assert (later.data.schema.shape, later.data.schema.mean) == ((1, 6, 6), earlier.data.schema.mean)
+
+
+def test_further_classes_get_the_spare_outputs_of_a_module(caplog):
+    module, loss = torch.nn.Linear(2, 4), torch.nn.CrossEntropyLoss()
+    earlier = train(module, (X, CLASSES + 2), loss=loss, rounds=1)
+    later = train(module, (X, np.arange(300) % 4), loss=loss, start_from=earlier, **STILL)
+    assert later.classes == [2, 3, 0, 1]
+    assert "has not learnt the classes 0, 1" in caplog.text
+
+
+def test_a_model_keeps_its_columns_for_another_task(caplog):
+    module, table = torch.nn.Linear(2, 1), TABLE[["age", "bmi"]].assign(y=CLASSES, risk=RISK)
+    earlier = train(module, table[["age", "bmi", "y"]], target="y", rounds=1)
+    other = table[["bmi", "age", "risk"]][table.age > 50]
+    later = train(module, other, target="risk", scale_target=False, start_from=earlier, **STILL)
+    assert "has learnt classification, not regression" in caplog.text
+    assert later.predict(table) == pytest.approx(
+        earlier.model(torch.tensor(earlier.data.encode(table))).ravel().tolist(), abs=1e-4
+    )
+
+
+def test_a_regression_of_raw_batches_is_not_scaled_when_it_is_continued():
+    module = torch.nn.Linear(2, 1)
+    earlier = train(module, dataset(X, Y), raw=True, lr=0.01)
+    later = train(module, (X, Y), start_from=earlier, scale_target=False, **STILL)
+    assert later.predict(X) == pytest.approx(earlier.predict(X), abs=1e-3)
+    with pytest.raises(ConfigError, match="'raw' trains on the real ones"):
+        train(module, dataset(X, Y), raw=True, start_from=train(module, (X, Y), rounds=1))
+
+
+@pytest.mark.parametrize(
+    ("model", "data"),
+    [
+        (Twice(2, 1), dataset(X, X, Y)),
+        (torch.nn.Sequential(torch.nn.Linear(2, 1), torch.nn.Softplus()), (X, Y)),
+    ],
+    ids=["raw", "limited"],
+)
+def test_scale_target_is_refused_for_outputs_that_are_not_converted(model, data):
+    with pytest.raises(ConfigError, match="'scale_target' has no effect"):
+        train(model, data, scale_target=True)

@@ -257,3 +257,35 @@ def test_what_cannot_work_is_refused_before_the_run(model: Any, data: Any, optio
     with pytest.raises(ConfigError, match=text):
         train(model, data, **options)
     assert not Path("runs").exists()
+
+
+@pytest.mark.parametrize("absent", [(0,), (5, N - 1)])
+def test_items_that_a_collate_fn_skips_are_left_out(absent: tuple[int, ...]) -> None:
+    def skipping(batch: Any) -> Any:
+        return torch.utils.data.default_collate([each for each in batch if each is not None])
+
+    data = read(DataLoader(Items(lambda at: None if at in absent else NUMBERED[at]), 4, collate_fn=skipping))
+    assert data.arrays("all")[0][:, 0].tolist() == [at for at in range(N) if at not in absent]
+    assert data.warnings == [f"the items that are None are left out: {len(absent)}"]
+
+
+class Bootstrap:
+    def __iter__(self) -> Any:
+        return iter(torch.randint(50, (50,)).tolist())
+
+
+@pytest.mark.parametrize("sampler", [Bootstrap(), WeightedRandomSampler([1.0] * 50 + [0.0] * (N - 50), 50)])
+def test_a_random_sampler_takes_no_samples_from_another_loader_of_its_dataset(sampler: Any) -> None:
+    data = read(DataLoader(NUMBERED, 4, sampler=sampler), test=DataLoader(NUMBERED, 4, sampler=range(50, N)))
+    seen = [int(each) for part in ("train", "validation") for each in data.arrays(part)[0][:, 0]]
+    assert sorted(seen) == list(range(50))
+
+
+def test_raw_batches_keep_the_drop_last_of_their_loader() -> None:
+    sizes = set()
+
+    def fit(_: Any, batches: Any) -> None:
+        sizes.update(len(batch[0]) for batch in batches)
+
+    train(mlp(4, 2), DataLoader(TensorDataset(X, Y), 8, drop_last=True), raw=True, fit=fit)
+    assert sizes == {8}

@@ -30,6 +30,10 @@ def plain(label: Any) -> Any:
     return as_array(label) if label.shape else label.item()
 
 
+class _MissingItemError(ValueError):
+    """An item of a dataset is None."""
+
+
 class Datasets:
     """The items of several datasets or loaders, one after the other, with the labels that they first had.
 
@@ -47,9 +51,29 @@ class Datasets:
         self.has_pixels = False
         with rng_state.seeded("data"):
             self.each = [Items(each) for each in given]
-            self._begins = np.cumsum([0, *map(len, self.each)])
-            own = next((each.collate for each in self.each if each.collate), None)
-            self._collates = [each.collate if each.is_loader else own for each in self.each]
+            for items in self.each:  # else one part or client would get the samples of another
+                if items.sampler is not None and sum(each.dataset is items.dataset for each in self.each) > 1:
+                    items.keep_drawn()
+        own = next((each.collate for each in self.each if each.collate), None)
+        self._collates = [each.collate if each.is_loader else own for each in self.each]
+        before = sum(map(len, self.each))
+        try:
+            self._survey()
+        except _MissingItemError:
+            with rng_state.seeded("data"):
+                for items in self.each:
+                    items.keep_present()
+            self._survey()
+        #: the number of items that are None, and so are left out
+        self.missing = before - sum(map(len, self.each))
+        self.raw |= len(self.shapes) > 1 and own is not None
+        if self.raw and options.raw is False:
+            raise ValueError("'raw' is false, but the items are not pairs of one array and one label")
+
+    def _survey(self) -> None:
+        """Find the fields and the labels of the items."""
+        self._begins = np.cumsum([0, *map(len, self.each)])
+        with rng_state.seeded("data"):
             self.layout = self._layout()
         with rng_state.seeded("data"):
             untouched = next_draws()
@@ -58,9 +82,13 @@ class Datasets:
             self.labels = [self._scan(at) for at in range(len(self.each))]
             #: True if reading an item draws random numbers
             self.is_random = next_draws() != untouched
-        self.raw |= len(self.shapes) > 1 and own is not None
-        if self.raw and options.raw is False:
-            raise ValueError("'raw' is false, but the items are not pairs of one array and one label")
+
+    def _present(self, at: int, positions: Sequence[int]) -> list[Any]:
+        """Return items for the survey. Raises _MissingItemError if one is None."""
+        items = self.each[at].read(positions)
+        if any(each is None for each in items):
+            raise _MissingItemError("the dataset gives None at random; let it return a sample for each index")
+        return items
 
     @property
     def samplers(self) -> list[str]:
@@ -140,8 +168,9 @@ class Datasets:
         if at is None:
             raise ValueError("the data have no samples")
         items, own = self.each[at], self._collates[at]
-        keys = list(fields_of(own(items.read([0])) if own else items.read([0])[0]))
-        if own and len(keys) != len(fields_of(own(items.read([0, len(items) - 1])))):
+        first = self._present(at, [0])
+        keys = list(fields_of(own(first) if own else first[0]))
+        if own and len(keys) != len(fields_of(own(self._present(at, [0, len(items) - 1])))):
             keys = [0]  # the batch is a list of the samples
         layout = Layout.of(keys, self._options)
         self.raw |= (len(layout.columns), len(layout.target)) != (1, 1) or keys == [0]
@@ -165,7 +194,7 @@ class Datasets:
 
     def _label(self, at: int, position: int) -> Any:
         """Return the label of an item, and record whether the item is a plain pair."""
-        (item,), own = self.each[at].read([position]), self._collates[at]
+        (item,), own = self._present(at, [position]), self._collates[at]
         inputs, y = self.layout.split(own([item]) if own else item, 1)
         x: Any = next(iter(inputs.values()), None)
         if own:

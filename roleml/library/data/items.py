@@ -22,6 +22,8 @@ __all__ = ["Items", "Layout", "collate", "fields_of", "new_batches", "next_draws
 
 #: a sampler that draws each item this often in a pass is taken for endless
 _MOST_DRAWS = 100
+#: the number of passes that show which items a random sampler selects
+_PASSES = 20
 
 
 def fields_of(batch: Any) -> dict[Any, Any]:
@@ -80,7 +82,7 @@ def collate(items: Sequence[Any]) -> Any:
     import torch
 
     def converted(field: Any) -> Any:
-        numbers = field
+        numbers = field = _writable(field)
         while isinstance(numbers, list) and numbers:
             numbers = numbers[0]
         return torch.as_tensor(field) if isinstance(field, list) and isinstance(numbers, Number) else field
@@ -88,7 +90,7 @@ def collate(items: Sequence[Any]) -> Any:
     def with_tensors(item: Any) -> Any:
         if isinstance(item, Mapping):
             return {key: converted(each) for key, each in item.items()}
-        return tuple(map(converted, item)) if type(item) is tuple else item
+        return tuple(map(converted, item)) if type(item) is tuple else _writable(item)
 
     try:
         return torch.utils.data.default_collate(list(map(with_tensors, items)))
@@ -97,6 +99,11 @@ def collate(items: Sequence[Any]) -> Any:
             f"the samples have different shapes, or cannot be stacked ({error}); pass a DataLoader whose "
             "collate_fn makes the batches"
         ) from error
+
+
+def _writable(value: Any) -> Any:
+    """Copy an array that is read-only, as those of pandas are, since torch warns of it."""
+    return value.copy() if isinstance(value, np.ndarray) and not value.flags.writeable else value
 
 
 def new_batches(samples: Any, columns: Sequence[Any], size: int) -> Iterator[tuple[Inputs, int]]:
@@ -146,6 +153,7 @@ class Items:
         #: the loader's sampler, if it does more than to select and shuffle
         self.sampler: Any = None
         self.draws_batches = False
+        self.drop_last = bool(getattr(data, "drop_last", False)) and self.is_loader
         self._lock = threading.Lock()  # all clients share the sampler
         if self.is_loader:
             self._take_from(data)
@@ -175,6 +183,19 @@ class Items:
             return [list(data.WeightedRandomSampler(weights, count, sampler.replacement))] if count else []
         places = {index: at for at, index in enumerate(indices.tolist())}
         return [own for each in self._pass() if (own := [places[at] for at in each if at in places])]
+
+    def keep_drawn(self) -> None:
+        """Leave out the items that a random sampler does not draw."""
+        from torch.utils import data
+
+        if type(self.sampler) is data.WeightedRandomSampler:
+            self.indices = np.flatnonzero(as_array(self.sampler.weights))
+        elif type(self.sampler) is not data.RandomSampler:
+            self.indices = np.unique(np.concatenate([each for _ in range(_PASSES) for each in self._pass()]))
+
+    def keep_present(self) -> None:
+        """Leave out the items that are None. A `collate_fn` often skips these, such as damaged files."""
+        self.indices = self.indices[[self.dataset[index] is not None for index in self.indices.tolist()]]
 
     def _pass(self) -> list[list[int]]:
         with self._lock:

@@ -60,6 +60,8 @@ def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
         found = [of_datasets.get(at) or _samples(each, options) for at, each in enumerate(contents)]
         source = _of_pairs(pieces, found, options)
     source.datasets = datasets
+    if datasets is not None and datasets.missing:
+        source.warnings.append(f"the items that are None are left out: {datasets.missing:,}")
     training = (piece.content for piece in pieces if piece.part in (None, "train"))
     source.batch_size = next((each.batch_size for each in training if hasattr(each, "batch_sampler")), None)
     if options.by and not pieces[0].client and source.owners[0] is None:

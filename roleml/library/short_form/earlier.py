@@ -46,8 +46,13 @@ class EarlierModel:
         except (LookupError, TypeError, ValueError) as error:
             raise ValueError(f"'start_from' has a damaged {described}: {error}") from error
 
-    def reading(self, given: Mapping[str, Any], read: Callable[[Mapping[str, Any]], Data]) -> dict[str, Any]:
+    def reading(
+        self, given: Mapping[str, Any], read: Callable[[Mapping[str, Any]], Data], *, has_loss: bool
+    ) -> dict[str, Any]:
         """Return the options with which data get this model's columns, classes and scales.
+
+        Args:
+            has_loss: True with a loss of the user's, for which a module may have more outputs than classes.
 
         Raises:
             ValueError: the data lack an input of the model, or have more classes.
@@ -59,28 +64,57 @@ class EarlierModel:
                     "gets other numbers; pass the source itself, without 'read' and 'schema'"
                 )
             return dict(given)
-        if self._options.get("raw"):  # nothing is numbered or scaled
-            return {"raw": True, **given}
-        given = self._with_options(given)
+        if self._options.get("raw") and (raw := _attempt(read, {"raw": True, **given})) and raw.source.raw:
+            return self._of_raw({"raw": True, **given}, raw.schema)
+        completed = self._with_options(given)
+        alone = _attempt(read, completed)
+        if alone is not None and alone.source.raw:
+            return self._of_raw(given, alone.schema)
+        given = completed
         if given.get("task", self.schema.task) != self.schema.task:
-            self._warn(f"has learnt {self.schema.task}, not {given['task']}")
-            return given
+            return self._of_other_task(given, read(given).schema)
         kept = {**given, "schema": self.schema.to_dict()}
-        try:
-            own = read({**given, "task": self.schema.task}).schema
-        except ValueError:  # without the schema, RoleML may not find the target or the kind of a column
+        found = _attempt(read, {**given, "task": self.schema.task})
+        if alone and alone.schema.task != self.schema.task and ("target" in given or not alone.schema.target):
+            if found is None or len(found.schema.target_mean) != len(self.schema.target_mean):
+                return self._of_other_task(given, alone.schema)
+            if alone.targets.y.ndim == 1:
+                self._warn(f"has learnt {self.schema.task}, so the target is read for it; else set 'task'")
+        if found is None:  # without the schema, RoleML may not find the target or the kind of a column
             read(kept)
             return kept
+        own = found.schema
         other_target = own.target and key_of(some(own.target)) != key_of(some(self.schema.target))
         chooses = given.keys() & {"columns", "ignore", "classes"} or (other_target and "target" in given)
-        if _meaning(own) == _meaning(self.schema) and _succeeds(lambda: read(given), own.task):
+        if _meaning(own) == _meaning(self.schema) and alone and alone.schema.task == own.task:
             return given
-        if not chooses and _succeeds(lambda: read(kept)):
+        if not chooses and _attempt(read, kept):
             self._report_unused(own)
             return kept
         if other_target and self.schema.target:
             self._warn(f"has learnt to predict {some(self.schema.target)}, not {some(own.target)}")
-        return {**given, "schema": self._adapted(own, given).to_dict()}
+        return {**given, "schema": self._adapted(own, given, has_loss=has_loss).to_dict()}
+
+    def _of_raw(self, given: Mapping[str, Any], own: Schema) -> dict[str, Any]:
+        """Return the options for raw batches. Their numbers stay as they are, so only classes are added."""
+        classes = self.schema.classes
+        are_numbers = classes == list(map(str, range(len(classes))))
+        is_renamed = self.schema.task == "classification" and not are_numbers
+        if self.schema.inputs or self.schema.mean or is_renamed:
+            self._warn("has learnt with other scales or numbers of classes, and raw batches stay as they are")
+        lacks_some = own.task == self.schema.task == "classification" and len(own.classes) < len(classes)
+        return {"classes": classes, **given} if lacks_some and are_numbers else dict(given)
+
+    def _of_other_task(self, given: Mapping[str, Any], own: Schema) -> dict[str, Any]:
+        """Return the options with which the model keeps its inputs, and learns another kind of target."""
+        self._warn(f"has learnt {self.schema.task}, not {own.task}")
+        return {**given, "schema": self._with_inputs(own).to_dict()}
+
+    def _with_inputs(self, own: Schema) -> Schema:
+        """Return a schema with the model's columns and their scales. Images may have another size."""
+        inputs, earlier = self._inputs(own), self.schema
+        shape = earlier.shape if inputs and earlier.inputs else own.shape
+        return replace(own, inputs=inputs, shape=shape, mean=earlier.mean, std=earlier.std)
 
     def _warn(self, text: str) -> None:
         self.warnings.append(f"the model of 'start_from' {text}")
@@ -101,9 +135,14 @@ class EarlierModel:
             self._warn("has learnt with 'transforms'; pass them again")
         return found
 
-    def _adapted(self, own: Schema, given: Mapping[str, Any]) -> Schema:
+    def _adapted(self, own: Schema, given: Mapping[str, Any], *, has_loss: bool) -> Schema:
         """Return the model's schema, in which new names have the places of those that the data lack."""
-        schema = replace(self.schema, target=own.target, inputs=self._inputs(own), classes=self._classes(own))
+        schema = replace(
+            self._with_inputs(own),
+            classes=self._classes(own, may_add=has_loss),
+            target_mean=self.schema.target_mean,
+            target_std=self.schema.target_std,
+        )
         if given.get("classes") and list(map(name_of, listed(given["classes"]))) != schema.classes:
             raise ValueError(
                 f"'classes' differ from those of the model of 'start_from', {some(schema.classes)}; remove "
@@ -111,12 +150,12 @@ class EarlierModel:
             )
         return schema
 
-    def _classes(self, own: Schema) -> list[str]:
+    def _classes(self, own: Schema, *, may_add: bool) -> list[str]:
         classes = list(self.schema.classes)
         places = positions(own.classes, classes)
         new = [name for name, at in zip(own.classes, places, strict=True) if at < 0]
         free = [at for at in range(len(classes)) if at not in places]
-        if len(new) > len(free):
+        if (more := new[len(free) :]) and not may_add:
             raise ValueError(
                 f"'start_from' has a model of the classes {some(classes)}, and the data also have "
                 f"{some(new)}; use 'rename', or train a new model"
@@ -124,7 +163,9 @@ class EarlierModel:
         self._report_replaced("class", [(name, classes[at]) for name, at in zip(new, free, strict=False)])
         for name, at in zip(new, free, strict=False):
             classes[at] = name
-        return classes
+        if more:
+            self._warn(f"has not learnt the classes {some(more)}, which get its next outputs")
+        return classes + more
 
     def _inputs(self, own: Schema) -> list[Input]:
         present = {key_of(each.name) for each in own.inputs}
@@ -167,8 +208,8 @@ def _meaning(schema: Schema) -> Schema:
     return replace(schema, samples=0, inputs=[replace(each, count=0) for each in schema.inputs])
 
 
-def _succeeds(read: Callable[[], Data], task: str | None = None) -> bool:
+def _attempt(read: Callable[[Mapping[str, Any]], Data], options: Mapping[str, Any]) -> Data | None:
     try:
-        return task in (None, read().schema.task)
+        return read(options)
     except ValueError:
-        return False
+        return None

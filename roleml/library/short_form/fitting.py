@@ -134,6 +134,8 @@ def _as_raw(plan: Plan, module: Any) -> Plan:
     assumed: dict[str, Any] = {}
     if data.source.batch_size and "batch_size" not in plan.given:
         assumed["batch_size"] = data.source.batch_size
+    if any(each.drop_last for each in data.source.datasets.each) and "drop_last" not in plan.given:
+        assumed["drop_last"] = True
     layout = data.source.datasets.layout
     if not plan.given.keys() & {"columns", "target"}:
         loss = options.loss and criterion_of(options.loss)

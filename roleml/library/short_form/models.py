@@ -146,7 +146,13 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
     raw = {"class": "torch-module", "constructor_args": arguments | _passed(plan)}
     is_converted = is_a(example, "roleml.library.models.torch.wrapped", "Rescaled")  # the result of a run
     scale = _scale(plan, lambda: not is_converted and predicts_target(plan, lambda: made(raw)), wraps=True)
-    return {**raw, "constructor_args": arguments | scale | _passed(plan)}
+    found = {**raw, "constructor_args": arguments | scale | _passed(plan)}
+    if plan.options.scale_target and not made(found).scales_target:
+        raise ValueError(
+            "'scale_target' has no effect on a model that predicts images, or ends with a function of "
+            "limited range such as ReLU; remove it"
+        )
+    return found
 
 
 def _trial(plan: Plan, data: Data, arguments: Config) -> Config | None:

@@ -90,7 +90,7 @@ class Plan:
         found = self._own_reading()
         if self.earlier is None or self._schema is not None:
             return found
-        return self.earlier.reading(found, self._read)
+        return self.earlier.reading(found, self._read, has_loss=self.options.loss is not None)
 
     def _own_reading(self) -> dict[str, Any]:
         found = {

@@ -8,6 +8,7 @@ from typing import Any
 
 import numpy as np
 
+from roleml.core.actor import rng_state
 from roleml.library.models.arrays import as_array
 from roleml.library.short_form.plan import Plan
 
@@ -35,11 +36,7 @@ def scale_of(plan: Plan, is_trained: Callable[[], bool], *, wraps: bool) -> list
     if plan.schema.task != "regression":
         plan.refuse({"scale_target"}, f"on the task {plan.schema.task}")
         return None
-    if plan.data is not None and plan.data.source.raw:
-        if options.scale_target:
-            raise ValueError("'scale_target' has no effect on raw batches; scale the target in the dataset")
-        return None
-    seen_by = own_training(plan)
+    seen_by, is_raw = own_training(plan), plan.data is not None and plan.data.source.raw
     if plan.earlier is not None and plan.earlier.schema.task == "regression":
         scale: list[list[float]] | None = plan.earlier.scale
         learnt = f"has learnt {'standardised' if scale else 'the real'} numbers"
@@ -47,16 +44,20 @@ def scale_of(plan: Plan, is_trained: Callable[[], bool], *, wraps: bool) -> list
             raise ValueError(
                 f"'scale_target' does not fit the model of 'start_from', which {learnt}; remove it"
             )
-        if scale and seen_by and (options.script or not wraps):
+        if scale and (is_raw or (seen_by and (options.script or not wraps))):
             raise ValueError(
-                f"'start_from' has a model that {learnt}, and {seen_by!r} trains on the real ones; train the "
-                "first model with 'scale_target: false'"
+                f"'start_from' has a model that {learnt}, and {'raw' if is_raw else seen_by!r} trains on the "
+                "real ones; train the first model with 'scale_target: false'"
             )
         return scale
     if options.scale_target and seen_by:
         raise ValueError(
             f"'scale_target' does not fit {seen_by!r}, which gets the real numbers; remove one of them"
         )
+    if is_raw:
+        if options.scale_target:
+            raise ValueError("'scale_target' has no effect on raw batches; scale the target in the dataset")
+        return None
     if seen_by or options.scale_target is False or (options.scale_target is None and is_trained()):
         return None
     return [list(plan.schema.target_mean), [each or 1.0 for each in plan.schema.target_std]]
@@ -73,7 +74,11 @@ def predicts_target(plan: Plan, make: Callable[[], Any]) -> bool:
     """Tell whether a model's own outputs fit the target better than zeros do, and than converted ones."""
     if plan.data is None:
         return False
-    model, batches = make(), list(islice(plan.data.batches("train"), _BATCHES))
+    model = make()
+    if not model.has_scores:
+        return False
+    with rng_state.seeded("sample"):  # items, samplers and transforms may draw numbers
+        batches = list(islice(plan.data.batches("train"), _BATCHES))
     outputs = np.concatenate([as_array(model.scores(x)).reshape(len(y), -1) for x, y in batches])
     y = np.concatenate([as_array(y).reshape(len(y), -1) for _, y in batches])
     if outputs.shape != y.shape or y.shape[1] != len(plan.schema.target_mean):
