@@ -289,3 +289,13 @@ def test_raw_batches_keep_the_drop_last_of_their_loader() -> None:
 
     train(mlp(4, 2), DataLoader(TensorDataset(X, Y), 8, drop_last=True), raw=True, fit=fit)
     assert sizes == {8}
+
+
+def test_a_margin_loss_keeps_the_signs_of_its_labels() -> None:
+    signs, loss = Y[:, None] * 2.0 - 1, nn.SoftMarginLoss()
+    run = train(nn.Linear(4, 1), TensorDataset(X, signs), loss=loss)
+    test = run.data.indices("test")
+    assert run.result["test_loss"] == pytest.approx(loss(run.model(X[test]), signs[test]).item())
+    assert ("note", "the model gets the labels -1, 1 as 0 to 1; else set 'raw'") in read(
+        (X, signs)
+    ).describe()

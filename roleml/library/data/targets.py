@@ -234,7 +234,8 @@ class Targets:
         if len(self.classes) == 1:
             self.warnings.append(f"{self._where} has only the class {names[0]!r}, so every model is right")
         elif labels.dtype != object and not self._given and not np.array_equal(y, labels):
-            self.notes.append(f"the model gets the labels {some(names)} as 0 to {len(names) - 1}")
+            hint = "" if self._source.target or self._source.files else "; else set 'raw'"
+            self.notes.append(f"the model gets the labels {some(names)} as 0 to {len(names) - 1}{hint}")
         return y, codes.reshape(len(codes), -1).max(axis=1)
 
     def _names(self, values: Array) -> list[str]:

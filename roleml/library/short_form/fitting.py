@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 __all__ = ["fitted"]
 
 _OF_DIFFERENCES = ("mse", "mae", "huber", "mseloss", "l1loss", "huberloss", "smoothl1loss")
+#: the losses of torch that need the labels -1 and 1
+_OF_SIGNS = ("softmarginloss", "hingeembeddingloss")
 
 
 def fitted(plan: Plan) -> Plan:
@@ -43,6 +45,8 @@ def fitted(plan: Plan) -> Plan:
     with not_warning(data.warnings):
         if data.source.raw:
             return _as_raw(plan, module)
+        if _needs_signs(plan, data):
+            return _as_raw(plan.assuming(raw=True), module)
         usual = _rank(plan)
         # the model's outputs may stand for tokens or tags that the data lack
         is_renumbered = _has_integers(data) and not options.task and _is_renumbered(data)
@@ -89,6 +93,19 @@ def _has_tokens(data: Data) -> bool:
     return is_table and {"input_ids", "attention_mask"} <= data.kinds.keys()
 
 
+def _needs_signs(plan: Plan, data: Data) -> bool:
+    """Tell whether the loss needs labels that would be numbered from 0."""
+    loss = plan.options.loss
+    if loss is None or (type(loss) is str and "." not in loss) or "-1" not in data.schema.classes:
+        return False
+    return _name_of(as_definition(loss)) in _OF_SIGNS
+
+
+def _name_of(loss: Any) -> str:
+    name = loss if type(loss) is str else getattr(loss, "__name__", type(loss).__name__)
+    return name_of(name).lower().replace("_", "")
+
+
 def _has_integers(data: Data) -> bool:
     labels = data.source.labels
     return labels is not None and labels.ndim > 1 and labels.dtype.kind == "i"
@@ -118,8 +135,7 @@ def _with_labels(plan: Plan) -> Plan:
     if labels is None or labels.ndim < 3 or plan.schema.task != "regression" or options.task:
         return plan
     asked = {*listed(options.scores), options.metric}
-    name = name_of(loss if is_short else getattr(loss, "__name__", type(loss).__name__))
-    compares_numbers = loss is None or name.lower().replace("_", "") in _OF_DIFFERENCES
+    compares_numbers = loss is None or _name_of(loss) in _OF_DIFFERENCES
     as_classes = asked & set(SCORES) - set(OF_NUMBERS) or not (compares_numbers or asked & set(OF_NUMBERS))
     return plan.assuming(task="multilabel") if as_classes and np.isin(labels, (0, 1)).all() else plan
 
