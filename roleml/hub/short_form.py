@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.hub.submission import CLIENTS, DATA, SCRIPT
 from roleml.library.short_form.expansion import complete, planning
+from roleml.library.short_form.fitting import with_labels
 from roleml.library.short_form.options import form_of
 from roleml.library.short_form.tables import uses_columns
 from roleml.shared.usage import CommandError
@@ -30,11 +31,14 @@ def for_devices(
     Raises:
         CommandError, ConfigError: an option is wrong, or only works on this machine.
     """
-    with planning(document, folder, marks) as plan:
+    with planning(document, folder, marks, tries=False) as plan:  # the data may be only on the devices
         options, section, fleet = plan.options, dict(plan.given), dict(document.get("fleet") or {})
         plan.refuse({"start_from"}, "on standing devices, which do not have that folder")
         needs_schema = options.data is not None and not uses_columns(document)
         try:
+            if needs_schema and not options.schema:
+                plan = with_labels(plan)
+                section |= plan.assumed
             schema = options.schema or (plan.schema.to_dict() if needs_schema else {})
         except FileNotFoundError as error:
             raise FileNotFoundError(

@@ -134,6 +134,9 @@ def test_a_submitter_without_data_learns_of_the_schema(tmp_path: Path) -> None:
     short = {"model": "sklearn.linear_model.SGDClassifier", "data": "patients"}
     with pytest.raises(ConfigError, match=r"no folder or file .*patients.* add 'schema: !include"):
         read_submission(write(tmp_path / "a.yaml", {"federated": short}))
+    schema = {"task": "classification", "classes": ["unwell", "well"], "shape": [3]}
+    content = read_submission(write(tmp_path / "a.yaml", {"federated": {**short, "schema": schema}}))
+    assert b"unwell" in content.content
 
 
 @pytest.mark.extra

@@ -72,16 +72,24 @@ def complete(config: Any, folder: Path, marks: Marks | None = None, *, schema: C
 
 @contextmanager
 def planning(
-    config: Mapping[str, Any], folder: Path, marks: Marks | None = None, *, schema: Config | None = None
+    config: Mapping[str, Any],
+    folder: Path,
+    marks: Marks | None = None,
+    *,
+    schema: Config | None = None,
+    tries: bool = True,
 ) -> Iterator[Plan]:
-    """Provide the plan of a short form. Its errors become a ConfigError, at the option that they name."""
+    """Provide the plan of a short form. Its errors become a ConfigError, at the option that they name.
+
+    With `tries`, the data are read, and the model is tried on them: see `fitted`.
+    """
     problems, form = Problems(marks), form_of(config)
     form.check(config[form.name], (form.name,), problems)
     problems.raise_if_any()
     try:
         with importing_from([folder]):
             plan = Plan(config[form.name], folder, schema, is_study=form is STUDY)
-            yield plan if uses_columns(config) else fitted(plan)
+            yield fitted(plan) if tries and not uses_columns(config) else plan
     except ConfigError:
         raise
     except (ValueError, TypeError, OSError, ImportError, AttributeError, NameError, SyntaxError) as error:

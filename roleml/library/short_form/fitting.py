@@ -26,7 +26,7 @@ from roleml.shared.named import with_objects
 if TYPE_CHECKING:
     from roleml.library.models.torch.calls import Parameters
 
-__all__ = ["fitted"]
+__all__ = ["fitted", "with_labels"]
 
 _OF_DIFFERENCES = ("mse", "mae", "huber", "mseloss", "l1loss", "huberloss", "smoothl1loss")
 #: the losses of torch that need the labels -1 and 1
@@ -38,7 +38,7 @@ def fitted(plan: Plan) -> Plan:
     options = plan.options
     if options.model is None or options.data is None or isinstance(with_objects(options.data), Data):
         return plan
-    plan = _with_labels(plan)
+    plan = with_labels(plan)
     data = plan.data
     if data is None or not _may_be_raw(plan, data) or (module := module_of(plan)) is None:
         return plan
@@ -122,7 +122,7 @@ def _shapes(module: Any) -> list[Any]:
     return [getattr(each, "out_features", getattr(each, "out_channels", None)) for each in module.modules()]
 
 
-def _with_labels(plan: Plan) -> Plan:
+def with_labels(plan: Plan) -> Plan:
     """Return a plan that knows the label which the loss ignores, and whether floats are masks."""
     options, data = plan.options, plan.data
     is_short = type(options.loss) is str and "." not in options.loss
