@@ -17,6 +17,7 @@ from roleml.checks.files import check_config
 from roleml.core.builders.errors import ConfigError
 from roleml.federated.loading import description_in
 from roleml.library.data.data import not_warning
+from roleml.library.data.sources import some
 from roleml.library.federated.algorithm import Algorithm, make_algorithm
 from roleml.library.federated.evaluation import CLIENTS, plain_name
 from roleml.library.federated.scores import SCORES
@@ -24,6 +25,7 @@ from roleml.library.models.arrays import leaves
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
 from roleml.library.models.parameters import size_of
+from roleml.library.short_form.changes import value_at
 from roleml.library.short_form.expansion import planning
 from roleml.library.short_form.methods import takes_optimizer
 from roleml.library.short_form.models import made, trial_in
@@ -73,6 +75,7 @@ class Overview:
         with planning({name: section}, folder, marks) as self.plan:
             with not_warning(self.plan.data.warnings if self.plan.data else ()):
                 self._make_model()
+                self._doubts = [*self.plan.warnings, *self._of_numbering()]
             self._lines = list(self._understood())
         self.understood = as_table(self._lines)
         """The data, the clients, the model and the rounds, as a text."""
@@ -130,7 +133,26 @@ class Overview:
         yield from self._of_scaling()
         if self._changed:
             yield "note", f"'roles' changes {' and '.join(self._changed)}; 'roleml show' prints the result"
-        yield from (("warning", text) for text in (*self._warnings, *self.plan.warnings))
+        yield from (("warning", text) for text in (*self._warnings, *self._doubts))
+
+    def _of_numbering(self) -> Iterator[str]:
+        """Warn if labels get new numbers, although a module has an output for each of their own."""
+        plan, data = self.plan, self.plan.data
+        if data is None or plan.is_study or plan.schema.task != "classification":
+            return
+        classes = list(plan.schema.classes)
+        if value_at(self._coordinator, "impl", "model", "class") != "torch-module":
+            return
+        if plan.options.script or plan.earlier or "classes" in plan.given or not self.model.has_scores:
+            return
+        if not all(map(str.isdecimal, classes)) or (last := max(map(int, classes))) < len(classes):
+            return
+        outputs = self.model.scores(data.sample(data.options.batch_size)[0]).shape[1:2]
+        if outputs and outputs[0] > last:
+            yield (
+                f"the model has {outputs[0]} outputs, but learns the labels {some(classes)} as the first "
+                f"{len(classes)}; to keep their numbers, list 0 to {outputs[0] - 1} as 'classes'"
+            )
 
     def _of_scaling(self) -> Iterator[Line]:
         """Say whether a regression learns standardised numbers, if RoleML has decided that."""
@@ -155,7 +177,7 @@ class Overview:
 
     def warn(self) -> None:
         """Log the warnings that only `understood` has, for a run that does not print it."""
-        for text in self.plan.warnings:
+        for text in self._doubts:
             logger.warning("%s", text)
 
     def _of_data(self) -> Iterator[Line]:
@@ -217,6 +239,8 @@ class Overview:
                 "note",
                 "the scores take the last dimension of the outputs for the classes; else use 'evaluate'",
             )
+        elif trial.get("link") == "softmax" and self.plan.schema.task == "multilabel":
+            yield "note", "the scores take each class with a softmax above 0.5; else use 'evaluate'"
         elif trial["match"] == "each" and self.plan.schema.task != "regression":
             kind = "probability" if trial["last"] == "Sigmoid" else "logit"
             if options.loss is not None and type(self.model.criterion).__name__ != "BCELoss":

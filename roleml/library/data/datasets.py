@@ -66,7 +66,9 @@ class Datasets:
             self._survey()
         #: the number of items that are None, and so are left out
         self.missing = before - sum(map(len, self.each))
-        self.raw |= len(self.shapes) > 1 and own is not None
+        # a `collate_fn` may pad the samples, or mix the labels of only the training part
+        dimensions = {getattr(labels[0], "ndim", 0) for labels in self.labels if labels}
+        self.raw |= (len(self.shapes) > 1 or len(dimensions) > 1) and own is not None
         if self.raw and options.raw is False:
             raise ValueError("'raw' is false, but the items are not pairs of one array and one label")
 

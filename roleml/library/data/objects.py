@@ -121,7 +121,13 @@ def _of_pairs(pieces: Sequence[Piece], found: Sequence[_Samples], options: ReadO
         first = take(begins[:-1][np.array(sizes) > 0])
     labels = None
     if filled[0].labels is not None:
-        labels = np.concatenate([_labels(each.labels, each.classes) for each in filled])
+        of_pieces = [_labels(each.labels, each.classes) for each in filled]
+        if len(shapes := {each.shape[1:] for each in of_pieces}) > 1:
+            raise ValueError(
+                f"the labels have different shapes, {some(sorted(shapes), 3)}; give them the same form in "
+                "all parts and clients"
+            )
+        labels = np.concatenate(of_pieces)
     noun = "texts" if first.dtype == object else "images" if first.ndim == 4 else "samples"
     source = Source(noun, take, labels, *Source.places(pieces, sizes))
     if labels is not None and any(each.pairs for each in found):

@@ -164,7 +164,7 @@ class Predictor:
             return [labels[row > 0.5].tolist() for row in scores]
         if scores.shape[1] > len(labels) and labels.tolist() == list(range(len(labels))):
             labels = np.arange(scores.shape[1])  # such as tokens that the data lack
-        return list(labels[scores.argmax(axis=1)].tolist())
+        return list(labels[scores[:, : len(labels)].argmax(axis=1)].tolist())
 
 
 def _rows(outputs: Any, size: int) -> list[Any]:

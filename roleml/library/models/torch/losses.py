@@ -95,8 +95,9 @@ def usual_loss(result: Any, task: str, outputs: int, match: str | None) -> str:
         return "binary"
     if found != outputs and not (task == "multilabel" and result.dim() > 2):
         what = "classes" if task == "classification" else "values to predict"
+        other = ", or list all 'classes'" if task == "classification" and found > outputs else ""
         raise ValueError(
             f"the model has {found} outputs, and the data have {outputs} {what}; give its last layer "
-            f"{outputs} outputs"
+            f"{outputs} outputs{other}"
         )
     return usual

@@ -1,0 +1,57 @@
+"""Labels whose numbers or shapes differ from those that the module or the other parts have."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+import torch
+from torch import nn
+from torch.utils.data import DataLoader, TensorDataset, default_collate
+
+from roleml import federated
+from roleml.core.builders.errors import ConfigError
+
+X = torch.randn(80, 4, generator=torch.Generator().manual_seed(0))
+Y = (X[:, 0] > 0).long()
+LOSS = nn.CrossEntropyLoss()
+
+
+def train(model: Any, data: Any, **options: Any) -> federated.Trained:
+    return federated.train(model, data, **{"clients": 2, "rounds": 1, "lr": 0.001, **options})
+
+
+def mixup(items: Any) -> Any:
+    x, y = default_collate(items)
+    y = nn.functional.one_hot(y, 2).float()
+    return 0.7 * x + 0.3 * x.flip(0), 0.7 * y + 0.3 * y.flip(0)
+
+
+def test_a_module_with_outputs_for_absent_classes_is_told_how_to_keep_them(capsys: Any) -> None:
+    trained, labels = nn.Linear(4, 10, bias=False), 3 + 4 * Y
+    trained.weight.data.zero_()[[3, 7], 0] = torch.tensor([-9.0, 9.0])
+    data = TensorDataset(X, labels)
+    with pytest.raises(ConfigError, match="or list all 'classes'"):
+        train(trained, data)
+    run = train(trained, data, loss=LOSS)
+    assert "labels 3, 7 as the first 2; to keep their numbers, list 0 to 9" in capsys.readouterr().out
+    assert set(run.predict(X)) <= {3, 7}
+    assert train(trained, data, loss=LOSS, classes=list(range(10))).predict(X) == labels.tolist()
+    train(nn.Linear(4, 2), data, loss=LOSS)
+    assert "to keep their numbers" not in capsys.readouterr().out
+
+
+def test_only_the_training_loader_may_mix_its_labels() -> None:
+    mixed = DataLoader(TensorDataset(X[:60], Y[:60]), 8, collate_fn=mixup)
+    run = train(nn.Linear(4, 2), mixed, test=DataLoader(TensorDataset(X[60:], Y[60:]), 8), loss=LOSS)
+    assert run.result["test_loss"] == pytest.approx(LOSS(run.model(X[60:]), Y[60:]).item())
+
+
+def test_the_note_on_soft_labels_names_the_softmax(capsys: Any) -> None:
+    train(nn.Linear(4, 2), DataLoader(TensorDataset(X, Y), 8, collate_fn=mixup), loss=LOSS)
+    assert "each class with a softmax above 0.5" in capsys.readouterr().out
+
+
+def test_parts_with_labels_of_different_shapes_are_refused() -> None:
+    with pytest.raises(ConfigError, match=r"the labels have different shapes, \(\), \(2,\)"):
+        train(nn.Linear(4, 2), (X, nn.functional.one_hot(Y)), test=(X, Y))
