@@ -395,7 +395,7 @@ def test_each_pixel_may_have_a_class() -> None:
     ).sum().item() == pytest.approx(5)
     with pytest.raises(ValueError, match="has 10 outputs, and the data have 2 values"):
         wrapped(nn.Conv1d(1, 2, 1), shape=[1, 5], outputs=2)
-    with pytest.raises(ValueError, match="has 10 outputs, and the data have 3 classes"):
+    with pytest.raises(ValueError, match="has 2 outputs, and the data have 3 classes"):
         wrapped(nn.Conv1d(1, 2, 1), shape=[1, 5], task="classification", outputs=3)
 
 
