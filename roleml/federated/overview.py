@@ -197,6 +197,7 @@ class Overview:
             yield options.script, "runs in a process for each client"
         if options.model:
             yield _name(options.model), ", ".join(self._of_model())
+            yield from self._of_sizes()
             yield from self._of_outputs()
         selected, metric = self._options.get("clients"), self._options.get("metric")
         share = "all clients" if selected == 1 else f"{100 * (selected or 0):g}% of the clients"
@@ -223,6 +224,13 @@ class Overview:
                     "note",
                     "the noise hides a whole client; with fewer than 100 of them, models learn little",
                 )
+
+    def _of_sizes(self) -> Iterator[Line]:
+        """Yield the arguments that a user's module gets because of their names."""
+        arguments = value_at(self._coordinator, "impl", "model", "constructor_args", "arguments") or {}
+        given = {*(self.plan.options.model_args or ()), "lr"}
+        if sizes := [f"{name}={size}" for name, size in arguments.items() if name not in given]:
+            yield "note", f"the model is made with {', '.join(sizes)}; else set 'model_args'"
 
     def _of_outputs(self) -> Iterator[Line]:
         """Yield the guesses about the outputs of a torch module, unless they are the usual ones."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from itertools import cycle
 from pathlib import Path
@@ -299,3 +300,37 @@ def test_a_margin_loss_keeps_the_signs_of_its_labels() -> None:
     assert ("note", "the model gets the labels -1, 1 as 0 to 1; else set 'raw'") in read(
         (X, signs)
     ).describe()
+
+
+@pytest.mark.parametrize("form", [lambda *pair: pair, TensorDataset])
+@pytest.mark.parametrize(("raw", "white"), [(None, 1), (True, 255)])
+def test_scaled_pixels_are_named_and_raw_ones_are_kept(form, raw, white, capsys) -> None:
+    seen = []
+
+    class Net(nn.Linear):
+        def forward(self, x):
+            seen.append(float(x.max()))
+            return super().forward(x.flatten(1).float())
+
+    pixels = torch.full((N, 1, 2, 2), 255, dtype=torch.uint8)
+    train(Net(4, 2), form(pixels, Y), **({"raw": raw} if raw else {}))
+    assert max(seen) == white
+    assert capsys.readouterr().out.count("pixels as floats from 0 to 1; else set 'raw'") == (not raw)
+
+
+class Sized(nn.Linear):
+    def __init__(self, input_dim=9, num_classes=9):
+        super().__init__(input_dim, num_classes)
+
+
+@pytest.mark.parametrize(
+    ("given", "named"),
+    [
+        ({}, ["num_classes=2, input_dim=4"]),
+        ({"num_classes": 2}, ["input_dim=4"]),
+        ({"num_classes": 2, "input_dim": 4}, []),
+    ],
+)
+def test_sizes_that_follow_from_the_data_are_named(given, named, capsys) -> None:
+    train(Sized, (X, Y), model_args=given)
+    assert re.findall("is made with (.*); else set 'model_args'", capsys.readouterr().out) == named

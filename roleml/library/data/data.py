@@ -169,8 +169,6 @@ class Data:
             )
         if datasets.raw and self.schema.task != "custom" and not self.options.task:
             yield f"the target is read for {self.schema.task}; else set 'task'"
-        if datasets.has_pixels and not datasets.raw:
-            yield "the model gets the pixels as floats from 0 to 1; else set 'raw'"
         if datasets.has_sampler(self.indices("train")):
             yield f"the {some(datasets.samplers)} draws from each client's training part, and not in tests"
 

@@ -28,7 +28,9 @@ def describe(name: str, source: Source, schema: Schema, parts: Parts) -> list[tu
     classes = f"({some(schema.classes, 10)})"
     labels = {
         "classification": f" of {len(schema.classes):,} class{'es' * (len(schema.classes) > 1)} {classes}",
-        "multilabel": f" with any of {len(schema.classes):,} labels {classes}",
+        "multilabel": f" with any of {len(schema.classes):,} labels {classes}"
+        if len(schema.classes) > 1
+        else " with one label that is present or absent",
         "regression": " with a number to predict" if schema.outputs == 1 else " with numbers to predict",
     }
     lines = [(name, f"{sum(sizes):,} {source.noun}{labels.get(schema.task, '')}: {purposes}")]

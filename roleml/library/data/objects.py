@@ -59,6 +59,9 @@ def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
         of_datasets = {at: _of_dataset(datasets, own) for own, at in enumerate(itemised) if datasets}
         found = [of_datasets.get(at) or _samples(each, options) for at, each in enumerate(contents)]
         source = _of_pairs(pieces, found, options)
+        arrays = (each[0] for each in contents if isinstance(each, tuple))
+        if not options.pixel_range and (any(map(_has_pixels, arrays)) or (datasets and datasets.has_pixels)):
+            source.notes.append("the model gets the pixels as floats from 0 to 1; else set 'raw'")
     source.datasets = datasets
     if datasets is not None and datasets.missing:
         source.warnings.append(f"the items that are None are left out: {datasets.missing:,}")
@@ -202,7 +205,7 @@ def _has_indices(data: Any) -> bool:
 def _samples(data: Any, options: ReadOptions) -> _Samples:
     if isinstance(data, tuple):
         x, y = data
-        is_image = y is x and getattr(x, "ndim", 0) > 2 and as_array(x).dtype in (np.uint8, np.uint16)
+        is_image = y is x and _has_pixels(x)
         return _pair(x, _stacked(x, options) if is_image else y)  # an autoencoder's target is its input
     if column := image_column(data):
         return _of_hugging_face(data, column, options)
@@ -295,7 +298,7 @@ def _stacked(samples: Any, options: ReadOptions) -> Array:
         _check_shapes(each.shape for each in samples)
     x = as_array(samples)
     x = x[:, None] if x.ndim == 1 else x
-    if x.ndim > 2 and x.dtype in (np.uint8, np.uint16):  # images
+    if _has_pixels(x):
         deep = options.pixel_range if x.dtype == np.uint16 else None
         black, white = np.array(deep or (0, np.iinfo(x.dtype).max), np.float32)
         x = ((x - black) / (white - black)).clip(0, 1)
@@ -303,6 +306,11 @@ def _stacked(samples: Any, options: ReadOptions) -> Array:
         return x.astype(np.int64 if x.dtype.kind in "iu" else np.float32, copy=False)
     except (TypeError, ValueError) as error:
         raise ValueError(f"x needs numbers ({error}); pass a DataFrame, which may have categories") from None
+
+
+def _has_pixels(x: Any) -> bool:
+    """Tell whether samples are images of whole numbers in one array."""
+    return getattr(x, "ndim", 0) > 2 and as_array(x[:1]).dtype in (np.uint8, np.uint16)
 
 
 def _check_shapes(shapes: Iterable[tuple[int, ...]]) -> None:

@@ -86,3 +86,8 @@ def test_a_batch_is_told_from_a_sample(item: Any, alone: int | None, as_batch: i
 def test_samples_are_counted_in_any_container() -> None:
     forms = [(), (ROWS, LABELS), {"a": 1, "b": 2}, [(ROWS, LABELS), ROWS, 1], [1, 2], ROWS, SimpleNamespace()]
     assert list(map(count_samples, forms)) == [0, 3, 2, 6, 2, 3, None]
+
+
+def test_masks_with_one_channel_have_one_label() -> None:
+    data = read((np.zeros((2, 1, 2, 2)), np.eye(2)[None, None].repeat(2, 0)), task="multilabel", **WHOLE)
+    assert "2 images with one label that is present or absent" in data.describe()[0][1]
