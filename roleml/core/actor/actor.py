@@ -541,6 +541,10 @@ class BaseActor:
         """Return for each actor its report, an error if it is offline, or ``None`` if it does not answer."""
         return self._parts.inquiry.ask(actors, timeout_s)
 
+    def unconfirmed(self, name: str, relationship: str) -> set[RoleInstanceID]:
+        """Return the members that the role ``name`` follows, and that are not known to be in service."""
+        return self._parts.members.unconfirmed(name, relationship)
+
 
 class Actor(BaseActor):
     """A :class:`BaseActor` with a native role, through which other actors may manage it."""

@@ -182,6 +182,22 @@ class Members:
                 handler.members.clear()
             self._forget_members()
 
+    def unconfirmed(self, name: str, relationship: str) -> set[RoleInstanceID]:
+        """Return the members that the role ``name`` follows, and that are not known to be in service.
+
+        Its handlers learn of a member's absence only a moment later.
+        """
+        members = self._ctx.relationships.get_relationship_view(relationship)
+        with self._lock:
+            if name not in self._followers or not self._followers[name].handlers_of(relationship):
+                return set()
+            return {
+                member
+                for member in members
+                if member.actor_name != self._ctx.profile.name
+                and not ((state := self._members.get(member)) and state.known.is_set() and state.in_service)
+            }
+
     # the four changes
 
     def relationship_changed(self, name: str, change: str, members: Collection[RoleInstanceID]) -> None:

@@ -21,6 +21,8 @@ CLIENT = "client"
 START_S = 10.0
 #: the interval at which those who wait for clients check whether their own actor still runs
 LOOK_EVERY_S = 1.0
+#: the same while the state of some clients is still unknown; dormant ones do not announce it
+UNKNOWN_EVERY_S = 0.05
 
 
 class Clients:
@@ -55,19 +57,22 @@ class Clients:
                 self._joined_s = time.monotonic()
             self._lock.notify_all()
 
-    def wait(self, arrivals: int) -> None:
-        """Wait until there are more than this number of arrivals, but at most a second."""
+    def wait(self, arrivals: int, timeout_s: float = LOOK_EVERY_S) -> None:
+        """Wait until there are more than this number of arrivals, but at most `timeout_s`."""
         with waiting(), self._lock:
-            self._lock.wait_for(lambda: self.arrivals > arrivals, LOOK_EVERY_S)
+            self._lock.wait_for(lambda: self.arrivals > arrivals, timeout_s)
 
     def wait_for(self, number: int | None, logger: logging.Logger) -> None:
         """Wait until this many clients are online; by default all, except those that start too late."""
-        deadline = Deadline()
+        deadline, began_s = Deadline(), time.monotonic()
         while True:
-            arrivals, clients = self.arrivals, self.all()
-            there = len(clients) - len(clients & self.away())
+            arrivals, clients, away = self.arrivals, self.all(), self.away()
+            unknown = self._role.base.unconfirmed(self._role.name, CLIENT) - away
+            there = len(clients - away - unknown)
             wanted = len(clients) if number is None else number
-            if there >= wanted or (number is None and time.monotonic() > self._joined_s + START_S):
+            since_s = max(self._joined_s, began_s) if unknown else self._joined_s
+            if there >= wanted or (number is None and time.monotonic() > since_s + START_S):
                 return
             deadline.report(logger, "waiting for clients: %d of %d are online", there, wanted)
-            self.wait(arrivals + wanted - there - 1)  # each client that is missing has to arrive
+            # each client that is missing has to arrive
+            self.wait(arrivals + wanted - there - 1, UNKNOWN_EVERY_S if unknown else LOOK_EVERY_S)

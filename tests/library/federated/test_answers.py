@@ -33,6 +33,7 @@ class Server:
         self.tasks: dict[Any, list[Future[Any]]] = {A: [], B: [], C: []}
         members = SimpleNamespace(get_relationship_view=lambda _: frozenset(self.tasks))
         self.ctx = SimpleNamespace(relationships=members)
+        self.name, self.base = "server", SimpleNamespace(unconfirmed=lambda *_: set())
 
     def call_task_group(self, clients: Any, _: str, *, on_result: Any, **options: Any) -> Any:
         for client in clients:
@@ -239,7 +240,7 @@ def test_a_run_waits_for_a_given_number_or_for_ten_seconds_after_the_last_start(
     awaited = []
 
     class Returning(Clients):
-        def wait(self, arrivals: int) -> None:
+        def wait(self, arrivals: int, *_: float) -> None:
             awaited.append(arrivals + 1 - self.arrivals)
             for client in (B, C):
                 self.record(client, "back")

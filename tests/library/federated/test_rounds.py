@@ -13,6 +13,7 @@ import roleml.essentials as rml
 from roleml.core.role.elements import ElementImplementation
 from roleml.library.data.templates import SimpleDataset
 from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCollectiveAggregator
+from roleml.library.federated.clients import Clients
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.federated.deadline import RoundDeadline
@@ -418,6 +419,25 @@ def test_a_run_waits_until_enough_clients_have_joined(federation: Start) -> None
     app.server.ctx.relationships.add_to_relationship("client", client(2))
     running.result(120)
     assert app.next_round()["answered"] == [client(0), client(1), client(2)]
+
+
+@pytest.mark.parametrize("min_clients", [2, None])
+def test_a_run_waits_for_clients_whose_absence_is_not_told_yet(federation, monkeypatch, min_clients) -> None:
+    waits, wait = threading.Event(), Clients.wait
+
+    def tell_and_wait(*arguments, **options):
+        waits.set()
+        wait(*arguments, **options)
+
+    monkeypatch.setattr(Clients, "record", lambda *_: None)  # as if the handler's turn had not come
+    monkeypatch.setattr(Clients, "wait", tell_and_wait)
+    app = federation(Client(), min_clients=min_clients)
+    app.server.ctx.relationships.add_to_relationship("client", client(1))
+    run = app.begin()
+    assert waits.wait(120)
+    app.start(1, Client())
+    run.result(120)
+    assert app.next_round()["answered"] == [client(0), client(1)]
 
 
 def test_a_run_waits_for_clients_that_are_still_starting(federation: Start) -> None:
