@@ -31,6 +31,8 @@ Records = Sequence[tuple[Any, Any]]
 RECORDS, OUTLIER = 4, 20
 #: the number of seeds with which a random module is tried, since it may mix only some batches
 SEEDS = 8
+#: how often a result has to repeat itself, since two random results may agree by chance
+REPEATS = 4
 _MIXES = (
     "its result for one record depends on the other records of the batch; remove statistics, "
     "attention and other operations over the first dimension, and mask any padding"
@@ -128,8 +130,8 @@ class _Trial:
             if self._draws() != untouched:
                 return True
         with self._copies(training=training) as parts:
-            first, second = (self._forward(parts, batch)[0] for _ in range(2))
-        return not self._agree(first, second)
+            first, *others = (self._forward(parts, batch)[0] for _ in range(1 + REPEATS))
+        return not all(self._agree(first, each) for each in others)
 
     def _draws(self) -> tuple[float, ...]:
         """Return the next number of each global generator, which tells how many were drawn before."""
@@ -154,13 +156,14 @@ class _Trial:
         agrees = list(map(self._agree, before, after))
         if draws[0] != draws[1]:  # the data decide how many numbers are drawn, as in RReLU
             agrees = [True] * len(agrees)
-        if all(agrees) and not differing:
-            return
         # the seed does not reach a generator of the module's own, and other threads draw numbers too
-        for batch, (seen, kept) in ((usual, (before, kept_before)), (changed, (after, kept_after))):
+        for batch, seen, kept in [(usual, before, kept_before), (changed, after, kept_after)] * REPEATS:
+            if all(agrees) and not differing:
+                return
             again, kept_again = observe(batch)
             differing = [name for name in differing if _equal(kept[name], kept_again[name])]
-            agrees = [each or not self._agree(*pair) for each, *pair in zip(agrees, seen, again, strict=True)]
+            repeats = list(map(self._agree, seen, again))  # what follows a random value is random too
+            agrees = [each or not all(repeats[: at + 1]) for at, each in enumerate(agrees)]
         _require(agrees[0], _MIXES)
         _require(
             all(agrees) and not differing,
