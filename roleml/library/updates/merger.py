@@ -31,7 +31,7 @@ class UnpackingMerger(KeyValueMerger[RoleInstanceID, Any, Any]):
             role: the role that receives the updates.
 
         Raises:
-            ValueError: the server adds noise, and the merger is one of the library's that is no plain mean.
+            ValueError: the server adds noise, and the merger is from the library, but is not a plain mean.
         """
         if any(isinstance(step, Noise) and step.at == "server" for step in pipeline.steps):
             _require_mean(merger)

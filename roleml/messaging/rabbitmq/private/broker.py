@@ -57,7 +57,7 @@ class Running:
 
     @staticmethod
     def read(file: Path) -> Running | None:
-        """Return the record, or None if there is none. A crash of the machine can leave an empty file."""
+        """Return the record, or None if the file is missing or empty, as after a crash of the machine."""
         text = file.read_text() if file.exists() else ""
         return Running(**json.loads(text)) if text else None
 
