@@ -159,7 +159,7 @@ class Overview:
         options, scales = self.plan.options, getattr(self.model, "scales_target", None)
         if scales is None or self.plan.schema.task != "regression" or options.scale_target is not None:
             return
-        if self.plan.data is not None and self.plan.data.source.raw:
+        if self.plan.is_raw:
             return
         arguments = self._coordinator["impl"]["model"].get("constructor_args", {})
         if scales and self.plan.earlier is None:

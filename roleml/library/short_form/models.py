@@ -53,7 +53,7 @@ def model_of(plan: Plan) -> Config:
             return _pretrained(plan, name=plan.located(name))
         if "." not in name or ":" in name:
             raise _unknown(plan)
-    if _is_raw(plan) and module_of(plan) is None:
+    if plan.is_raw and module_of(plan) is None:
         raise ValueError(
             "'model' needs samples that are pairs of one array and one label; for other batches, use a "
             "plain torch module, or a 'script'"
@@ -135,7 +135,7 @@ def _options_of(element: Mapping[str, Any]) -> Config:
 
 def _module(plan: Plan, example: Any, more: Config) -> Config:
     arguments = {"module": plan.options.model, **more, "shape": list(plan.schema.shape), **_task(plan)}
-    if plan.data is not None and not _is_raw(plan) and plan.data.sample(1)[0].dtype.kind in "iu":
+    if plan.data is not None and not plan.is_raw and plan.data.sample(1)[0].dtype.kind in "iu":
         arguments["dtype"] = "int64"
     if (ignored := plan.reading.get("ignore_index")) is not None:
         arguments["ignore_index"] = ignored
@@ -268,7 +268,7 @@ def _arguments(plan: Plan, make: Any) -> Config:
     if len(shape) == 3:
         sizes |= dict.fromkeys(("channels", "in_channels", "num_channels"), shape[0])
     sizes |= dict.fromkeys(_INPUTS, math.prod(shape))
-    if _is_raw(plan):  # a sequence need not have all tags, or the same length as others
+    if plan.is_raw:  # a sequence need not have all tags, or the same length as others
         is_known = plan.data is not None and plan.data.targets.y.ndim == 1 and plan.schema.outputs
         sizes = {name: size for name, size in sizes.items() if (is_known if name in _OUTPUTS else shape)}
         sizes |= {name: plan.schema.outputs for name in _OUTPUTS if _is_required(make, name)}
@@ -276,12 +276,12 @@ def _arguments(plan: Plan, make: Any) -> Config:
     found = {
         name: size
         for name, size in sizes.items()
-        if name in signature.parameters and (size or not _is_raw(plan))
+        if name in signature.parameters and (size or not plan.is_raw)
     }
     if (
         getattr(make, "__module__", "").startswith("torchvision.models")
         and inspect.isfunction(make)
-        and (plan.schema.outputs or not _is_raw(plan))
+        and (plan.schema.outputs or not plan.is_raw)
     ):
         found["num_classes"] = plan.schema.outputs  # these functions pass it on as one of their **kwargs
     found |= plan.options.model_args or {}
@@ -316,11 +316,7 @@ def _passed(plan: Plan) -> Config:
 
 
 def _has_texts(plan: Plan) -> bool:
-    return not plan.schema.shape and not _is_raw(plan)
-
-
-def _is_raw(plan: Plan) -> bool:
-    return plan.data is not None and plan.data.source.raw
+    return not plan.schema.shape and not plan.is_raw
 
 
 def _refuse_texts(plan: Plan) -> None:

@@ -84,6 +84,11 @@ class Plan:
         )
         return next((os.path.abspath(place) for place in places if os.path.exists(place)), value)
 
+    @property
+    def is_raw(self) -> bool:
+        """True if the model gets the batches of a dataset as they are."""
+        return self.data is not None and self.data.source.raw
+
     @cached_property
     def reading(self) -> dict[str, Any]:
         """The `source` of the data, and the options to read them."""

@@ -36,7 +36,7 @@ def scale_of(plan: Plan, is_trained: Callable[[], bool], *, wraps: bool) -> list
     if plan.schema.task != "regression":
         plan.refuse({"scale_target"}, f"on the task {plan.schema.task}")
         return None
-    seen_by, is_raw = own_training(plan), plan.data is not None and plan.data.source.raw
+    seen_by, is_raw = own_training(plan), plan.is_raw
     if plan.earlier is not None and plan.earlier.schema.task == "regression":
         scale: list[list[float]] | None = plan.earlier.scale
         learnt = f"has learnt {'standardised' if scale else 'the real'} numbers"
