@@ -26,11 +26,11 @@ from roleml.core.builders.keys import (
 )
 from roleml.core.builders.value_types import Record
 from roleml.core.role.elements import Element, ElementImplementation
+from roleml.experiments.short_form.options import DATA_KEYS, STUDY, TRAINING
+from roleml.experiments.short_form.tables import TREES
 from roleml.hub.settings import DEVICE_FILE, HUB_FILE
 from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.types import COUNTED_PROFILE, TEMPLATE
-from roleml.library.short_form.options import DATA_KEYS, STUDY, TRAINING
-from roleml.library.short_form.tables import TREES
 from roleml.names import SHORT_NAMES
 from roleml.simulation.devices import DEVICE
 from roleml.simulation.keys import SECTION
@@ -126,7 +126,7 @@ PAGES: dict[str, tuple[str, str, dict[str, str]]] = {
         "The names in `from roleml import federated`.",
         {
             "roleml.federated": "training loading",
-            "roleml.library.short_form": "predictor",
+            "roleml.library.prediction": "predictor",
             "roleml.library.scripts": "loop",
         },
     ),

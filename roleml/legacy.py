@@ -1,11 +1,14 @@
 """Module paths of earlier versions that programs, configurations and pickles still name.
 
-There are two tables instead of files. ``MOVED`` has a row for each folder that moved, and for each file that
-left its folder. An old path gives the same module object as the current one. ``COMPONENTS`` defines the
-engine classes of RoleML 0.3 that a configuration may name. The broker has replaced those classes: a component
-can still be imported and configured, but only logs a warning, once (see ``core.builders``).
+There are three tables instead of files:
 
-:func:`install` makes both tables importable, through one import hook that it adds at ``import roleml``. Type
+- ``MOVED`` has a row for each folder that moved, and for each file that left its folder. An old path gives
+  the same module object as the current one.
+- ``RENAMED`` has a row for each class, function or constant that left its module or has another name.
+- ``COMPONENTS`` defines the engine classes of RoleML 0.3 that a configuration may name. The broker has
+  replaced them: a component can still be imported and configured, but only logs a warning, once.
+
+:func:`install` makes the tables importable, through one import hook that it adds at ``import roleml``. Type
 checkers do not run the hook, so ``make schema`` writes stubs for them into ``roleml-stubs/``.
 """
 
@@ -19,17 +22,17 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import CodeType, ModuleType
 from typing import Any, ClassVar, Literal
 
-__all__ = ["COMPONENTS", "MOVED", "LegacyComponent", "current_path", "install"]
+__all__ = ["COMPONENTS", "MOVED", "RENAMED", "LegacyComponent", "current_path", "install"]
 
 #: old path of a module or a package -> its current path
 MOVED: dict[str, str] = {
     "roleml.actor.group.base": "roleml.core.actor.group.base",
     "roleml.actor.group.helpers": "roleml.core.actor.group.helpers",
-    "roleml.actor.group.makers": "roleml.core.actor.group.makers",
     "roleml.actor.group.impl.null": "roleml.core.actor.group.impl.null",
     "roleml.actor.group.impl.sequential": "roleml.core.actor.group.impl.sequential",
     "roleml.actor.group.impl.threaded": "roleml.core.actor.group.impl.threaded",
-    "roleml.cli.backlog": "roleml.runs.backlog",
+    "roleml.actor.group.makers": "roleml.core.actor.group.makers",
+    "roleml.cli.backlog": "roleml.monitoring.backlog",
     "roleml.cli.broker.container": "roleml.messaging.rabbitmq.private.container",
     "roleml.cli.broker.node": "roleml.messaging.rabbitmq.private.node",
     "roleml.cli.broker.passwords": "roleml.messaging.rabbitmq.admin.passwords",
@@ -50,7 +53,7 @@ MOVED: dict[str, str] = {
     "roleml.cli.compare.runs": "roleml.runs.compare.runs",
     "roleml.cli.compare.table": "roleml.runs.compare.table",
     "roleml.cli.console": "roleml.hosting.console",
-    "roleml.cli.doctor.overview": "roleml.runs.diagnosis",
+    "roleml.cli.doctor.overview": "roleml.monitoring.diagnosis",
     "roleml.cli.foreground": "roleml.hosting.foreground",
     "roleml.cli.graph.channels": "roleml.checks.calls",
     "roleml.cli.graph.topology": "roleml.checks.topology",
@@ -65,28 +68,22 @@ MOVED: dict[str, str] = {
     "roleml.cli.restarts": "roleml.hosting.restarts",
     "roleml.cli.session": "roleml.hosting.session",
     "roleml.cli.simulate_processes": "roleml.simulation.apart",
-    "roleml.cli.status.survey": "roleml.runs.survey",
+    "roleml.cli.status.survey": "roleml.monitoring.survey",
     "roleml.cli.sweep.plan": "roleml.simulation.sweep.plan",
     "roleml.cli.sweep.pool": "roleml.simulation.sweep.pool",
     "roleml.core.actor.base": "roleml.core.actor.actor",
     "roleml.core.actor.default": "roleml.core.builders.actor",
     "roleml.core.actor.default.bootstrap": "roleml.core.builders.actor",
-    "roleml.core.actor.default.native": "roleml.core.actor.native",
     "roleml.core.actor.default.managers.element": "roleml.core.actor.elements",
     "roleml.core.actor.default.managers.event": "roleml.core.actor.event_subscribers",
     "roleml.core.actor.default.managers.task": "roleml.core.actor.promise",
+    "roleml.core.actor.default.native": "roleml.core.actor.native",
     "roleml.core.actor.events": "roleml.core.actor.event_subscribers",
     "roleml.core.actor.manager.helpers": "roleml.core.actor.conditions",
     "roleml.core.builders.schema": "roleml.core.builders.value_types",
     "roleml.core.builders.spec": "roleml.core.builders.keys",
     "roleml.core.messaging.exceptions": "roleml.messaging.exceptions",
     "roleml.core.messaging.types": "roleml.core.role.types",
-    "roleml.messaging.rabbitmq.duplicates": "roleml.messaging.rabbitmq.redeliveries",
-    "roleml.messaging.rabbitmq.subscriptions": "roleml.messaging.rabbitmq.bindings",
-    "roleml.shared.yml": "roleml.shared.yaml_files",
-    "roleml.simulation.settings": "roleml.runs.settings",
-    "roleml.library.workload.datasets.base": "roleml.library.data.bases",
-    "roleml.library.workload.models.protocols": "roleml.library.models.bases",
     "roleml.library.roles.conductor": "roleml.library.conductor",
     "roleml.library.roles.federated": "roleml.library.federated",
     "roleml.library.roles.federated.parameters": "roleml.library.models.parameters",
@@ -94,16 +91,38 @@ MOVED: dict[str, str] = {
     "roleml.library.roles.peers": "roleml.library.peers",
     "roleml.library.roles.recorder": "roleml.library.recorder",
     "roleml.library.roles.trainer": "roleml.library.trainers",
+    "roleml.library.short_form": "roleml.experiments.short_form",
+    "roleml.library.short_form.fingerprint": "roleml.library.prediction.fingerprint",
+    "roleml.library.short_form.predictor": "roleml.library.prediction.predictor",
+    "roleml.library.short_form.saved": "roleml.library.prediction.saved",
     "roleml.library.workload.datasets": "roleml.library.data",
+    "roleml.library.workload.datasets.base": "roleml.library.data.bases",
     "roleml.library.workload.datasets.zoo.image": "roleml.library.data",
     "roleml.library.workload.datasets.zoo.image.folder": "roleml.library.data.images",
     "roleml.library.workload.models": "roleml.library.models",
+    "roleml.library.workload.models.protocols": "roleml.library.models.bases",
     "roleml.library.workload.models.templates.sklearn": "roleml.library.models.sklearn",
     "roleml.library.workload.models.templates.torch": "roleml.library.models.torch",
     "roleml.library.workload.models.templates.torch.helpers": "roleml.library.models.torch",
     "roleml.library.workload.models.zoo.torch.cnn": "roleml.library.models.zoo",
     "roleml.library.workload.util.collections.merger": "roleml.library.mergers",
     "roleml.library.workload.util.consensus": "roleml.library.peers.consensus",
+    "roleml.messaging.rabbitmq.duplicates": "roleml.messaging.rabbitmq.redeliveries",
+    "roleml.messaging.rabbitmq.subscriptions": "roleml.messaging.rabbitmq.bindings",
+    "roleml.runs.backlog": "roleml.monitoring.backlog",
+    "roleml.runs.diagnosis": "roleml.monitoring.diagnosis",
+    "roleml.runs.problems": "roleml.monitoring.problems",
+    "roleml.runs.survey": "roleml.monitoring.survey",
+    "roleml.shared.yml": "roleml.shared.yaml_files",
+    "roleml.simulation.settings": "roleml.runs.settings",
+}
+
+#: old path of a name in a module -> its current path
+RENAMED: dict[str, str] = {
+    "roleml.library.short_form.models.constructed": "roleml.library.models.elements.with_restoring",
+    "roleml.library.short_form.models.made": "roleml.library.models.elements.build_model",
+    "roleml.library.short_form.tables.OF_FILES": "roleml.library.data.options.OF_FILES",
+    "roleml.library.short_form.tables.forest_in": "roleml.library.prediction.saved.forest_in",
 }
 
 Kind = Literal["invoker", "provider", "messaging", "collective"]
@@ -163,9 +182,39 @@ for _old in sorted(MOVED):
 #: all packages above the paths of the tables
 _PACKAGES = {path.rsplit(".", up)[0] for path in (*_steps, *COMPONENTS) for up in range(1, path.count("."))}
 
+#: the rows of ``RENAMED``, by the current path of the module that had the name
+_old_names: dict[str, dict[str, str]] = {}
+for _old, _current in RENAMED.items():
+    _module, _, _name = _old.rpartition(".")
+    _old_names.setdefault(current_path(_module), {})[_name] = _current
+
+
+class _LoaderWithOldNames:
+    """Python's loader of a module, which also gives the module its old names. They are imported on use."""
+
+    def __init__(self, loader: Any) -> None:
+        self._loader = loader
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        self._loader.exec_module(module)
+        names, own = _old_names.get(module.__name__, {}), vars(module).get("__getattr__")
+
+        def find(name: str) -> Any:
+            if name in names:
+                home, _, current = names[name].rpartition(".")
+                return getattr(importlib.import_module(home), current)
+            if own is None:
+                raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+            return own(name)
+
+        vars(module)["__getattr__"] = find
+
 
 class _LegacyFinder:
-    """Import hook for the paths in the two tables, and for the packages above them.
+    """Import hook for the paths in the tables, and for the packages above them.
 
     It implements the finder and loader protocols without their base classes: importing ``importlib.abc``
     would take longer than all light modules of roleml together.
@@ -176,6 +225,9 @@ class _LegacyFinder:
     ) -> ModuleSpec | None:
         if not fullname.startswith("roleml."):
             return None
+        if fullname in _old_names and (real := PathFinder.find_spec(fullname, path)):
+            real.loader = _LoaderWithOldNames(real.loader)  # type: ignore[assignment]  # a loader by protocol
+            return real
         current = current_path(fullname)
         is_package = current in _PACKAGES
         if is_package and current == fullname:

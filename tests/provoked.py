@@ -20,7 +20,7 @@ from roleml.core.status import Status, StatusControl
 from roleml.hosting.foreground import RunFailedError
 from roleml.hosting.processes import EndedTooEarlyError
 from roleml.library.conductor.deployment import AbsentError, DeploymentError
-from roleml.library.short_form.saved import FORMAT, predictor_of
+from roleml.library.prediction.saved import FORMAT, predictor_of
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.settings import SettingError

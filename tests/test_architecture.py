@@ -21,7 +21,9 @@ LAYERS = [
     "core",
     "library",
     "runs",
+    "monitoring",
     "hosting",
+    "experiments",
     "simulation",
     "checks",
     "federated",
@@ -61,7 +63,7 @@ HEAVY = {
     "optuna": ("roleml/simulation/sweep/search.py",),
     "tensorboardX": ("roleml/library/",),
     "cloudpickle": ("roleml/messaging/", "roleml/shared/named.py"),
-    "numpy": ("roleml/library/", "roleml/messaging/codec", "roleml/cli/"),
+    "numpy": ("roleml/library/", "roleml/experiments/short_form/", "roleml/messaging/codec", "roleml/cli/"),
 }
 
 
@@ -71,7 +73,7 @@ TIME_OF_DAY = {
     "roleml/cli/prometheus/collector.py",
     "roleml/cli/remote/tail.py",
     "roleml/hub/role.py",
-    "roleml/runs/problems.py",
+    "roleml/monitoring/problems.py",
     "roleml/core/actor/reports.py",
     "roleml/core/actor/subscriptions.py",
     "roleml/core/context.py",

@@ -21,10 +21,10 @@ from roleml.cli.main import parser
 from roleml.cli.new.project import create
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.keys import ELEMENT_IMPLEMENTATION, json_schema
+from roleml.experiments.short_form.options import TRAINING
 from roleml.hub.settings import DEVICE_FILE, HUB_FILE
 from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.types import validate_run_spec_template
-from roleml.library.short_form.options import TRAINING
 from roleml.shared.yaml_files import load_yaml
 from roleml.simulation import Experiment
 from roleml.simulation.devices import check_devices

@@ -211,8 +211,8 @@ def test_every_finding_of_the_doctor_has_a_code() -> None:
     subjects = set()
     for file in (
         "roleml/messaging/rabbitmq/admin/diagnostics.py",
-        "roleml/runs/diagnosis.py",
-        "roleml/runs/problems.py",
+        "roleml/monitoring/diagnosis.py",
+        "roleml/monitoring/problems.py",
     ):
         for node in ast.walk(ast.parse((ROOT / file).read_text(encoding="utf-8"))):
             if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "Finding":

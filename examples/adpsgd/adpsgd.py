@@ -50,7 +50,7 @@ class ActiveAggregator(rml.Role):
 
     @rml.Task(expand=True)
     def aggregate(self, _: rml.RoleInstanceID) -> None:
-        peer = random.choice(sorted(self.ctx.relationships.get_relationship_view("peer")))
+        peer = random.choice(sorted(self.ctx.members("peer")))
         with self.lock:
             own = self.call("trainer", "get-model")
             merged = self.call_task(peer, "merge-model", payloads={"data": own}).result()
@@ -113,7 +113,7 @@ class PassiveCoordinatorV2(Trains):
 
     @rml.Task(expand=True)
     def start(self, _: rml.RoleInstanceID, num_rounds: int) -> None:
-        peers = set(self.ctx.relationships.get_relationship_view("relevant-coordinator"))
+        peers = set(self.ctx.members("relevant-coordinator"))
         for _round in range(10 * num_rounds):
             self.train()
             self.logger.info("test result is %s", self.test())
@@ -132,4 +132,4 @@ class AdConductor(PeersConductor):
         super().__init__("AD-PSGD", done_event="train-completed", rounds=20)
 
     def starting(self) -> list[rml.RoleInstanceID]:
-        return [*self.ctx.relationships.get_relationship_view("passive-coordinator"), *super().starting()]
+        return [*self.ctx.members("passive-coordinator"), *super().starting()]

@@ -105,8 +105,8 @@ class AllReduceGlobalCoordinator(rml.Role):
 
     @rml.Task(expand=True)
     def start(self, _: rml.RoleInstanceID, num_rounds: int) -> Any:
-        trainers = list(self.ctx.relationships.get_relationship_view("trainer"))
-        ring = list(self.ctx.relationships.get_relationship_view("aggregator"))
+        trainers = list(self.ctx.members("trainer"))
+        ring = list(self.ctx.members("aggregator"))
         first = self.init_op(self.call(trainers[0], "get-model"))
         self.call_group(trainers, "apply-update", payloads={"update": first})
         result = None

@@ -51,7 +51,7 @@ class GossipAggregator(rml.Role):
 
     @rml.Service(expand=True)
     def propagate_gossip(self, _: rml.RoleInstanceID, data: Any) -> None:
-        peers = sorted(self.ctx.relationships.get_relationship_view("peer"))
+        peers = sorted(self.ctx.members("peer"))
         self.call(random.choice(peers), "accept-gossip", payloads={"data": data})
 
 

@@ -32,7 +32,7 @@ class Edge(rml.Role):
     @rml.Task(expand=True)
     def aggregate(self, _: rml.RoleInstanceID, update: Any) -> tuple[Any, int]:
         """Let the clients train from a model. Return the mean of their models, and the number of clients."""
-        clients = sorted(self.ctx.relationships.get_relationship_view("client"))
+        clients = sorted(self.ctx.members("client"))
         self.call_group(clients, "apply-update", payloads={"update": update})
         merger = make_kv_merger(ArrayDictAverager())
         collector: TaskResultCollector[Any] = TaskResultCollector(clients, merger=merger)
@@ -71,7 +71,7 @@ class Cloud(rml.Role):
         return {"rounds": num_rounds, **result, "updates": updates}
 
     def one_round(self) -> int:
-        edges = sorted(self.ctx.relationships.get_relationship_view("edge"))
+        edges = sorted(self.ctx.members("edge"))
         update = {"update": self.model().get_params()}
         tasks = {edge: self.call_task(edge, "aggregate", payloads=update) for edge in edges}
         results = {edge: task.result() for edge, task in tasks.items()}

@@ -86,7 +86,7 @@ class SplitConductor(Conductor):
 
     def start(self, num_rounds: int = 15) -> dict[str, Any]:
         """Let the clients train in turn, and the last one test at the end."""
-        clients = sorted(self.ctx.relationships.get_relationship_view("client"))
+        clients = sorted(self.ctx.members("client"))
         weights = None
         for _ in range(num_rounds):
             for client in clients:

@@ -43,7 +43,7 @@ class Server(rml.Role, rml.Runnable):
         weight, number = 0.0, 0
         while not self.stopping.is_set():
             number += 1
-            trainers = self.ctx.relationships.get_relationship_view("trainer")
+            trainers = self.ctx.members("trainer")
             tasks = self.call_task_group(trainers, "train", {"number": number, "weight": weight})
             weight = sum(task.result() for task in tasks.values()) / len(tasks)
 

@@ -154,7 +154,7 @@ class Picker(rml.Role):
 
     @rml.Service(expand=True)
     def pick(self, _caller: rml.RoleInstanceID, count: int) -> list[rml.RoleInstanceID]:
-        everybody = sorted(self.ctx.relationships.get_relationship_view("learner"))
+        everybody = sorted(self.ctx.members("learner"))
         self.require(count <= len(everybody), f"cannot pick {count} of {len(everybody)} learners")
         chosen = self.random.choice(len(everybody), size=count, replace=False)
         return [everybody[index] for index in sorted(chosen)]

@@ -1,1 +1,1 @@
-from roleml.runs.backlog import *
+from roleml.monitoring.backlog import *

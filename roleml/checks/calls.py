@@ -17,7 +17,7 @@ __all__ = ["calls_of", "has_computed_calls"]
 _CALLS = {"call", "call_task", "call_group", "call_task_group"}
 #: the functions that return members of the relationship, or of the collection, in their first argument
 _MEMBERS = {
-    *("Relationship", "get_relationship", "get_relationship_view", "get_relationship_unsafe"),
+    *("members", "Relationship", "get_relationship", "get_relationship_view", "get_relationship_unsafe"),
     *("list", "sorted", "set", "frozenset", "tuple", "sample", "choice", "min", "max"),
 }
 

@@ -16,8 +16,8 @@ from roleml.checks.models import check_models
 from roleml.checks.runs import RunCheck
 from roleml.core.builders.errors import ConfigError, Problem, require_mapping
 from roleml.core.builders.keys import ACTOR
+from roleml.experiments.short_form import options
 from roleml.library.conductor.types import RUN, TEMPLATE
-from roleml.library.short_form import options
 from roleml.shared.importing import importing_from
 from roleml.shared.usage import reading
 
@@ -65,7 +65,7 @@ def _read(config: Mapping[str, Any], marks: Marks, folder: Path) -> Check:
         options.refuse_misplaced(config, marks)
         if not options.is_short(config):
             return check_config(config, marks, folder)
-        from roleml.library.short_form.expansion import complete  # needs NumPy
+        from roleml.experiments.short_form.expansion import complete  # needs NumPy
 
         return check_config(complete(config, folder, marks), marks, folder, short=config)
     except ConfigError as error:

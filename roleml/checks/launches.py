@@ -67,7 +67,7 @@ def read_launches(path: str | os.PathLike[str], common: str | os.PathLike[str] |
 def _refuse_short(document: Mapping[str, Any], marks: Marks, path: str | os.PathLike[str]) -> None:
     """Raise CommandError for a whole run in the short form, which configures no single actor."""
     from roleml.core.builders.errors import ConfigError
-    from roleml.library.short_form.options import form_of, is_short, refuse_misplaced
+    from roleml.experiments.short_form.options import form_of, is_short, refuse_misplaced
 
     simulate = f"run it with 'roleml simulate {path}'"
     try:

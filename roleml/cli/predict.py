@@ -18,7 +18,7 @@ from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
-    from roleml.library.short_form.predictor import Predictor
+    from roleml.library.prediction.predictor import Predictor
 
 __all__ = ["register", "run"]
 
@@ -67,7 +67,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 def _write(arguments: argparse.Namespace, file: IO[str]) -> None:
     from roleml.federated.loading import load
-    from roleml.library.short_form.saved import MissingCodeError
+    from roleml.library.prediction.saved import MissingCodeError
     from roleml.runs.finding import LAST, find_folder
     from roleml.shared.named import UNSAVED
 
@@ -97,7 +97,8 @@ def _write(arguments: argparse.Namespace, file: IO[str]) -> None:
 
 
 def _options() -> Any:
-    from roleml.library.short_form.options import NEW_DATA, TRAINING
+    from roleml.experiments.short_form.options import TRAINING
+    from roleml.library.data.options import NEW_DATA
 
     return {name: TRAINING.fields[name] for name in (*NEW_DATA, "model_args")}
 

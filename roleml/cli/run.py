@@ -27,7 +27,7 @@ from roleml.hosting.foreground import (
 from roleml.hosting.launch import Launch
 from roleml.hosting.processes import broker_of
 from roleml.hosting.ready_file import prepare_ready_file
-from roleml.runs.backlog import RunTasks
+from roleml.monitoring.backlog import RunTasks
 from roleml.shared.importing import importing_from
 from roleml.shared.usage import CommandError
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from roleml.messaging.exceptions import MessagingError
     from roleml.messaging.rabbitmq.admin.management import ManagementAPI
     from roleml.messaging.rabbitmq.url import BrokerURL
-    from roleml.runs.survey import Ask, Surveyor
+    from roleml.monitoring.survey import Ask, Surveyor
 
 __all__ = ["expected_actors", "surveying", "surveyor_of"]
 
@@ -62,7 +62,7 @@ def surveying(arguments: argparse.Namespace) -> Iterator[Surveyor]:
 def surveyor_of(name: str, ask: Ask, arguments: argparse.Namespace, expected: Sequence[str]) -> Surveyor:
     """Return a surveyor that acts as the actor ``name``. Raises CommandError if the broker cannot be used."""
     from roleml.messaging.rabbitmq.admin.tls import certificate_ends
-    from roleml.runs.survey import Surveyor
+    from roleml.monitoring.survey import Surveyor
 
     url, api = _broker_of(name, arguments)
     return Surveyor(name, ask, api, url.vhost, expected, partial(certificate_ends, url))

@@ -50,7 +50,7 @@ def register(commands: Any) -> None:
 
 
 def _add_options(parser: Any) -> None:
-    from roleml.library.short_form.options import DATA_KEYS, TRAINING
+    from roleml.experiments.short_form.options import DATA_KEYS, TRAINING
 
     left = {name: field for name, field in TRAINING.fields.items() if name != "data"}
     groups = {title: parser.add_argument_group(title) for title in GROUPS}
@@ -73,8 +73,8 @@ def run(arguments: argparse.Namespace) -> int:
         raise CommandError(f"{data} is a configuration; run it with 'roleml simulate {data}'")
     say_reading(arguments)
     from roleml.core.builders.errors import ConfigError
+    from roleml.experiments.short_form.options import TRAINING
     from roleml.federated.training import experiment_of
-    from roleml.library.short_form.options import TRAINING
 
     try:
         experiment = experiment_of(data=data, **given_flags(arguments, TRAINING.fields))

@@ -433,6 +433,10 @@ class Context(NamedTuple):
             seeded=seed != -1,
         )
 
+    def members(self, relationship: str) -> OrderedFrozenSet[RoleInstanceID]:
+        """Return a snapshot of a relationship's members, in the order added; empty for an unknown one."""
+        return self.relationships.get_relationship_view(relationship)
+
     def apply_general_template(self, text: str) -> str:
         """Replace `$name` and `${name}` in a text; `$$` is a dollar sign.
 

@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from roleml.library.short_form.predictor import Predictor
-from roleml.library.short_form.saved import described, predictor_of
+from roleml.library.prediction.predictor import Predictor
+from roleml.library.prediction.saved import described, predictor_of
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, PREDICTOR
 from roleml.runs.run import Run

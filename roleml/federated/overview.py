@@ -15,6 +15,11 @@ from typing import Any
 
 from roleml.checks.files import check_config
 from roleml.core.builders.errors import ConfigError
+from roleml.experiments.short_form.expansion import planning
+from roleml.experiments.short_form.methods import takes_optimizer
+from roleml.experiments.short_form.models import trial_in
+from roleml.experiments.short_form.options import form_of
+from roleml.experiments.short_form.scaling import own_training
 from roleml.federated.loading import description_in
 from roleml.library.data.data import not_warning
 from roleml.library.data.sources import some
@@ -22,19 +27,15 @@ from roleml.library.federated.algorithm import Algorithm, make_algorithm
 from roleml.library.federated.evaluation import CLIENTS, plain_name
 from roleml.library.federated.scores import SCORES
 from roleml.library.models.arrays import leaves
+from roleml.library.models.elements import build_model
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
 from roleml.library.models.parameters import size_of
-from roleml.library.short_form.changes import value_at
-from roleml.library.short_form.expansion import planning
-from roleml.library.short_form.methods import takes_optimizer
-from roleml.library.short_form.models import made, trial_in
-from roleml.library.short_form.options import form_of
-from roleml.library.short_form.saved import needs_model
-from roleml.library.short_form.scaling import own_training
+from roleml.library.prediction.saved import needs_model
 from roleml.library.updates.pipeline import read_steps
 from roleml.runs.folder import PAGE, PREDICTOR, RUNS
 from roleml.runs.privacy import MODEL_EPSILON, guarantee_in
+from roleml.shared.collections.nested import value_at
 from roleml.shared.named import UNSAVED, Named
 from roleml.shared.printable import printable
 from roleml.shared.suggestions import did_you_mean
@@ -93,7 +94,7 @@ class Overview:
 
     def _make_model(self) -> None:
         element, output = self._coordinator["impl"]["model"], self._output
-        self.model = made(element)
+        self.model = build_model(element)
         """A model like that of the server."""
         self.partial = make_algorithm(self._options.get("algorithm")).partial is True
         start, data = self.plan.options.start_from, self.plan.data

@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Any
 
 from roleml.core.builders.value_types import Record
+from roleml.experiments.short_form.options import STUDY, TRAINING
 from roleml.federated.overview import Overview, rounds_of
 from roleml.federated.tables import overview_of
+from roleml.library.prediction.predictor import Predictor
 from roleml.library.recorder.progress import PlainDisplay
-from roleml.library.short_form.options import STUDY, TRAINING
-from roleml.library.short_form.predictor import Predictor
 from roleml.runs.report.page import write
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.named import as_named, as_plain

@@ -22,7 +22,7 @@ from roleml.hosting.processes import (
     refuse_unreachable,
 )
 from roleml.hosting.restarts import RestartPolicy
-from roleml.runs.backlog import RunTasks
+from roleml.monitoring.backlog import RunTasks
 from roleml.runs.earlier import destinations
 from roleml.runs.run import RESUME_WARNING, Run
 from roleml.shared.importing import importing_from

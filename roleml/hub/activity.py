@@ -18,7 +18,7 @@ from typing import Any, NoReturn
 from roleml.core.actor.actor import BaseActor
 from roleml.hub.messages import Activity
 from roleml.library.recorder.progress import MOST_METRICS, Progress
-from roleml.runs.problems import handlers_in
+from roleml.monitoring.problems import handlers_in
 
 __all__ = ["Reporter", "observed"]
 

@@ -11,10 +11,10 @@ from typing import Any
 
 from roleml.core.builders.errors import Problems, require_mapping
 from roleml.core.builders.value_types import without_empty
+from roleml.experiments.short_form.options import form_of, is_short
 from roleml.hub.submission import MOST_BYTES, SCRIPT_FILE, Study, Submission
 from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.helpers import match_actors
-from roleml.library.short_form.options import form_of, is_short
 from roleml.runs.defaults import with_defaults, with_run_seed
 from roleml.runs.settings import settings as values_in
 from roleml.runs.values import plain

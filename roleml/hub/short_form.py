@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from roleml.experiments.short_form.expansion import complete, planning
+from roleml.experiments.short_form.fitting import with_labels
+from roleml.experiments.short_form.options import form_of
+from roleml.experiments.short_form.tables import uses_columns
 from roleml.hub.submission import CLIENTS, DATA, SCRIPT
-from roleml.library.short_form.expansion import complete, planning
-from roleml.library.short_form.fitting import with_labels
-from roleml.library.short_form.options import form_of
-from roleml.library.short_form.tables import uses_columns
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:

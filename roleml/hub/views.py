@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from roleml.hub.messages import HUB, OPEN, Activity, DeviceView, RunView
 from roleml.hub.schedule import Schedule, Ticket, in_order
-from roleml.runs.problems import Running
+from roleml.monitoring.problems import Running
 from roleml.shared.units import ago
 
 __all__ = ["device_views", "run_view"]

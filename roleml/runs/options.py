@@ -2,37 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from roleml.runs.inputs import DATA_CHECKSUM
 from roleml.runs.run import Run
-from roleml.runs.values import plain
 
-__all__ = ["OPTIONS", "compared_options", "short_options"]
+__all__ = ["OPTIONS", "compared_options"]
 
 #: the name of the options in the details of a run
 OPTIONS = "options"
 #: the options that do not change a result, and the seed, in which repetitions differ
 _NOT_COMPARED = ("seed", "device", "workers", "track", "checkpoint", "resume")
-
-
-def short_options(short: Mapping[str, Any] | None) -> dict[str, Any] | None:
-    """Return the options of a short form, and the parts that it changes. Return None without one.
-
-    Trees and statistics have defaults of their own, which are left out.
-    """
-    if short is None:
-        return None
-    from roleml.library.short_form.options import form_of  # a complete configuration needs no NumPy
-    from roleml.library.short_form.tables import uses_columns
-
-    form = form_of(short)
-    given = {name: value for name, value in short[form.name].items() if value is not None}
-    usual = {} if uses_columns(short) else {name: field.default for name, field in form.fields.items()}
-    options = {name: given.get(name, usual.get(name)) for name in form.fields}
-    changes = {key: value for key, value in short.items() if key not in (form.name, "experiment")}
-    return dict(plain({name: value for name, value in options.items() if value is not None} | changes))
 
 
 def compared_options(runs: Sequence[Run | None]) -> list[dict[str, Any]] | None:

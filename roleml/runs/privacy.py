@@ -10,10 +10,10 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from roleml.library.short_form.changes import value_at
 from roleml.names import SHORT_NAMES
 from roleml.runs.folder import holds_run
 from roleml.runs.run import Run
+from roleml.shared.collections.nested import value_at
 from roleml.shared.usage import CommandError
 
 __all__ = ["MODEL_EPSILON", "Guarantee", "guarantee_in", "record_guarantee"]

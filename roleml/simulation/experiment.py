@@ -19,11 +19,11 @@ from typing import TYPE_CHECKING, Any, cast
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.errors import ConfigError
 from roleml.core.builders.value_types import without_empty
+from roleml.experiments.short_form.options import form_of, is_short, refuse_misplaced
 from roleml.library.conductor.base import Conductor
 from roleml.library.conductor.expansion import expand, outline
 from roleml.library.conductor.helpers import one_by_one
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
-from roleml.library.short_form.options import form_of, is_short, refuse_misplaced
 from roleml.runs.defaults import with_shared_seeds
 from roleml.runs.settings import SettingError, with_settings
 from roleml.runs.settings import settings as settings_in
@@ -81,7 +81,7 @@ class Experiment:
     ) -> None:
         refuse_misplaced(config, marks)
         if is_short(config):
-            from roleml.library.short_form.expansion import complete  # needs NumPy
+            from roleml.experiments.short_form.expansion import complete  # needs NumPy
 
             short, config = config, complete(config, path.parent, marks)
         if isinstance(config, Mapping):

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.library.recorder.progress import OnProgress
-from roleml.runs.backlog import RunTasks
+from roleml.monitoring.backlog import RunTasks
 from roleml.runs.folder import RUNS
 from roleml.runs.run import Run
 from roleml.shared.system_errors import explain, require_writable

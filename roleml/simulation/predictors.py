@@ -6,9 +6,9 @@ import json
 import logging
 from pathlib import Path
 
-from roleml.library.short_form.changes import value_at
 from roleml.runs.folder import PREDICTOR
 from roleml.runs.values import plain
+from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import importing_from
 from roleml.shared.replacing import replace_text
 from roleml.simulation.experiment import Experiment
@@ -29,7 +29,7 @@ def save_predictor(experiment: Experiment, folder: Path) -> None:
     """Describe the model and the data of a run that has the roles of the short form, and the form itself."""
     if value_at(experiment.config, *_MODEL) is None:
         return
-    from roleml.library.short_form.saved import described, fingerprint_of  # needs NumPy
+    from roleml.library.prediction.saved import described, fingerprint_of  # needs NumPy
 
     try:
         with importing_from(experiment.sources):

@@ -15,13 +15,14 @@ from typing import Any
 from roleml.core.actor import rng_state
 from roleml.core.actor.checkpoints import SUFFIX, CheckpointError
 from roleml.core.builders.value_types import without_empty
+from roleml.experiments.short_form.recorded_options import short_options
 from roleml.runs.code import own_code
 from roleml.runs.defaults import with_defaults, with_run_seed
 from roleml.runs.earlier import destinations
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, PREDICTOR, RUN, holds_run
 from roleml.runs.inputs import DATA_CHECKSUM, data_checksum
 from roleml.runs.lock import LOCK, locked
-from roleml.runs.options import OPTIONS, short_options
+from roleml.runs.options import OPTIONS
 from roleml.runs.privacy import record_guarantee
 from roleml.runs.resuming import NOTE, Saved, commands_of
 from roleml.runs.run import RESUME_WARNING, Run, set_aside

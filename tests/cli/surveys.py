@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import roleml
-from roleml.runs.survey import Backlog, Sight, Survey
+from roleml.monitoring.survey import Backlog, Sight, Survey
 from roleml.shared.build import build_id
 
 ROLE = {

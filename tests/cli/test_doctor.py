@@ -15,7 +15,7 @@ from roleml.cli.main import main
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.observers import OBSERVER_ROLE, owner_of
 from roleml.messaging.rabbitmq.admin.diagnostics import Finding
-from roleml.runs.survey import Sight, Survey
+from roleml.monitoring.survey import Sight, Survey
 
 COMMAND = ["doctor", "--broker", "amqp://app.alice:secret@127.0.0.1:9/app"]
 NODE = Finding("ok", "node", "it is healthy")
@@ -43,8 +43,8 @@ class Broker:
 def broker(monkeypatch: pytest.MonkeyPatch) -> Broker:
     broker = Broker()
     monkeypatch.setattr("roleml.messaging.rabbitmq.admin.diagnostics.probe", lambda *_: broker.probed)
-    monkeypatch.setattr("roleml.runs.diagnosis.findings", lambda *_: [broker.managed])
-    monkeypatch.setattr("roleml.runs.problems.problems", lambda _: [])
+    monkeypatch.setattr("roleml.monitoring.diagnosis.findings", lambda *_: [broker.managed])
+    monkeypatch.setattr("roleml.monitoring.problems.problems", lambda _: [])
     monkeypatch.setattr("roleml.cli.doctor.command.surveying", broker.surveying)
     return broker
 

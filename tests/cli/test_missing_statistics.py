@@ -9,8 +9,8 @@ import pytest
 from roleml.cli.prometheus.collector import families
 from roleml.cli.status.table import lines
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
-from roleml.runs.diagnosis import findings
-from roleml.runs.survey import Surveyor
+from roleml.monitoring.diagnosis import findings
+from roleml.monitoring.survey import Surveyor
 
 NODE = {"name": "rabbit@one", "running": True}
 QUEUES = ["q.on.worker.tasks", "q.off.worker.tasks", "q.off.@dead"]

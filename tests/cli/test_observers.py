@@ -21,7 +21,7 @@ from roleml.hub.messages import DeviceView, Overview, RunView
 from roleml.hub.texts import status_lines
 from roleml.library.recorder.recording import Recording
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.runs.survey import Backlog, Sight
+from roleml.monitoring.survey import Backlog, Sight
 from roleml.shared.usage import CommandError
 from tests.actors import DEADLINE_S, Actors, Emitter, at, in_thread
 from tests.cli.surveys import online, surveyed

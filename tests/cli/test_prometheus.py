@@ -18,7 +18,7 @@ import roleml.essentials as rml
 from roleml.cli.main import main
 from roleml.cli.prometheus.collector import ApplicationCollector, families
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.runs.survey import Backlog, Sight, Survey, Surveyor
+from roleml.monitoring.survey import Backlog, Sight, Survey, Surveyor
 from tests.actors import Actors, Probe
 from tests.programs import Program
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from roleml.cli.status.table import lines, remarks
-from roleml.runs.survey import Backlog, Sight, Survey
+from roleml.monitoring.survey import Backlog, Sight, Survey
 from tests.cli.surveys import ROLE, online, surveyed
 
 DEMO = [

@@ -12,7 +12,7 @@ import pytest
 from roleml.cli.main import main
 from roleml.cli.progress.live import LiveDisplay
 from roleml.cli.status import command
-from roleml.runs.survey import Sight, Survey
+from roleml.monitoring.survey import Sight, Survey
 from tests.cli.test_display import progress
 
 ERASE_LINE, RED = "\x1b[2K", "\x1b[1;31m"

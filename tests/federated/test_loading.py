@@ -18,9 +18,9 @@ from sklearn.preprocessing import StandardScaler
 
 from roleml import federated
 from roleml.cli.main import main
+from roleml.experiments.short_form.expansion import complete
 from roleml.library.data.data import read
 from roleml.library.models.sklearn import MLPClassifierModel
-from roleml.library.short_form.expansion import complete
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import save_yaml

@@ -14,17 +14,17 @@ from sklearn.linear_model import SGDRegressor
 
 from roleml.core.builders.errors import ConfigError
 from roleml.core.logs import logged_warnings
+from roleml.experiments.short_form.expansion import complete, planning
+from roleml.experiments.short_form.methods import method_of, record_options
+from roleml.experiments.short_form.models import model_of
+from roleml.experiments.short_form.plan import Plan
 from roleml.library.data.data import read
 from roleml.library.data.options import DataOptions
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Input, Schema
-from roleml.library.short_form.expansion import complete, planning
-from roleml.library.short_form.fingerprint import fingerprint, matches
-from roleml.library.short_form.methods import method_of, record_options
-from roleml.library.short_form.models import model_of
-from roleml.library.short_form.plan import Plan
-from roleml.library.short_form.predictor import Predictor
-from roleml.library.short_form.saved import described
+from roleml.library.prediction.fingerprint import fingerprint, matches
+from roleml.library.prediction.predictor import Predictor
+from roleml.library.prediction.saved import described
 from roleml.shared.named import as_named
 
 LINEAR, REGRESSOR = "sklearn.linear_model.SGDClassifier", "sklearn.linear_model.SGDRegressor"

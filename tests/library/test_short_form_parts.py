@@ -9,11 +9,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from roleml.library.short_form.methods import method_of, steps_of
-from roleml.library.short_form.models import model_of
-from roleml.library.short_form.plan import Plan
-from roleml.library.short_form.predictor import Predictor
-from roleml.library.short_form.saved import FORMAT, MissingCodeError, described, needs_model, predictor_of
+from roleml.experiments.short_form.methods import method_of, steps_of
+from roleml.experiments.short_form.models import model_of
+from roleml.experiments.short_form.plan import Plan
+from roleml.library.prediction.predictor import Predictor
+from roleml.library.prediction.saved import FORMAT, MissingCodeError, described, needs_model, predictor_of
 from roleml.shared.named import UNSAVED
 
 LINEAR = "sklearn.linear_model.SGDClassifier"

@@ -9,12 +9,22 @@ import importlib
 import shutil
 from pathlib import Path
 
-from roleml.legacy import MOVED
+from roleml.legacy import MOVED, RENAMED
 
 HERE = Path(__file__).resolve().parent
 STUBS = HERE.parents[1] / "roleml-stubs"
 #: all modules of f6580d3 and 5c1518a, and those of 33384f8 that its manual named
 RELEASED = (HERE / "names/modules.txt").read_text(encoding="utf-8").split()
+
+
+def old_names(module: str) -> str:
+    """Return the lines that give a module the names that it has lost."""
+    lines = ""
+    for old, current in RENAMED.items():
+        (place, _, name), (home, _, today) = old.rpartition("."), current.rpartition(".")
+        if place == module:
+            lines += f"from {home} import {today} as _{name}\n\n{name} = _{name}\n"
+    return lines
 
 
 def files() -> dict[Path, str]:
@@ -29,7 +39,7 @@ def files() -> dict[Path, str]:
         if any(path.startswith(f"{old}.") for path in paths):
             found[place / "__init__.pyi"] = f"from {module.__name__} import *\n" if is_real else ""
         elif is_real:
-            found[place.with_suffix(".pyi")] = f"from {module.__name__} import *\n"
+            found[place.with_suffix(".pyi")] = f"from {module.__name__} import *\n{old_names(old)}"
     return found
 
 

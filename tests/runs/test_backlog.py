@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.runs.backlog import RunTasks
+from roleml.monitoring.backlog import RunTasks
 
 URL = "amqp://127.0.0.1:9"
 CLEANUP = "roleml.messaging.rabbitmq.admin.cleanup"

@@ -8,8 +8,8 @@ import pytest
 
 import roleml
 from roleml.messaging.rabbitmq.topology import process_key
-from roleml.runs.diagnosis import findings
-from roleml.runs.survey import Backlog, Sight, Survey
+from roleml.monitoring.diagnosis import findings
+from roleml.monitoring.survey import Backlog, Sight, Survey
 from roleml.shared.build import build_id
 
 OURS = {"product": "RoleML", "version": roleml.__version__, "build": build_id()}

@@ -18,9 +18,9 @@ import pytest
 import roleml.essentials as rml
 from roleml.cli.main import main
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.runs.diagnosis import silent_actors
-from roleml.runs.problems import DAY_S, problems
-from roleml.runs.survey import Backlog, Sight, Survey, Surveyor
+from roleml.monitoring.diagnosis import silent_actors
+from roleml.monitoring.problems import DAY_S, problems
+from roleml.monitoring.survey import Backlog, Sight, Survey, Surveyor
 from roleml.shared.build import build_id
 from roleml.shared.certificates import first_end
 from tests.actors import DEADLINE_S, Actors, Probe, at, wait_until
@@ -219,7 +219,7 @@ def test_an_actor_that_is_lost_twice_is_offline_since_the_second_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now = SimpleNamespace(s=0, answer=None)
-    monkeypatch.setattr("roleml.runs.survey.time", SimpleNamespace(monotonic=lambda: now.s))
+    monkeypatch.setattr("roleml.monitoring.survey.time", SimpleNamespace(monotonic=lambda: now.s))
     surveyor, lost = Surveyor("cli", lambda *_: {"on": now.answer}, Pages({}), "app"), MsgConnectionError()
     gone_s = []
     for at_s, is_online in [(0, True), (10, False), (15, False), (20, True), (100, False), (107, False)]:

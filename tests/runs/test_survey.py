@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from roleml.messaging.exceptions import DecodeError, MsgConnectionError
-from roleml.runs import survey
-from roleml.runs.survey import CERTIFICATES_S, Backlog, Sight, Surveyor
+from roleml.monitoring import survey
+from roleml.monitoring.survey import CERTIFICATES_S, Backlog, Sight, Surveyor
 
 
 class World:

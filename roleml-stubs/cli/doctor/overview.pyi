@@ -1,1 +1,1 @@
-from roleml.runs.diagnosis import *
+from roleml.monitoring.diagnosis import *

@@ -1,1 +1,1 @@
-from roleml.runs.survey import *
+from roleml.monitoring.survey import *

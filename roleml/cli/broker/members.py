@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from roleml.experiments.short_form.options import is_short
 from roleml.hub.messages import HUB
 from roleml.library.conductor.helpers import one_by_one
-from roleml.library.short_form.options import is_short
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import Marks, load_yaml_with_marks
 
@@ -83,7 +83,7 @@ def _load(file: Path) -> tuple[Any, Marks]:
 def _completed(document: Any, file: Path, marks: Marks) -> Any:
     """Return the run configuration that a short form stands for. Its data decide the number of clients."""
     from roleml.core.builders.errors import ConfigError
-    from roleml.library.short_form.expansion import complete  # needs NumPy
+    from roleml.experiments.short_form.expansion import complete  # needs NumPy
 
     try:
         return complete(document, file.absolute().parent, marks)

@@ -73,9 +73,9 @@ def _of_machine(path: str) -> Findings | None:
     from roleml.checks.findings import Findings
     from roleml.core.builders.errors import ConfigError, Problem
     from roleml.core.builders.keys import ACTOR
+    from roleml.experiments.short_form.options import TRAINING, is_short
     from roleml.hub.settings import DEVICE_FILE, HUB_FILE, DeviceSettings, HubSettings, read_settings
     from roleml.library.conductor.types import RUN, TEMPLATE
-    from roleml.library.short_form.options import TRAINING, is_short
     from roleml.shared.yaml_files import load_yaml_with_marks
 
     with reading(path):

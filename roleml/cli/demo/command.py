@@ -15,7 +15,7 @@ from roleml.cli.demo.options import DemoOptions, add_arguments, from_arguments
 from roleml.cli.watching import watching
 from roleml.hosting.foreground import tell
 from roleml.hosting.processes import EndedTooEarlyError
-from roleml.runs.backlog import RunTasks
+from roleml.monitoring.backlog import RunTasks
 from roleml.runs.folder import CONFIG, new_run_folder
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.units import counted

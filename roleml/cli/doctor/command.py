@@ -18,7 +18,7 @@ from roleml.shared.usage import CommandError
 if TYPE_CHECKING:
     from roleml.messaging.rabbitmq.admin.diagnostics import Finding
     from roleml.messaging.rabbitmq.url import BrokerURL
-    from roleml.runs.survey import Survey
+    from roleml.monitoring.survey import Survey
 
 __all__ = ["register", "run"]
 
@@ -81,9 +81,9 @@ def _examine(broker: BrokerURL, arguments: argparse.Namespace) -> Iterator[Findi
     from roleml.messaging.rabbitmq.admin.diagnostics import Finding, probe
     from roleml.messaging.rabbitmq.admin.management import ManagementAPI
     from roleml.messaging.rabbitmq.admin.tls import certificate_ends
-    from roleml.runs.diagnosis import findings, silent_actors
-    from roleml.runs.problems import problems
-    from roleml.runs.survey import Survey
+    from roleml.monitoring.diagnosis import findings, silent_actors
+    from roleml.monitoring.problems import problems
+    from roleml.monitoring.survey import Survey
 
     failed, name_in_use = set(), None
     for finding in probe(broker, arguments.actor):

@@ -19,8 +19,8 @@ from prometheus_client.registry import Collector
 from roleml.cli.observer import is_default_name
 from roleml.core.actor.handler_stats import BUCKETS_S
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.runs.problems import certificates, running_handlers, tasks_without_role, version_of
-from roleml.runs.survey import Survey, Surveyor
+from roleml.monitoring.problems import certificates, running_handlers, tasks_without_role, version_of
+from roleml.monitoring.survey import Survey, Surveyor
 
 __all__ = ["ApplicationCollector", "families"]
 

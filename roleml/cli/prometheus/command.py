@@ -15,7 +15,7 @@ from roleml.shared.usage import CommandError
 from roleml.shared.waiting import Milestone
 
 if TYPE_CHECKING:
-    from roleml.runs.survey import Surveyor
+    from roleml.monitoring.survey import Surveyor
 
 __all__ = ["register", "run"]
 

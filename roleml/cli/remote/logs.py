@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from roleml.cli.remote.listeners import LogListener
     from roleml.core.actor.actor import BaseActor
     from roleml.library.recorder.logs import LogLine
-    from roleml.runs.survey import Surveyor
+    from roleml.monitoring.survey import Surveyor
 
 __all__ = ["register", "run"]
 

@@ -22,7 +22,7 @@ from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
     from roleml.library.recorder.recording import Recording
-    from roleml.runs.survey import Surveyor
+    from roleml.monitoring.survey import Surveyor
 
 __all__ = ["register", "run"]
 

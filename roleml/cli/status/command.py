@@ -19,7 +19,7 @@ from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
     from roleml.hub.messages import Overview
-    from roleml.runs.survey import Survey
+    from roleml.monitoring.survey import Survey
 
 __all__ = ["expected_actors", "register", "run_status", "run_top", "surveying", "surveyor_of"]
 
@@ -74,7 +74,7 @@ def run_status(arguments: argparse.Namespace) -> int:
     from roleml.hub.messages import HUB
     from roleml.hub.texts import status_lines
     from roleml.messaging.exceptions import MsgConnectionError
-    from roleml.runs.problems import problems
+    from roleml.monitoring.problems import problems
 
     try:
         with surveying(arguments) as surveyor:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from roleml.cli.status.table import remarks, table
-from roleml.runs.survey import Survey
+from roleml.monitoring.survey import Survey
 from roleml.shared.output import can_draw
 
 __all__ = ["screen"]

@@ -6,8 +6,8 @@ import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from roleml.runs.problems import problems
-from roleml.runs.survey import Backlog, Sight, Survey
+from roleml.monitoring.problems import problems
+from roleml.monitoring.survey import Backlog, Sight, Survey
 from roleml.shared.printable import printable
 from roleml.shared.units import ago, size
 

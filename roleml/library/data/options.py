@@ -11,6 +11,8 @@ from roleml.shared.suggestions import did_you_mean
 
 __all__ = [
     "DIVISION",
+    "NEW_DATA",
+    "OF_FILES",
     "PARTS",
     "BatchOptions",
     "DataOptions",
@@ -26,6 +28,10 @@ Task = Literal["classification", "regression", "multilabel", "text"]
 PARTS: tuple[Part, ...] = get_args(Part)
 #: the options that divide data among simulated clients
 DIVISION = ("by", "clients", "alpha", "classes_per_client", "sizes", "division")
+#: the options of data that say how a table is written
+OF_FILES = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet", "rename")
+NEW_DATA = (*OF_FILES, "transforms")
+"""The options of data that may be different for new samples."""
 
 
 @dataclass(frozen=True, kw_only=True)

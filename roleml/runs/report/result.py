@@ -10,11 +10,11 @@ from typing import Any
 
 from roleml.library.federated.evaluation import CLIENTS
 from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK
-from roleml.library.short_form.changes import value_at
 from roleml.runs.options import OPTIONS
 from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Run
 from roleml.runs.report.subject import dataset_name
+from roleml.shared.collections.nested import value_at
 
 __all__ = ["Result", "result_of"]
 

@@ -10,11 +10,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from roleml.experiments.short_form.recorded_options import short_options
 from roleml.runs.compare.differences import differences, identity, labels, relevant, shown
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, file_name, holds_run
 from roleml.runs.inputs import DATA_CHECKSUM, data_checksum, with_moved_paths
 from roleml.runs.lock import locked
-from roleml.runs.options import OPTIONS, short_options
+from roleml.runs.options import OPTIONS
 from roleml.runs.run import Run, set_aside
 from roleml.runs.settings import SettingError, replaced, settings
 from roleml.shared.usage import CommandError, reading

@@ -6,8 +6,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from roleml.library.conductor.helpers import match_actors, one_by_one
+from roleml.shared.collections.nested import value_at
 
-__all__ = ["changed", "value_at"]
+__all__ = ["changed"]
 
 CLIENTS = "client.*"
 #: the keys of an element that say how its object is made
@@ -74,10 +75,3 @@ def _of_client(value: Any, template: str, number: int) -> Any:
 
 def _is_new(element: Any) -> bool:
     return isinstance(element, str) or (isinstance(element, Mapping) and not _MAKERS.isdisjoint(element))
-
-
-def value_at(value: Any, *keys: str) -> Any:
-    """Return the value in nested mappings, or None if a key is missing."""
-    for key in keys:
-        value = value.get(key) if isinstance(value, Mapping) else None
-    return value

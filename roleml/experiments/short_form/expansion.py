@@ -12,21 +12,23 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.core.builders.errors import ConfigError, Problems, places_in_code
 from roleml.core.builders.value_types import without_empty
+from roleml.experiments.short_form.changes import changed
+from roleml.experiments.short_form.fitting import fitted
+from roleml.experiments.short_form.methods import Method, method_of, record_options, steps_of, takes_optimizer
+from roleml.experiments.short_form.models import model_of, trial_in
+from roleml.experiments.short_form.options import STUDY, form_of, is_short
+from roleml.experiments.short_form.plan import Plan
+from roleml.experiments.short_form.tables import table_roles, uses_columns
 from roleml.library.data.data import not_warning
 from roleml.library.data.options import listed
 from roleml.library.federated.algorithm import make_algorithm
 from roleml.library.federated.evaluation import CLIENTS, plain_name
 from roleml.library.federated.scores import SCORES
 from roleml.library.federated.stopping import Goal
+from roleml.library.models.elements import with_restoring
 from roleml.library.models.files import model_file
-from roleml.library.short_form.changes import changed, value_at
-from roleml.library.short_form.fitting import fitted
-from roleml.library.short_form.methods import Method, method_of, record_options, steps_of, takes_optimizer
-from roleml.library.short_form.models import constructed, model_of, trial_in
-from roleml.library.short_form.options import STUDY, form_of, is_short
-from roleml.library.short_form.plan import Plan
-from roleml.library.short_form.tables import table_roles, uses_columns
 from roleml.library.updates.pipeline import Pipeline
+from roleml.shared.collections.nested import value_at
 from roleml.shared.extras import missing_extra
 from roleml.shared.importing import as_definition, importing_from
 
@@ -232,7 +234,7 @@ def _saved(plan: Plan, model: Config) -> Config:
     is_torch = hasattr(as_definition(model["class"]), "build_model")
     writer, suffix = ("safetensors", "safetensors") if is_torch else (_WRITE_NPZ, "npz")
     if plan.options.start_from is not None:
-        model = constructed(model, file=str(model_file(plan.located(plan.options.start_from))))
+        model = with_restoring(model, file=str(model_file(plan.located(plan.options.start_from))))
     return {**model, "serializer": writer, "serializer_destination": f"$run/model.{suffix}"}
 
 

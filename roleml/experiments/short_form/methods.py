@@ -6,10 +6,10 @@ import inspect
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from roleml.experiments.short_form.plan import Plan
 from roleml.library.federated.algorithm import ALGORITHMS, make_algorithm
 from roleml.library.mergers.server import OPTIMIZERS, make_optimizer
-from roleml.library.short_form.models import made
-from roleml.library.short_form.plan import Plan
+from roleml.library.models.elements import build_model
 from roleml.library.updates.pipeline import STEPS, read_steps
 from roleml.library.updates.step import Stage
 from roleml.shared.importing import as_definition
@@ -125,7 +125,7 @@ def record_options(plan: Plan, method: Method, model: Mapping[str, Any] | None) 
     from roleml.library.trainers.dp_sgd import check_model  # needs torch
     from roleml.library.trainers.independence import check_independence
 
-    check_model(example := made(model))
+    check_model(example := build_model(model))
     if plan.data is not None:  # else each device tests it with its own records
         check_independence(example, plan.data.batches("train").dataset)
     epochs = options.rounds * options.epochs

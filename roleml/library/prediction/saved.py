@@ -16,27 +16,36 @@ from pathlib import Path
 from typing import Any
 
 from roleml.library.data.data import Data, shared
-from roleml.library.data.options import DataOptions
+from roleml.library.data.options import NEW_DATA, OF_FILES, DataOptions
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Schema
 from roleml.library.federated.algorithm import ALGORITHMS, make_algorithm
+from roleml.library.models.elements import build_model, is_a
 from roleml.library.models.files import load_params, model_file
-from roleml.library.short_form.changes import value_at
-from roleml.library.short_form.fingerprint import fingerprint, matches
-from roleml.library.short_form.models import is_a, made
-from roleml.library.short_form.options import NEW_DATA
-from roleml.library.short_form.predictor import Predictor
-from roleml.library.short_form.tables import MODEL_FILE, forest_in
+from roleml.library.prediction.fingerprint import fingerprint, matches
+from roleml.library.prediction.predictor import Predictor
+from roleml.library.trees.forest import Forest
+from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import RoleMLError
 from roleml.shared.importing import as_definition
 from roleml.shared.named import UNSAVED, Named, as_named, as_plain, with_objects
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["NEW_DATA", "MissingCodeError", "described", "fingerprint_of", "needs_model", "predictor_of"]
+__all__ = [
+    "MODEL_FILE",
+    "MissingCodeError",
+    "described",
+    "fingerprint_of",
+    "forest_in",
+    "needs_model",
+    "predictor_of",
+]
 
 Config = dict[str, Any]
 
 FORMAT = 1
+#: the file of boosted trees
+MODEL_FILE = "model.json"
 _OF_DATA = (*NEW_DATA, *"columns text files size grey pixel_range normalize batch_size raw".split())
 #: RoleML's classes around a user's model: the argument with that model, and the others that predictions need
 _WRAPPERS = {
@@ -121,7 +130,7 @@ def fingerprint_of(config: Any, description: Mapping[str, Any], folder: Path) ->
     trial = description["model"]["arguments"].get("trial") or {}
     if trial.get("raw") or trial.get("match", "each") is None:  # there are no scores for made-up samples
         return None
-    model = made(value_at(config, "roles", "server", "coordinator", "impl", "model"))
+    model = build_model(value_at(config, "roles", "server", "coordinator", "impl", "model"))
     load_params(model, model_file(folder))
     preparation = _preparation(description, {"transforms": None})
     return fingerprint(model, preparation, whole=_takes_whole_numbers(description))
@@ -214,7 +223,7 @@ def predictor_of(
     if "transforms" not in options:
         _refuse_transforms(saved.get("transforms"))
     preparation = _preparation(description, options)
-    found = made(_element(description["model"], model, model_args or {}))
+    found = build_model(_element(description["model"], model, model_args or {}))
     load_params(found, model_file(folder), complete=True)
     frozen = description["model"].get("frozen")
     if frozen is not None and frozen != _frozen(model if _is_module(model) else found.module):
@@ -226,6 +235,13 @@ def predictor_of(
             "the layers, steps and arguments that it had in the training"
         )
     return Predictor(found, preparation, partial=bool(description.get("partial")))
+
+
+def forest_in(file: Path, options: Mapping[str, Any]) -> Forest:
+    """Return saved trees, which read new rows with these options of data."""
+    forest = Forest.load(file)
+    forest.reading = {key: options[key] for key in OF_FILES if key in options}
+    return forest
 
 
 def _element(saved: Mapping[str, Any], model: Any, model_args: Mapping[str, Any]) -> Config:

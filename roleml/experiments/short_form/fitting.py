@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from roleml.experiments.short_form.models import model_of, module_of, trial_in
+from roleml.experiments.short_form.plan import Plan
 from roleml.library.data.data import Data, not_warning
 from roleml.library.data.items import fields_of
 from roleml.library.data.options import listed
@@ -18,8 +20,6 @@ from roleml.library.data.sources import name_of
 from roleml.library.data.tables.source import TableSource
 from roleml.library.federated.scores import OF_NUMBERS, SCORES
 from roleml.library.models.fields import IGNORED, LABELS
-from roleml.library.short_form.models import model_of, module_of, trial_in
-from roleml.library.short_form.plan import Plan
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 

@@ -9,8 +9,8 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
+from roleml.experiments.short_form.plan import Plan
 from roleml.library.models.arrays import as_array
-from roleml.library.short_form.plan import Plan
 
 __all__ = ["own_training", "predicts_target", "scale_of"]
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import roleml
 from roleml.messaging.rabbitmq.admin.diagnostics import Finding
-from roleml.runs.survey import Survey
+from roleml.monitoring.survey import Survey
 from roleml.shared.build import build_id
 from roleml.shared.units import counted
 

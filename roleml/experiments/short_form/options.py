@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 __all__ = [
     "DATA_KEYS",
     "FEDERATED",
-    "NEW_DATA",
-    "OF_FILES",
     "STUDY",
     "TRAINING",
     "Training",
@@ -126,10 +124,6 @@ class Training(DataOptions):
 
 #: the options that are passed to the data; the simulation gives them the seed
 DATA_KEYS = tuple(each.name for each in fields(DataOptions) if each.name != "seed")
-#: the options of data that say how a table is written
-OF_FILES = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet", "rename")
-NEW_DATA = (*OF_FILES, "transforms")
-"""The options of data that may be different for new samples."""
 
 
 def _record() -> Record:

@@ -4,31 +4,29 @@ from __future__ import annotations
 
 import inspect
 import math
-import sys
 from collections.abc import Callable, Mapping
 from typing import Any
 
 import numpy as np
 
-from roleml.core.actor import rng_state
+from roleml.experiments.short_form.plan import Plan
+from roleml.experiments.short_form.scaling import predicts_target, scale_of
 from roleml.library.data.data import Data
 from roleml.library.data.schema import moments
 from roleml.library.data.sources import blocks
 from roleml.library.models.bases import TrainableModel
-from roleml.library.short_form.changes import value_at
-from roleml.library.short_form.hints import instead_of
-from roleml.library.short_form.plan import Plan
-from roleml.library.short_form.scaling import predicts_target, scale_of
+from roleml.library.models.elements import build_model, is_a, with_restoring
+from roleml.library.models.hints import instead_of
 from roleml.names import SHORT_NAMES
+from roleml.shared.collections.nested import value_at
 from roleml.shared.extras import missing_extra
 from roleml.shared.importing import as_definition
 from roleml.shared.named import Named, with_objects
 
-__all__ = ["constructed", "is_a", "made", "model_of", "module_of", "trial_in"]
+__all__ = ["model_of", "module_of", "trial_in"]
 
 Config = dict[str, Any]
 
-_RESTORING = "roleml.library.models.files.restoring"
 #: options that are passed to a torch model under their own names
 _OF_TORCH = ("loss", "optimizer", "lr", "fit", "evaluate", "device")
 #: the number of samples in a trial
@@ -73,7 +71,7 @@ def model_of(plan: Plan) -> Config:
     arguments: Config = {}
     if callable(given) and not is_a(given, "torch.nn", "Module"):
         arguments = _arguments(plan, given)
-        example = made({"class": given, "constructor_args": with_objects(arguments)})
+        example = build_model({"class": given, "constructor_args": with_objects(arguments)})
     else:
         plan.refuse({"model_args"}, "on a model that is already made")
         example = given
@@ -100,7 +98,7 @@ def module_of(plan: Plan) -> Any:
     if (isinstance(given, type) and issubclass(given, TrainableModel)) or _has_texts(plan):
         return None
     if callable(given) and not is_a(given, "torch.nn", "Module"):
-        given = made({"class": given, "constructor_args": with_objects(_arguments(plan, given))})
+        given = build_model({"class": given, "constructor_args": with_objects(_arguments(plan, given))})
     return given if is_a(given, "torch.nn", "Module") else None
 
 
@@ -115,24 +113,6 @@ def _unknown(plan: Plan) -> ValueError:
     return ValueError(f"'model' is {name!r}, which is unknown; {instead_of(name, plan.folder)}")
 
 
-def made(element: Mapping[str, Any]) -> Any:
-    """Make the object of an element, without a change to the random generators."""
-    make = as_definition(element.get("class") or element["constructor"])
-    arguments = element.get("constructor_args") or {}
-    with rng_state.seeded("model"):
-        return make(**(with_objects(arguments) if _options_of(element).get("objects") else arguments))
-
-
-def constructed(element: Config, **options: Any) -> Config:
-    """Return a model's element with further options of `restoring` as its constructor."""
-    options = {"model": element["class"], **_options_of(element), **options}
-    return {**element, "constructor": {"type": _RESTORING, "options": options}}
-
-
-def _options_of(element: Mapping[str, Any]) -> Config:
-    return dict(value_at(element, "constructor", "options") or {})
-
-
 def _module(plan: Plan, example: Any, more: Config) -> Config:
     arguments = {"module": plan.options.model, **more, "shape": list(plan.schema.shape), **_task(plan)}
     if plan.data is not None and not plan.is_raw and plan.data.sample(1)[0].dtype.kind in "iu":
@@ -145,9 +125,11 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
         arguments |= {"skip_frozen": True, "seed": max(plan.options.seed, 0)}  # equal frozen weights
     raw = {"class": "torch-module", "constructor_args": arguments | _passed(plan)}
     is_converted = is_a(example, "roleml.library.models.torch.wrapped", "Rescaled")  # the result of a run
-    scale = _scale(plan, lambda: not is_converted and predicts_target(plan, lambda: made(raw)), wraps=True)
+    scale = _scale(
+        plan, lambda: not is_converted and predicts_target(plan, lambda: build_model(raw)), wraps=True
+    )
     found = {**raw, "constructor_args": arguments | scale | _passed(plan)}
-    if plan.options.scale_target and not made(found).scales_target:
+    if plan.options.scale_target and not build_model(found).scales_target:
         raise ValueError(
             "'scale_target' has no effect on a model that predicts images, or ends with a function of "
             "limited range such as ReLU; remove it"
@@ -163,7 +145,7 @@ def _trial(plan: Plan, data: Data, arguments: Config) -> Config | None:
     failure = None
     for size in dict.fromkeys((min(whole, _FEW) if is_raw else _FEW, whole)):
         try:
-            model = made(
+            model = build_model(
                 {"class": "torch-module", "constructor_args": {**arguments, "sample": data.sample(size)}}
             )
         except (TypeError, ValueError) as error:
@@ -258,7 +240,7 @@ def _own(plan: Plan, cls: type) -> Config:
             )
     arguments = _arguments(plan, cls) | _passed(plan)
     element = {"class": name, "constructor_args": arguments}
-    return element if with_objects(arguments) is arguments else constructed(element, objects=True)
+    return element if with_objects(arguments) is arguments else with_restoring(element, objects=True)
 
 
 def _arguments(plan: Plan, make: Any) -> Config:
@@ -324,7 +306,3 @@ def _refuse_texts(plan: Plan) -> None:
         raise ValueError(
             "'model' needs numbers, and the data are texts; use a pretrained model of Hugging Face"
         )
-
-
-def is_a(value: Any, module: str, cls: str) -> bool:
-    return module in sys.modules and isinstance(value, getattr(sys.modules[module], cls))

@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any
 
 from roleml.core.builders.value_types import without_empty
+from roleml.experiments.short_form.earlier import EarlierModel
+from roleml.experiments.short_form.options import DATA_KEYS, TRAINING, Training
 from roleml.library.data.data import Data, read
 from roleml.library.data.options import DIVISION
 from roleml.library.data.schema import Schema
 from roleml.library.models.files import model_file
-from roleml.library.short_form.earlier import EarlierModel
-from roleml.library.short_form.options import DATA_KEYS, TRAINING, Training
 from roleml.names import SHORT_NAMES
 from roleml.shared.named import with_objects
 

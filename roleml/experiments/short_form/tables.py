@@ -5,28 +5,26 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping
 from dataclasses import fields
-from pathlib import Path
 from typing import Any
 
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.value_types import Record, without_empty
+from roleml.experiments.short_form.options import FEDERATED, STUDY, form_of
+from roleml.experiments.short_form.plan import Plan
 from roleml.library.data.options import BatchOptions
-from roleml.library.short_form.options import FEDERATED, OF_FILES, STUDY, form_of
-from roleml.library.short_form.plan import Plan
+from roleml.library.prediction.saved import MODEL_FILE
 from roleml.library.statistics.options import StatisticsOptions
 from roleml.library.statistics.roles import StatisticsServer
 from roleml.library.tables.table import Table
-from roleml.library.trees.forest import Forest
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.server import TreeServer
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
-__all__ = ["MODEL_FILE", "OF_FILES", "TREES", "forest_in", "table_roles", "uses_columns"]
+__all__ = ["TREES", "table_roles", "uses_columns"]
 
 Config = dict[str, Any]
 
-MODEL_FILE = "model.json"
 TREES = Record.of(TreeOptions, "trees", "boosted trees")
 
 _OF_NETWORKS = {
@@ -50,13 +48,6 @@ def uses_columns(config: Mapping[str, Any]) -> bool:
         return model == "trees" or model.startswith("xgboost.")
     cls = model if isinstance(model, type) else type(model)
     return "xgboost" in sys.modules and issubclass(cls, sys.modules["xgboost"].XGBModel)
-
-
-def forest_in(file: Path, options: Mapping[str, Any]) -> Forest:
-    """Return saved trees, which read new rows with these options of data."""
-    forest = Forest.load(file)
-    forest.reading = {key: options[key] for key in OF_FILES if key in options}
-    return forest
 
 
 def table_roles(plan: Plan) -> Config:

@@ -11,8 +11,8 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.admin.cleanup import connected_actors, connected_processes, leftovers
 from roleml.messaging.rabbitmq.admin.diagnostics import Finding
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
-from roleml.runs.problems import tasks_without_role, version_of, version_skew
-from roleml.runs.survey import Survey
+from roleml.monitoring.problems import tasks_without_role, version_of, version_skew
+from roleml.monitoring.survey import Survey
 
 __all__ = ["findings", "silent_actors"]
 

@@ -1,0 +1,1 @@
+from roleml.experiments.short_form.options import *

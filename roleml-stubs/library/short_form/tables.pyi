@@ -1,0 +1,7 @@
+from roleml.experiments.short_form.tables import *
+from roleml.library.data.options import OF_FILES as _OF_FILES
+
+OF_FILES = _OF_FILES
+from roleml.library.prediction.saved import forest_in as _forest_in
+
+forest_in = _forest_in

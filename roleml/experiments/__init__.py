@@ -1,0 +1,1 @@
+"""Runs of applications: their description, their validation, and their lifecycle."""
