@@ -26,14 +26,14 @@ from roleml.core.builders.keys import (
 )
 from roleml.core.builders.value_types import Record
 from roleml.core.role.elements import Element, ElementImplementation
+from roleml.experiments.device_profiles import DEVICE
+from roleml.experiments.keys import SECTION
 from roleml.experiments.short_form.options import DATA_KEYS, STUDY, TRAINING
 from roleml.experiments.short_form.tables import TREES
 from roleml.hub.settings import DEVICE_FILE, HUB_FILE
 from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.types import COUNTED_PROFILE, TEMPLATE
 from roleml.names import SHORT_NAMES
-from roleml.simulation.devices import DEVICE
-from roleml.simulation.keys import SECTION
 from roleml.simulation.sweep.options import SWEEP
 
 HERE = Path(__file__).resolve().parent
@@ -176,7 +176,7 @@ PAGES: dict[str, tuple[str, str, dict[str, str]]] = {
     "simulation": (
         "Simulation",
         "Complete applications in one process.",
-        {"roleml.simulation": "experiment session devices"},
+        {"roleml.experiments": "experiment", "roleml.simulation": "session devices"},
     ),
     "messaging": (
         "Messaging",

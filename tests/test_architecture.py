@@ -25,7 +25,6 @@ LAYERS = [
     "hosting",
     "experiments",
     "simulation",
-    "checks",
     "federated",
     "hub",
     "cli",

@@ -16,11 +16,11 @@ import pytest
 import yaml
 
 import roleml.essentials as rml
-from roleml.checks.files import check_file
 from roleml.cli.main import parser
 from roleml.cli.new.project import create
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.keys import ELEMENT_IMPLEMENTATION, json_schema
+from roleml.experiments.checks.files import check_file
 from roleml.experiments.short_form.options import TRAINING
 from roleml.hub.settings import DEVICE_FILE, HUB_FILE
 from roleml.library.conductor.fleet import FLEET

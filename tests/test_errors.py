@@ -13,12 +13,12 @@ from pathlib import Path
 import pytest
 
 import roleml
-from roleml.checks.files import check_file
-from roleml.checks.findings import Code
 from roleml.cli.explain.pages import codes, page, title
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError, MissingKeyError, Problem, UnknownKeyError
 from roleml.core.role.exceptions import CallerError
+from roleml.experiments.checks.files import check_file
+from roleml.experiments.checks.findings import Code
 from roleml.hosting.foreground import tell
 from roleml.messaging.rabbitmq.admin.diagnostics import CODES
 from roleml.shared.errors import RoleMLError, pointer

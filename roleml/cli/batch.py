@@ -7,10 +7,10 @@ import signal
 from contextlib import nullcontext
 from typing import Any
 
-from roleml.checks.launches import read_launches
 from roleml.cli.command import positive
 from roleml.cli.launch import add_arguments, refuse_containers, with_arguments
 from roleml.cli.watching import add_recording, announce, record_folder, watching, write_report
+from roleml.experiments.checks.launches import read_launches
 from roleml.hosting.batch import begin, run_launches
 from roleml.hosting.launch import Launch
 from roleml.hosting.processes import STOP_TIMEOUT_S

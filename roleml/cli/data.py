@@ -86,7 +86,7 @@ def _read(sources: list[str], options: dict[str, Any]) -> tuple[list[Data], list
         from roleml.library.data.data import read
 
         return [read(given_data(sources), **options)], []
-    from roleml.simulation.datasets import data_of, other_datasets
+    from roleml.experiments.datasets import data_of, other_datasets
     from roleml.simulation.launching import read_experiment
 
     if options or sources[1:]:

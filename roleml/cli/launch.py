@@ -8,8 +8,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from roleml.checks.launches import choose, read_launch, read_launches
 from roleml.cli.command import at_least, positive
+from roleml.experiments.checks.launches import choose, read_launch, read_launches
 from roleml.hosting.launch import DEFAULT_ENTRIES, Launch, Profiling, broker_chosen, chosen_broker
 from roleml.shared.usage import CommandError
 

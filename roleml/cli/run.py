@@ -11,10 +11,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from roleml.checks.launches import choose, read_launches
 from roleml.cli.command import positive
 from roleml.cli.launch import add_arguments, refuse_containers, with_arguments
 from roleml.core.executions import STOP_TIMEOUT_S
+from roleml.experiments.checks.launches import choose, read_launches
 from roleml.hosting.foreground import (
     prepare,
     profiled,

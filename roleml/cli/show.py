@@ -28,8 +28,8 @@ def register(commands: Any) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Print the configuration."""
     from roleml.core.builders.errors import ConfigError
+    from roleml.experiments.experiment import Experiment
     from roleml.shared.yaml_files import yaml_text
-    from roleml.simulation.experiment import Experiment
 
     try:
         with reading(arguments.config):

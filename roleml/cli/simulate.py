@@ -221,7 +221,7 @@ def _broker(given: str | None) -> tuple[str, str]:
 def _introduce(experiment: Experiment, arguments: argparse.Namespace) -> Overview | None:
     """Print what was understood. An experiment in the short form is also checked."""
     if experiment.short is None:
-        from roleml.simulation.datasets import first_lines
+        from roleml.experiments.datasets import first_lines
 
         for line in () if arguments.quiet else first_lines(experiment):
             _say(line)

@@ -105,6 +105,6 @@ def expected_actors(arguments: argparse.Namespace) -> list[str]:
     """Return the actors in the configuration, if there is one. Raises CommandError if it cannot be read."""
     if arguments.config is None:
         return []
-    from roleml.checks.files import read_or_refuse
+    from roleml.experiments.checks.files import read_or_refuse
 
     return list(read_or_refuse(arguments.config).actors)

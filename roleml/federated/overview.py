@@ -13,8 +13,10 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from roleml.checks.files import check_config
 from roleml.core.builders.errors import ConfigError
+from roleml.experiments.checks.files import check_config
+from roleml.experiments.experiment import Experiment
+from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.expansion import planning
 from roleml.experiments.short_form.methods import takes_optimizer
 from roleml.experiments.short_form.models import trial_in
@@ -40,7 +42,6 @@ from roleml.shared.named import UNSAVED, Named
 from roleml.shared.printable import printable
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.units import counted, size
-from roleml.simulation import Experiment, Outcome
 
 __all__ = ["Line", "Overview", "as_table", "rounds_of"]
 

@@ -7,13 +7,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from roleml.experiments.experiment import Experiment
+from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.options import STUDY, form_of
 from roleml.experiments.short_form.tables import uses_columns
 from roleml.federated.overview import Line, Overview, as_table
 from roleml.library.prediction.saved import MODEL_FILE, forest_in
 from roleml.library.trees.options import TreeOptions
 from roleml.runs.statistics.result import Statistics
-from roleml.simulation import Experiment, Outcome
 
 __all__ = ["overview_of"]
 

@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from roleml.core.builders.value_types import Record
+from roleml.experiments.lifecycle import begin_run
+from roleml.experiments.notebook import in_notebook, run_as_html
 from roleml.experiments.short_form.options import STUDY, TRAINING
 from roleml.federated.overview import Overview, rounds_of
 from roleml.federated.tables import overview_of
@@ -21,8 +23,6 @@ from roleml.runs.statistics.result import Statistics
 from roleml.shared.named import as_named, as_plain
 from roleml.shared.output import fitted
 from roleml.simulation import Experiment, Outcome, run
-from roleml.simulation.notebook import in_notebook, run_as_html
-from roleml.simulation.recorded_runs import begin_run
 
 __all__ = ["Trained", "experiment_of", "statistics", "train"]
 

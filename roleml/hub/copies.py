@@ -9,7 +9,7 @@ from pathlib import Path
 
 from roleml.hub.client import HubClient
 from roleml.hub.messages import CHUNK_BYTES, HUB, OPEN, RunView
-from roleml.hub.parts import SERVER_STOP_S
+from roleml.hub.supervisor import SERVER_STOP_S
 from roleml.hub.texts import reasons
 from roleml.runs.folder import RUN, RUNS
 from roleml.runs.report.charts import number as shown

@@ -14,10 +14,10 @@ from roleml.core.role.channels import EventHandler, MemberChange, MemberHandler
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Args, Payloads
 from roleml.hub.messages import HUB_ROLE, Assignment, CheckIn, Orders, parsed
-from roleml.hub.parts import Parts
 from roleml.hub.policy import refusal
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.submission import Submission
+from roleml.hub.supervisor import Supervisor
 from roleml.shared.interfaces import Runnable
 
 __all__ = ["Device"]
@@ -29,9 +29,9 @@ BUSY_S, IDLE_S = 1.0, 10.0
 
 
 class Device(Role, Runnable):
-    """A role that keeps the `Parts` of its machine as the hub wants them. Without a hub, they continue."""
+    """A role that passes the hub's orders to the `Supervisor` of its machine."""
 
-    def __init__(self, settings: Callable[[], DeviceSettings], parts: Parts) -> None:
+    def __init__(self, settings: Callable[[], DeviceSettings], parts: Supervisor) -> None:
         super().__init__()
         self._settings, self._parts = settings, parts
         self._submissions: dict[str, bytes] = {}

@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Iterable, Sequence
 
+from roleml.experiments.experiment import CONDUCTOR
 from roleml.hub.messages import HUB, Assignment
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
@@ -24,7 +25,6 @@ from roleml.messaging.transport import (
     wrapped_transports,
 )
 from roleml.shared.executors import shared_pool
-from roleml.simulation.experiment import CONDUCTOR
 
 __all__ = ["Network"]
 

@@ -11,6 +11,7 @@ from typing import Any
 
 from roleml.core.builders.errors import Problems, require_mapping
 from roleml.core.builders.value_types import without_empty
+from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.options import form_of, is_short
 from roleml.hub.submission import MOST_BYTES, SCRIPT_FILE, Study, Submission
 from roleml.library.conductor.fleet import FLEET
@@ -22,7 +23,6 @@ from roleml.shared.importing import importing_from
 from roleml.shared.module_files import imports_of, installed_at
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
-from roleml.simulation.experiment import Experiment
 
 __all__ = ["read_submission"]
 

@@ -16,6 +16,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+from roleml.experiments.experiment import CONDUCTOR
 from roleml.hub.messages import HUB, Assignment
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.signatures import is_signed_by
@@ -23,7 +24,6 @@ from roleml.hub.submission import DATA, SCRIPT, SCRIPT_FILE, Study, Submission
 from roleml.names import SHORT_NAMES
 from roleml.runs.folder import IN_RUN
 from roleml.runs.settings import settings as values_in
-from roleml.simulation.experiment import CONDUCTOR
 
 __all__ = ["Allowed", "is_trusted", "localised", "refusal", "require_sums", "runs_script"]
 

@@ -22,20 +22,20 @@ from typing import Any, NoReturn
 from roleml.core.actor.actor import Actor
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.context import Context
+from roleml.experiments.experiment import CONDUCTOR
 from roleml.hosting.foreground import FAILED, NO_BROKER, describe
 from roleml.hub.activity import Reporter
 from roleml.hub.journal import add_journal
 from roleml.hub.messages import HUB, parsed
 from roleml.hub.network import Network
-from roleml.hub.parts import BROKER, DECLARED, END, JOB, SUBMISSION, Job
 from roleml.hub.policy import Allowed, is_trusted, localised, require_sums, runs_script
 from roleml.hub.submission import RECORDER, SCRIPT_FILE, Submission
+from roleml.hub.supervisor import BROKER, DECLARED, END, JOB, SUBMISSION, Job
 from roleml.library.secure import KEYS
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.transport import wrapped_transports
 from roleml.shared.importing import guard_names
 from roleml.shared.interruptions import Interruption, StopSignals
-from roleml.simulation.experiment import CONDUCTOR
 
 __all__ = ["main"]
 

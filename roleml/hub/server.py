@@ -11,9 +11,13 @@ from typing import Any
 
 from roleml.core.actor.actor import Actor, require_written, unwritten
 from roleml.core.logs import logged_warnings
+from roleml.experiments.commands import conduct, conductor_of
+from roleml.experiments.experiment import CONDUCTOR
+from roleml.experiments.outcome import Outcome, total
+from roleml.experiments.unfinished import check_finished
 from roleml.hub.journal import last_entries
-from roleml.hub.parts import Job
 from roleml.hub.submission import RECORDER, Study
+from roleml.hub.supervisor import Job
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.recorder.model_file import write_npz
 from roleml.library.recorder.progress import OnProgress
@@ -22,10 +26,6 @@ from roleml.runs.folder import CONFIG, OUTCOME, RUN
 from roleml.runs.run import Run
 from roleml.shared.replacing import replace_text, replacing
 from roleml.shared.yaml_files import save_yaml
-from roleml.simulation.experiment import CONDUCTOR
-from roleml.simulation.outcome import Outcome
-from roleml.simulation.session import conduct, conductor_of, total
-from roleml.simulation.unfinished import check_finished
 
 __all__ = ["Server"]
 

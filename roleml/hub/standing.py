@@ -21,12 +21,12 @@ from roleml.hosting.ready_file import prepare_ready_file, present_while
 from roleml.hub.device import Device
 from roleml.hub.login import login
 from roleml.hub.messages import HUB, HUB_ROLE, parsed
-from roleml.hub.parts import Parts
 from roleml.hub.role import Hub
 from roleml.hub.settings import DeviceSettings, HubSettings, Settings, read_settings
 from roleml.hub.signatures import require_cryptography
 from roleml.hub.store import Folder, Store
 from roleml.hub.submission import RESERVED
+from roleml.hub.supervisor import Supervisor
 from roleml.messaging.rabbitmq.admin.shelf import Shelf
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.shared.interruptions import StopSignals
@@ -148,7 +148,7 @@ def _stand_by(
     if ready_file is not None:
         prepare_ready_file(ready_file)
     configure_logging(name)
-    parts, failed = Parts(name, url, folder, settings, fault), threading.Event()
+    parts, failed = Supervisor(name, url, folder, settings, fault), threading.Event()
     if not parts.paused():
         require_writable(folder)
 

@@ -11,13 +11,13 @@ from pathlib import Path
 from typing import Any
 
 from roleml.core.builders.value_types import without_empty
+from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.hub.messages import HUB, parsed
 from roleml.hub.signatures import sign
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.library.conductor.types import validate_run_spec_template
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import DecodeError
-from roleml.simulation.experiment import CONDUCTOR, Experiment
 
 __all__ = [
     "CLIENTS",

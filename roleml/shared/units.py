@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-__all__ = ["ago", "counted", "size"]
+from collections.abc import Sequence
+
+__all__ = ["ago", "counted", "size", "some_of"]
 
 
 def ago(seconds: float) -> str:
@@ -24,3 +26,8 @@ def size(nbytes: float) -> str:
 def counted(number: int, noun: str) -> str:
     """Return a number with its noun, such as `1 round` or `2 rounds`."""
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
+
+
+def some_of(names: Sequence[str]) -> str:
+    """Return the first names, and the number of the others."""
+    return ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from roleml.simulation.experiment import Experiment
+from roleml.experiments.experiment import Experiment
 from roleml.simulation.session import Outcome, RunEndedError, run
 from roleml.simulation.workers import WorkerEndedError
 

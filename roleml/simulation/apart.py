@@ -17,6 +17,10 @@ from roleml.core.builders.keys import ActorBootstrapSpec
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import logged_warnings
 from roleml.core.role.types import ErrorHandlingStrategy
+from roleml.experiments.commands import conduct, conductor_of
+from roleml.experiments.experiment import CONDUCTOR, Experiment
+from roleml.experiments.lifecycle import as_run
+from roleml.experiments.outcome import Outcome, total
 from roleml.hosting.session import running_apart
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.recording import recorded
@@ -25,10 +29,6 @@ from roleml.messaging.stats import Sent
 from roleml.runs.run import Run
 from roleml.shared.importing import importing_from
 from roleml.shared.usage import CommandError
-from roleml.simulation.experiment import CONDUCTOR, Experiment
-from roleml.simulation.host import total
-from roleml.simulation.recorded_runs import as_run
-from roleml.simulation.session import Outcome, conduct, conductor_of
 
 __all__ = ["require_separable", "run_apart"]
 

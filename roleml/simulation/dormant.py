@@ -18,10 +18,10 @@ from roleml.core.builders.role import RoleBuilder
 from roleml.core.context import check_name
 from roleml.core.role.base import Role
 from roleml.core.role.elements import ConstructStrategy, ElementImplementation
+from roleml.experiments.configs import DeployedConfigs
+from roleml.experiments.experiment import Experiment
 from roleml.shared.interfaces import Runnable
-from roleml.simulation.configs import DeployedConfigs
 from roleml.simulation.devices import device_of
-from roleml.simulation.experiment import Experiment
 from roleml.simulation.feed import starting
 from roleml.simulation.processes import SimulatedProcess
 

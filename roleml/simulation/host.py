@@ -7,7 +7,7 @@ import gc
 import os
 import sys
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
@@ -21,6 +21,8 @@ from roleml.core.builders.errors import ConfigError
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import logged_warnings
 from roleml.core.role.metrics import METRICS
+from roleml.experiments.experiment import CONDUCTOR, Experiment
+from roleml.experiments.outcome import total
 from roleml.library.recorder.entries import Entry
 from roleml.messaging.embedded import broker_at
 from roleml.messaging.stats import Sent
@@ -30,7 +32,6 @@ from roleml.shared.interfaces import Runnable
 from roleml.simulation.availability import ALWAYS
 from roleml.simulation.devices import device_of
 from roleml.simulation.dormant import DormantActors
-from roleml.simulation.experiment import CONDUCTOR, Experiment
 from roleml.simulation.feed import Feed, Logged
 from roleml.simulation.idle import IdleModels
 from roleml.simulation.memory import own_bytes
@@ -294,11 +295,3 @@ def _compute_in_one_thread() -> Callable[[], object]:
         undo.enter_context(threadpoolctl.threadpool_limits(1, user_api="blas"))
     undo.callback(use_one_thread_of_torch())
     return undo.close
-
-
-def total(sent: Iterable[tuple[int, int]]) -> Sent:
-    """Return the sum of what several actors have sent."""
-    messages, nbytes = 0, 0
-    for each in sent:
-        messages, nbytes = messages + each[0], nbytes + each[1]
-    return Sent(messages, nbytes)

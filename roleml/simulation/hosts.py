@@ -19,6 +19,8 @@ from typing import Any, TypeVar
 from roleml.core.actor.actor import require_written
 from roleml.core.actor.reports import Report
 from roleml.core.executions import STOP_TIMEOUT_S
+from roleml.experiments.experiment import CONDUCTOR, Experiment
+from roleml.experiments.outcome import total
 from roleml.library.data.reading import SHARED_DATA
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
@@ -28,8 +30,7 @@ from roleml.shared.tracebacks import add_frames
 from roleml.shared.waiting import first_result
 from roleml.simulation.devices import warn_of_unmatched, warn_of_unused
 from roleml.simulation.dormant import choose_dormant
-from roleml.simulation.experiment import CONDUCTOR, Experiment
-from roleml.simulation.host import Host, Stopped, total
+from roleml.simulation.host import Host, Stopped
 from roleml.simulation.memory import PLENTY_BYTES, available_bytes, refuse_workers
 from roleml.simulation.remote import RemoteWorker, joined_workers
 from roleml.simulation.worker import Setup

@@ -7,6 +7,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from roleml.experiments.experiment import Experiment
+from roleml.experiments.lifecycle import begin_run
+from roleml.experiments.outcome import Outcome
 from roleml.library.recorder.progress import OnProgress
 from roleml.monitoring.backlog import RunTasks
 from roleml.runs.folder import RUNS
@@ -16,9 +19,6 @@ from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
 from roleml.simulation import session
 from roleml.simulation.apart import require_separable, run_apart
-from roleml.simulation.experiment import Experiment
-from roleml.simulation.outcome import Outcome
-from roleml.simulation.recorded_runs import begin_run
 
 __all__ = ["begin", "choose_device", "launch", "read_experiment"]
 

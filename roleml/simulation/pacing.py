@@ -10,10 +10,10 @@ from typing import Any
 
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.role.naming import to_standardized_name
+from roleml.experiments.ranges import drawn
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
 from roleml.simulation.devices import Device
-from roleml.simulation.ranges import drawn
 from roleml.simulation.timeline import Timeline
 
 __all__ = ["Pacer"]

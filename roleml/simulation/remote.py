@@ -19,19 +19,20 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import roleml
+from roleml.experiments.experiment import Experiment
 from roleml.messaging.exceptions import MessagingError, MsgConnectionError
 from roleml.messaging.lines import Line, Station
 from roleml.messaging.signing import KEY_VARIABLE, load_key
 from roleml.runs.defaults import with_defaults
 from roleml.runs.origin import own_modules
 from roleml.shared.importing import importing_from
+from roleml.shared.units import some_of
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import take
-from roleml.simulation.experiment import Experiment
 from roleml.simulation.feed import Logged
 from roleml.simulation.host import Host, Returned, Stopped
 from roleml.simulation.worker import Setup, carry_out_calls
-from roleml.simulation.workers import LAST_S, Answer, BaseWorker, WorkerEndedError, some_of
+from roleml.simulation.workers import LAST_S, Answer, BaseWorker, WorkerEndedError
 
 __all__ = ["RemoteWorker", "joined_workers", "work"]
 

@@ -12,13 +12,13 @@ import traceback
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+from roleml.experiments.experiment import Experiment
 from roleml.library.data.reading import SHARED_DATA
 from roleml.library.recorder.entries import Entry
 from roleml.messaging.lines import Line
 from roleml.messaging.link import Link, LinkedTransport, ObjectSocket
 from roleml.messaging.transport import SCHEMES
 from roleml.shared.importing import importing_from
-from roleml.simulation.experiment import Experiment
 from roleml.simulation.host import Host
 
 __all__ = ["LOGGED", "RETURNED", "Setup", "carry_out_calls", "serve"]

@@ -29,12 +29,13 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.core.builders.errors import Problems
 from roleml.core.role.exceptions import RemoteTraceback
+from roleml.experiments.experiment import CONDUCTOR
 from roleml.messaging.lines import Line
 from roleml.messaging.link import Gateway, ObjectSocket
 from roleml.shared.children import Children, signal_name
 from roleml.shared.errors import RoleMLError
+from roleml.shared.units import some_of
 from roleml.shared.waiting import take
-from roleml.simulation.experiment import CONDUCTOR
 from roleml.simulation.feed import Logged
 from roleml.simulation.host import Returned, Stopped
 from roleml.simulation.worker import LOGGED, RETURNED, Setup
@@ -296,11 +297,6 @@ def reason(title: str, names: Sequence[str], code: int) -> str:
             else "a library has crashed: run with one worker to find out where"
         )
     return f"{title} with {some_of(names)} {cause}; {remedy}"
-
-
-def some_of(names: Sequence[str]) -> str:
-    """Return the first names, and the number of the others."""
-    return ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
 
 
 class _Lines:

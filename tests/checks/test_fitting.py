@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 import roleml.essentials as rml
-from roleml.checks.calls import calls_of
-from roleml.checks.files import check_config
-from roleml.checks.fitting import Check
-from roleml.checks.topology import Topology
+from roleml.experiments.checks.calls import calls_of
+from roleml.experiments.checks.files import check_config
+from roleml.experiments.checks.fitting import Check
+from roleml.experiments.checks.topology import Topology
 
 
 class Plain(rml.Role):

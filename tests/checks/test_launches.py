@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from roleml.checks.launches import choose, read_launch, read_launches
+from roleml.experiments.checks.launches import choose, read_launch, read_launches
 from roleml.shared.usage import CommandError
 
 TWO = "profiles: [{name: alpha, seed: 1}, {name: beta}]\n"

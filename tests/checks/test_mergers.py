@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from roleml.checks.files import check_config
-from roleml.checks.findings import Code
+from roleml.experiments.checks.files import check_config
+from roleml.experiments.checks.findings import Code
 from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCollectiveAggregator
 from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
 from roleml.library.mergers.robust import CoordinateMedian, MultiKrum, TrimmedMean

@@ -11,11 +11,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from roleml.checks.contradictions import never
-from roleml.checks.files import check_file
 from roleml.cli.main import main
 from roleml.core.actor.conditions import parse_conditions
 from roleml.core.logs import configure_logging
+from roleml.experiments.checks.contradictions import never
+from roleml.experiments.checks.files import check_file
 from roleml.library.conductor.expansion import expand
 from roleml.shared.yaml_files import load_yaml, save_yaml
 

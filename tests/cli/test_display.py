@@ -11,9 +11,9 @@ from rich.console import Console
 from roleml.cli import output
 from roleml.cli.progress import live
 from roleml.cli.progress.display import PlainDisplay, displayed
+from roleml.experiments import notebook
 from roleml.library.recorder.progress import Member, Progress, Step
 from roleml.shared.output import can_draw
-from roleml.simulation import notebook
 
 
 def progress(done: int, *, elapsed_s: float = 3.0, total: float | None = 30, clients: int = 3) -> Progress:

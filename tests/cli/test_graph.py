@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 import roleml.essentials as rml
-from roleml.checks.calls import calls_of, has_computed_calls
-from roleml.checks.files import read
-from roleml.checks.topology import Topology
 from roleml.cli.graph import draw
 from roleml.cli.main import main
+from roleml.experiments.checks.calls import calls_of, has_computed_calls
+from roleml.experiments.checks.files import read
+from roleml.experiments.checks.topology import Topology
 from roleml.runs.topology import Edge
 from tests.cli.graph_roles import Asks, Listens, Silent
 

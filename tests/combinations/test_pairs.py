@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from roleml.checks.files import check_file
+from roleml.experiments.checks.files import check_file
 from roleml.simulation import Experiment, run
 from tests.combinations.choices import OPTIONS, config_of, refusal
 from tests.combinations.pairs import Run, covering, pairs_of

@@ -316,7 +316,7 @@ def test_a_continued_run_that_does_not_complete_predicts_as_before(
         shutil.copytree("run", "killed")
         raise KeyboardInterrupt if end == "interrupted" else OSError("full")
 
-    monkeypatch.setattr("roleml.simulation.recorded_runs.save_predictor", break_off)
+    monkeypatch.setattr("roleml.experiments.lifecycle.save_predictor", break_off)
     with pytest.raises((KeyboardInterrupt, OSError)):
         train(checkpoint="saved", resume=True, metric="loss", rounds=9)
     folder = Path("killed" if end == "killed" else "run")

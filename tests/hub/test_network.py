@@ -9,12 +9,12 @@ from unittest.mock import Mock, call
 
 import pytest
 
+from roleml.experiments.experiment import CONDUCTOR
 from roleml.hub.messages import Assignment
 from roleml.hub.network import Network
 from roleml.messaging.codec import Codec
 from roleml.messaging.envelope import Answer, Envelope, Kind
 from roleml.messaging.transport import Absence, Presence
-from roleml.simulation.experiment import CONDUCTOR
 
 RUN = Assignment(1, "alice", "token", {"c1": "north"})
 BODY, UP = Codec().encode(None), next(iter(Presence))

@@ -13,11 +13,12 @@ from unittest.mock import MagicMock, Mock, call
 
 import pytest
 
+from roleml.experiments.outcome import Outcome
 from roleml.hub import process, server
 from roleml.hub.messages import Assignment
-from roleml.hub.parts import BROKER, JOB, SUBMISSION, Job
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.submission import SCRIPT_FILE, Study, Submission
+from roleml.hub.supervisor import BROKER, JOB, SUBMISSION, Job
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.secure.role import Summand
 from roleml.library.trainers.base import BaseModelMaintainer
@@ -25,7 +26,6 @@ from roleml.library.trainers.epoch import EpochTrainer
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.run import Run
 from roleml.shared.interruptions import Interruption
-from roleml.simulation.outcome import Outcome
 
 CONFIG = {
     "profiles": [{"name": "c", "count": 2}, {"name": "server"}],

@@ -30,7 +30,7 @@ def submission() -> Submission:
 
 
 class Idle:
-    """The `Parts` of a machine that only notes what it is to run."""
+    """The `Supervisor` of a machine that only notes what it is to run."""
 
     def __init__(self) -> None:
         self.wanted: list[tuple[int, bytes]] = []

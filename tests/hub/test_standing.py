@@ -18,8 +18,8 @@ from roleml.core.builders.errors import ConfigError
 from roleml.hub import activity, standing
 from roleml.hub.activity import Reporter
 from roleml.hub.messages import Activity, parsed
-from roleml.hub.parts import Parts
 from roleml.hub.settings import DeviceSettings, HubSettings, read_settings
+from roleml.hub.supervisor import Supervisor
 from roleml.shared.usage import CommandError
 
 URL = "amqp://north@127.0.0.1:1"
@@ -61,7 +61,7 @@ def test_a_machine_pauses_while_its_changed_file_is_invalid(
     (file := tmp_path / "device.yaml").write_text("works_for: [alice]\nmin_free_mb: 0")
     standing.run_device(file, broker=URL)
     name, url, settings, *_, fault = stood_by.call_args.args
-    parts = Parts(name, url, tmp_path, settings, fault)
+    parts = Supervisor(name, url, tmp_path, settings, fault)
     assert parts.paused() == ""
     file.write_text(text or "")
     os.utime(file, (1, 1))

@@ -9,9 +9,9 @@ from typing import Any
 import numpy as np
 import pytest
 
+from roleml.experiments.lifecycle import begin_run
 from roleml.runs.settings import settings as settings_in
 from roleml.simulation import Experiment
-from roleml.simulation.recorded_runs import begin_run
 from tests.runs.application import DIGITS, simulate
 
 pytestmark = pytest.mark.usefixtures("project")

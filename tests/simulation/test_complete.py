@@ -13,11 +13,12 @@ from typing import Any
 import pytest
 
 from roleml.cli.main import main
+from roleml.experiments import unfinished
 from roleml.hosting import batch
 from roleml.hosting.console import Console
 from roleml.hosting.launch import Launch
 from roleml.runs.run import Run
-from roleml.simulation import Experiment, RunEndedError, run, unfinished
+from roleml.simulation import Experiment, RunEndedError, run
 from roleml.simulation.task_limit import TaskLimit
 
 ROLES = """

@@ -13,14 +13,14 @@ import pytest
 
 from roleml.core.builders.errors import ConfigError
 from roleml.core.context import RoleInstanceID
+from roleml.experiments.configs import MANAGER, DeployedConfigs
+from roleml.experiments.datasets import other_datasets
+from roleml.experiments.outcome import Outcome
 from roleml.shared.usage import CommandError
 from roleml.simulation import Experiment
 from roleml.simulation.apart import require_separable
-from roleml.simulation.configs import MANAGER, DeployedConfigs
-from roleml.simulation.datasets import other_datasets
 from roleml.simulation.devices import Device, check_devices, device_of
 from roleml.simulation.launching import begin, read_experiment
-from roleml.simulation.outcome import Outcome
 
 ROLE = "roleml.essentials.Role"
 PATH = Path("/nowhere/study/config.yaml")

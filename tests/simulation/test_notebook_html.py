@@ -8,8 +8,8 @@ from dataclasses import replace
 
 import pytest
 
+from roleml.experiments.notebook import html
 from roleml.library.recorder.progress import Member, Progress, Step
-from roleml.simulation.notebook import html
 
 STEPS = [Step(n, {"loss": loss}, 1, []) for n, loss in enumerate([6, math.nan, 5, 2], 1)]
 PROGRESS = Progress(61, "round", 4, 5, 9, STEPS, [Member("a", True, None)], warnings=list("wxyz"))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from roleml.core.builders.value_types import Number
-from roleml.simulation.ranges import NumberOrRange
+from roleml.experiments.ranges import NumberOrRange
 
 
 def test_a_number_and_a_list_look_like_such_an_option() -> None:

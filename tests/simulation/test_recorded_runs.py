@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 from roleml.core.actor.checkpoints import SUFFIX, CheckpointError
+from roleml.experiments.lifecycle import as_run
+from roleml.experiments.outcome import Outcome
 from roleml.runs.folder import CONFIG, OUTCOME
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import load_yaml
 from roleml.simulation import Experiment
-from roleml.simulation.outcome import Outcome
-from roleml.simulation.recorded_runs import as_run
 
 
 @pytest.fixture(autouse=True)

@@ -1,1 +1,1 @@
-from roleml.checks.actors import *
+from roleml.experiments.checks.actors import *

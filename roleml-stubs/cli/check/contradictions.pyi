@@ -1,1 +1,1 @@
-from roleml.checks.contradictions import *
+from roleml.experiments.checks.contradictions import *

@@ -1,1 +1,1 @@
-from roleml.checks.federated import *
+from roleml.experiments.checks.federated import *

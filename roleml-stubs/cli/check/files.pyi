@@ -1,1 +1,1 @@
-from roleml.checks.files import *
+from roleml.experiments.checks.files import *

@@ -1,1 +1,1 @@
-from roleml.checks.findings import *
+from roleml.experiments.checks.findings import *

@@ -1,1 +1,1 @@
-from roleml.checks.fitting import *
+from roleml.experiments.checks.fitting import *

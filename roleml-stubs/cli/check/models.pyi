@@ -1,1 +1,1 @@
-from roleml.checks.models import *
+from roleml.experiments.checks.models import *

@@ -1,1 +1,1 @@
-from roleml.checks.peers import *
+from roleml.experiments.checks.peers import *

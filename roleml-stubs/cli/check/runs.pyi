@@ -1,1 +1,1 @@
-from roleml.checks.runs import *
+from roleml.experiments.checks.runs import *

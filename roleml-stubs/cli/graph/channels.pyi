@@ -1,1 +1,1 @@
-from roleml.checks.calls import *
+from roleml.experiments.checks.calls import *

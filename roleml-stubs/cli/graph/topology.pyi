@@ -1,1 +1,1 @@
-from roleml.checks.topology import *
+from roleml.experiments.checks.topology import *

@@ -118,7 +118,7 @@ def _configs(document: Any, file: Path) -> Iterator[dict[str, Any]]:
             else:
                 raise CommandError(f"{key!r} in {file} has an actor without a name: {item!r}")
     if "name" not in document and _is_run(document):
-        from roleml.simulation.experiment import CONDUCTOR
+        from roleml.experiments.experiment import CONDUCTOR
 
         yield {"name": CONDUCTOR}
 

@@ -14,7 +14,7 @@ from roleml.shared.units import counted
 from roleml.shared.usage import CommandError, reading
 
 if TYPE_CHECKING:
-    from roleml.checks.findings import Findings
+    from roleml.experiments.checks.findings import Findings
     from roleml.shared.yaml_files import Mark
 
 __all__ = ["register", "run"]
@@ -42,7 +42,7 @@ def register(commands: Any) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Check the files, print what was found, and return the exit code."""
-    from roleml.checks.files import read_or_refuse
+    from roleml.experiments.checks.files import read_or_refuse
 
     rows: list[dict[str, Any]] = []
     unreadable = False
@@ -70,9 +70,9 @@ def run(arguments: argparse.Namespace) -> int:
 
 def _of_machine(path: str) -> Findings | None:
     """Check the file of a hub or a standing device. Return None if it has the keys of another kind."""
-    from roleml.checks.findings import Findings
     from roleml.core.builders.errors import ConfigError, Problem
     from roleml.core.builders.keys import ACTOR
+    from roleml.experiments.checks.findings import Findings
     from roleml.experiments.short_form.options import TRAINING, is_short
     from roleml.hub.settings import DEVICE_FILE, HUB_FILE, DeviceSettings, HubSettings, read_settings
     from roleml.library.conductor.types import RUN, TEMPLATE

@@ -60,8 +60,8 @@ def run(arguments: argparse.Namespace) -> int:
     """Draw the graph, and return the exit code."""
     if arguments.live:
         return _run_live(arguments)
-    from roleml.checks.files import read_or_refuse
-    from roleml.checks.topology import Topology
+    from roleml.experiments.checks.files import read_or_refuse
+    from roleml.experiments.checks.topology import Topology
 
     if arguments.config is None:
         raise CommandError("nothing to draw: name a configuration, or use --live for the running actors")

@@ -13,9 +13,9 @@ import yaml
 from dp_accounting import get_epsilon_gaussian
 
 import roleml.essentials as rml
-from roleml.checks.files import check_file
 from roleml.core.context import Context
 from roleml.core.logs import logged_warnings
+from roleml.experiments.checks.files import check_file
 from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCollectiveAggregator
 from roleml.library.federated.scores import Tally
 from roleml.library.mergers.numpy import ArrayDictAverager

@@ -13,8 +13,8 @@ import pytest
 from dp_accounting import get_epsilon_gaussian
 
 import roleml.essentials as rml
-from roleml.checks.files import check_file
 from roleml.core.role.elements import ElementImplementation
+from roleml.experiments.checks.files import check_file
 from roleml.library.data.templates import SimpleDataset
 from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCollectiveAggregator
 from roleml.library.federated.algorithm import Algorithm, LocalTraining

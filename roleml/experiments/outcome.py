@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from roleml.experiments.notebook import run_as_html
+from roleml.messaging.stats import Sent
 from roleml.runs.report.data import Reader
 from roleml.runs.report.result import result_of
 from roleml.runs.run import Run
 from roleml.runs.values import plain
 from roleml.shared.printable import printable
-from roleml.simulation.notebook import run_as_html
 
-__all__ = ["Outcome"]
+__all__ = ["Outcome", "total"]
 
 #: The number of warnings that a summary repeats.
 MOST_WARNINGS = 5
@@ -72,6 +73,14 @@ class Outcome:
 
     def _repr_html_(self) -> str:
         return run_as_html(self.summary(), None if self.run is None else self.run.folder)
+
+
+def total(sent: Iterable[tuple[int, int]]) -> Sent:
+    """Return the sum of what several actors have sent."""
+    messages, nbytes = 0, 0
+    for each in sent:
+        messages, nbytes = messages + each[0], nbytes + each[1]
+    return Sent(messages, nbytes)
 
 
 def _shown(value: Any) -> str:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from roleml.checks.findings import Code
-from roleml.checks.fitting import Check
+from roleml.experiments.checks.findings import Code
+from roleml.experiments.checks.fitting import Check
 from roleml.library.peers import PeerGroup
 
 if TYPE_CHECKING:

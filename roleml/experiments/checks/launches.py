@@ -87,7 +87,7 @@ def _of_all_actors(document: Mapping[str, Any], marks: Marks) -> Mapping[str, An
     if section is None:
         return {}
     from roleml.core.builders.errors import ConfigError
-    from roleml.simulation.keys import check_section, shared_keys
+    from roleml.experiments.keys import check_section, shared_keys
 
     try:
         check_section(section, marks)

@@ -19,6 +19,17 @@ from typing import TYPE_CHECKING, Any, cast
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.errors import ConfigError
 from roleml.core.builders.value_types import without_empty
+from roleml.experiments.configs import CONDUCTOR, MANAGER, DeployedConfigs
+from roleml.experiments.device_profiles import check_devices
+from roleml.experiments.keys import (
+    DEFAULT_CONDUCTOR,
+    SECTION,
+    ExperimentOptions,
+    check_list,
+    check_section,
+    configures_actors,
+    shared_keys,
+)
 from roleml.experiments.short_form.options import form_of, is_short, refuse_misplaced
 from roleml.library.conductor.base import Conductor
 from roleml.library.conductor.expansion import expand, outline
@@ -28,17 +39,6 @@ from roleml.runs.defaults import with_shared_seeds
 from roleml.runs.settings import SettingError, with_settings
 from roleml.runs.settings import settings as settings_in
 from roleml.shared.importing import importing_from
-from roleml.simulation.configs import CONDUCTOR, MANAGER, DeployedConfigs
-from roleml.simulation.devices import check_devices
-from roleml.simulation.keys import (
-    DEFAULT_CONDUCTOR,
-    SECTION,
-    ExperimentOptions,
-    check_list,
-    check_section,
-    configures_actors,
-    shared_keys,
-)
 
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import Marks

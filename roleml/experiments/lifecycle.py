@@ -15,6 +15,10 @@ from typing import Any
 from roleml.core.actor import rng_state
 from roleml.core.actor.checkpoints import SUFFIX, CheckpointError
 from roleml.core.builders.value_types import without_empty
+from roleml.experiments.experiment import Experiment
+from roleml.experiments.keys import ExperimentOptions
+from roleml.experiments.outcome import Outcome
+from roleml.experiments.saved_model import save_predictor
 from roleml.experiments.short_form.recorded_options import short_options
 from roleml.runs.code import own_code
 from roleml.runs.defaults import with_defaults, with_run_seed
@@ -34,10 +38,6 @@ from roleml.shared.importing import importing_from
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import YAMLError, load_yaml, save_yaml
-from roleml.simulation.experiment import Experiment
-from roleml.simulation.keys import ExperimentOptions
-from roleml.simulation.outcome import Outcome
-from roleml.simulation.predictors import save_predictor
 
 __all__ = ["as_run", "begin_run"]
 

@@ -8,9 +8,9 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, TypeVar
 
-from roleml.checks.findings import Code
-from roleml.checks.fitting import ActorView, Check, Hosted
 from roleml.core.context import RoleInstanceID
+from roleml.experiments.checks.findings import Code
+from roleml.experiments.checks.fitting import ActorView, Check, Hosted
 from roleml.library.federated.aggregator import (
     MERGER_HINT,
     CollectiveAggregator,

@@ -7,10 +7,10 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
+from roleml.experiments.configs import CONDUCTOR, MANAGER
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import RoleMLError
-from roleml.simulation.configs import CONDUCTOR, MANAGER
-from roleml.simulation.workers import some_of
+from roleml.shared.units import some_of
 
 __all__ = ["Ask", "RunEndedError", "await_runs", "check_finished", "running", "settled"]
 

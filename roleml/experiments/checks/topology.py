@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from roleml.checks.calls import calls_of, has_computed_calls
-from roleml.checks.fitting import ActorView
+from roleml.experiments.checks.calls import calls_of, has_computed_calls
+from roleml.experiments.checks.fitting import ActorView
 from roleml.runs import topology
 from roleml.runs.topology import Drawing, Edge, Group, Party
 
@@ -17,7 +17,7 @@ class Topology(topology.Topology):
 
     @staticmethod
     def of(actors: Mapping[str, ActorView]) -> topology.Topology:
-        """Return the topology of a configuration that was read by `roleml.checks.files.read`."""
+        """Return the topology of a configuration that was read by `roleml.experiments.checks.files.read`."""
         drawing = Drawing([_party_of(actor) for actor in actors.values()])
         # hundreds of clients have the same classes
         classes = {hosted.cls for actor in actors.values() for hosted in actor.roles.values()}

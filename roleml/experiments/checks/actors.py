@@ -6,14 +6,14 @@ import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from roleml.checks.findings import Code, Findings
-from roleml.checks.fitting import ActorView, Check, Member, items, listed
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.components import COMPONENT_KEYS, find_component
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.keys import ACTOR
 from roleml.core.builders.role import RoleBuilder
 from roleml.core.context import Relationships
+from roleml.experiments.checks.findings import Code, Findings
+from roleml.experiments.checks.fitting import ActorView, Check, Member, items, listed
 from roleml.messaging.transport import check_url
 
 if TYPE_CHECKING:

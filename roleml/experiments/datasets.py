@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from roleml.experiments.experiment import Experiment
 from roleml.names import SHORT_NAMES
 from roleml.runs.defaults import with_run_seed
 from roleml.shared.importing import as_definition, importing_from
-from roleml.simulation.experiment import Experiment
 
 if TYPE_CHECKING:
     from roleml.library.data.data import Data

@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 
 from roleml.hosting.foreground import NO_BROKER
-from roleml.hub import parts as module
+from roleml.hub import supervisor as module
 from roleml.hub.messages import HUB, Activity, Assignment, parsed
-from roleml.hub.parts import BROKER, DECLARED, END, JOB, SUBMISSION, Job, Parts
 from roleml.hub.settings import DeviceSettings
+from roleml.hub.supervisor import BROKER, DECLARED, END, JOB, SUBMISSION, Job, Supervisor
 from roleml.messaging.exceptions import MsgConnectionError
 
 URL = "amqp://north:secret@127.0.0.1:1/study"
@@ -51,7 +51,7 @@ class Machine:
         self.error: Exception | None = None
 
     def begin(self, *runs: Assignment, name: str = "north") -> None:
-        self.parts = Parts(name, URL, self.folder, lambda: self.settings)
+        self.parts = Supervisor(name, URL, self.folder, lambda: self.settings)
         self.want(*runs)
 
     def want(self, *runs: Assignment) -> None:
@@ -95,7 +95,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine
 
 def test_nothing_is_removed_before_the_hub_has_answered(machine: Machine) -> None:
     (machine.folder / "parts" / "one").mkdir(parents=True)
-    Parts("north", URL, machine.folder, lambda: machine.settings).tend()
+    Supervisor("north", URL, machine.folder, lambda: machine.settings).tend()
     assert (machine.folder / "parts" / "one").exists()
 
 

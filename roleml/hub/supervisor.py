@@ -28,7 +28,7 @@ from roleml.shared.children import Child, Children, signal_name
 from roleml.shared.printable import printable
 from roleml.shared.system_errors import explain
 
-__all__ = ["BROKER", "DECLARED", "END", "JOB", "SUBMISSION", "Job", "Parts"]
+__all__ = ["BROKER", "DECLARED", "END", "JOB", "SUBMISSION", "Job", "Parts", "Supervisor"]
 
 logger = logging.getLogger("roleml.hub")
 
@@ -84,7 +84,7 @@ class _Part:
                 os.killpg(self.child.pid, signal.SIGKILL)
 
 
-class Parts:
+class Supervisor:
     """The supervisor of a machine's parts. One thread calls `tend` regularly; any may call the rest."""
 
     def __init__(
@@ -221,3 +221,7 @@ class Parts:
         except (OSError, ValueError, MsgConnectionError) as error:
             logger.warning("an ended run cannot be removed yet: %s", error)
             self._tidy_at_s = time.monotonic() + 60
+
+
+#: a released name of `Supervisor`
+Parts = Supervisor

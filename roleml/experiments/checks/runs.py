@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from roleml.checks.findings import Code, Findings
-from roleml.checks.fitting import ActorView, Check, Hosted, Member, items, listed, mappings
 from roleml.core.builders.errors import ConfigError
 from roleml.core.context import RoleInstanceID
+from roleml.experiments.checks.findings import Code, Findings
+from roleml.experiments.checks.fitting import ActorView, Check, Hosted, Member, items, listed, mappings
+from roleml.experiments.configs import CONDUCTOR
+from roleml.experiments.keys import check_section
 from roleml.library.conductor.expansion import expand
 from roleml.library.conductor.helpers import detect_templates, match_actors, one_by_one
 from roleml.library.conductor.types import validate_run_spec, validate_run_spec_template
 from roleml.shared.suggestions import did_you_mean, nearest
-from roleml.simulation.experiment import CONDUCTOR
-from roleml.simulation.keys import check_section
 
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath

@@ -6,12 +6,12 @@ import json
 import logging
 from pathlib import Path
 
+from roleml.experiments.experiment import Experiment
 from roleml.runs.folder import PREDICTOR
 from roleml.runs.values import plain
 from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import importing_from
 from roleml.shared.replacing import replace_text
-from roleml.simulation.experiment import Experiment
 
 __all__ = ["save_predictor"]
 

@@ -7,8 +7,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from roleml.checks.contradictions import never
-from roleml.checks.findings import Code, Findings
 from roleml.core.actor.conditions import parse_conditions
 from roleml.core.actor.native import NATIVE_ROLE_NAME, NativeRole
 from roleml.core.builders.arguments import check_arguments
@@ -20,10 +18,12 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import attribute
 from roleml.core.role.elements import Element, ElementImplementation
+from roleml.experiments.checks.contradictions import never
+from roleml.experiments.checks.findings import Code, Findings
+from roleml.experiments.configs import CONDUCTOR
 from roleml.library.conductor.helpers import match_actors
 from roleml.shared.interfaces import Runnable
 from roleml.shared.suggestions import did_you_mean, nearest
-from roleml.simulation.experiment import CONDUCTOR
 
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath, Marks

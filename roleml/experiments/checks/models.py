@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from roleml.checks.findings import Code
-from roleml.checks.fitting import Check
+from roleml.experiments.checks.findings import Code
+from roleml.experiments.checks.fitting import Check
 from roleml.library.models.bases import ParametersAccessible, can_be_put_away
 
 if TYPE_CHECKING:

@@ -21,10 +21,10 @@ from roleml.core.builders.value_types import (
     Record,
     Text,
 )
+from roleml.experiments.device_profiles import DEVICES
 from roleml.library.conductor.helpers import repeated
 from roleml.runs.folder import TRACKERS
 from roleml.shared.suggestions import did_you_mean
-from roleml.simulation.devices import DEVICES
 
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import Marks

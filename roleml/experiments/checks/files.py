@@ -9,13 +9,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from roleml.checks.actors import ActorsCheck
-from roleml.checks.findings import Code, Findings
-from roleml.checks.fitting import Check, listed, mappings
-from roleml.checks.models import check_models
-from roleml.checks.runs import RunCheck
 from roleml.core.builders.errors import ConfigError, Problem, require_mapping
 from roleml.core.builders.keys import ACTOR
+from roleml.experiments.checks.actors import ActorsCheck
+from roleml.experiments.checks.findings import Code, Findings
+from roleml.experiments.checks.fitting import Check, listed, mappings
+from roleml.experiments.checks.models import check_models
+from roleml.experiments.checks.runs import RunCheck
 from roleml.experiments.short_form import options
 from roleml.library.conductor.types import RUN, TEMPLATE
 from roleml.shared.importing import importing_from
@@ -105,11 +105,11 @@ def _in_short(problem: Problem, short: Mapping[str, Any], marks: Marks | None) -
 def _check_library(check: Check) -> None:
     """Check the use of the library's roles and models, without loading parts that the file does not use."""
     if FEDERATED in sys.modules:  # its classes can only be used if it was imported
-        from roleml.checks.federated import check_rounds
+        from roleml.experiments.checks.federated import check_rounds
 
         check_rounds(check)
     if PEERS in sys.modules:
-        from roleml.checks.peers import check_quorums
+        from roleml.experiments.checks.peers import check_quorums
 
         check_quorums(check)
     check_models(check)

@@ -1,0 +1,1 @@
+from roleml.hub.supervisor import *

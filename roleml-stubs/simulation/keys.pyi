@@ -1,0 +1,1 @@
+from roleml.experiments.keys import *

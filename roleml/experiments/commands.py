@@ -1,0 +1,96 @@
+"""The commands of an experiment, which its Conductor executes once all actors have started."""
+
+from __future__ import annotations
+
+import logging
+import sys
+import time
+from collections.abc import Callable, Collection
+from typing import Any
+
+from roleml.core.actor.actor import BaseActor
+from roleml.core.builders.errors import Problem, WrongTypeError
+from roleml.core.context import Context
+from roleml.experiments.experiment import CONDUCTOR, Experiment
+from roleml.experiments.outcome import Outcome
+from roleml.experiments.unfinished import Ask, await_runs, check_finished, running, settled
+from roleml.library.conductor.base import Conductor
+from roleml.messaging.stats import Sent
+
+__all__ = ["conduct", "conductor_of"]
+
+logger = logging.getLogger("roleml.simulation")
+
+
+def conductor_of(actor: BaseActor) -> Conductor:
+    """Return the Conductor of an actor, which gets its commands from the caller, not the standard input.
+
+    Raises:
+        ConfigError: the role with that name is not a Conductor.
+    """
+    conductor = actor.roles[CONDUCTOR]
+    if not isinstance(conductor, Conductor):
+        text = f"{type(conductor).__qualname__} is not a subclass of {Conductor.__module__}.Conductor"
+        raise WrongTypeError(Problem(("experiment", "conductor"), text, WrongTypeError))
+    conductor.takes_input = False
+    Context.set_active_context(actor.ctx)  # commands run outside of handlers
+    return conductor
+
+
+def conduct(
+    experiment: Experiment,
+    conductor: Conductor,
+    roles: int | None = None,
+    sent: Callable[[], Sent] | None = None,
+    begin: Callable[[], object] | None = None,
+    *,
+    ask: Ask | None = None,
+    actors: Collection[str] = (),
+) -> Outcome:
+    """Execute the commands, through the Conductor of a running actor. Raises the errors of commands.
+
+    Args:
+        roles: the number of deployed roles. Without it, the Conductor deploys them first.
+        sent: returns the traffic after the last command.
+        begin: called before the first command.
+        ask: returns the reports of `actors`, whose `run()` is awaited if there is no command.
+    """
+    third: Any = roles
+    if callable(third):  # the signature of the first release, without `roles`
+        roles, sent, begin = None, third, sent or begin
+    if roles is None:
+        conductor.take_charge()
+        roles = sum(map(len, (conductor.deploy(experiment.run_spec()).get("roles") or {}).values()))
+    if begin is not None:
+        begin()
+    began_s, result = time.monotonic(), None
+    conductor.resumes = experiment.commands is not None
+
+    def say(text: str) -> None:
+        print(f"[info] {text}", file=sys.stderr, flush=True)  # noqa: T201
+
+    if experiment.commands is None:
+        if ask is not None and sys.stdin.isatty() and (names := running(ask(actors))):
+            say(f"run() of {names} has begun; press Ctrl-D to wait for it instead of typing commands")
+        conductor.cli.on_eof = lambda: None  # the end of the input is the end of the experiment
+        conductor.cli.ends_at_failure = conductor.cli.lines is None and not sys.stdin.isatty()
+        conductor.cli.skips_mistyped = True  # as in released versions
+        conductor.cli.run()
+        if conductor.cli.ends_at_failure and conductor.cli.failure is not None:
+            raise conductor.cli.failure
+    for line in experiment.commands or ():
+        value = conductor.cli.execute(line)
+        result = value if value is not None else result
+    commanded = conductor.cli.has_run_command
+    if ask is not None and not commanded:
+        has_work = await_runs(ask, actors, say) or type(conductor).run is not Conductor.run
+        if not has_work and experiment.commands is None:
+            logger.warning(
+                "the roles were deployed, but nothing ran: there was no command, and no role has run(); "
+                "add 'commands' to the section 'experiment', or use --command"
+            )
+    seconds = time.monotonic() - began_s
+    messages, nbytes = (0, 0) if sent is None else sent()
+    if ask is not None and commanded:  # its messages are not those of the experiment
+        check_finished(settled(ask, actors))
+    return Outcome(result, seconds, len(experiment.actor_names) + 1, roles, nbytes, messages)
