@@ -19,7 +19,7 @@ VENV     ?= .venv
 VERSIONS ?= constraints.txt
 ARGS     ?=
 # What `make unit` runs by default. It leaves out the folders whose tests run whole studies.
-TESTS    := tests/shared tests/messaging tests/core tests/library --ignore=tests/library/secure --ignore=tests/library/tables
+TESTS    := tests/shared tests/messaging tests/core tests/library --ignore=tests/library/secure --ignore=tests/library/analytics
 DIST     ?= dist
 # The tests of a file share their fixtures, so they run in one process. Many tests wait, so there are more processes
 # than cores. tests/conftest.py sorts the files, with long ones first.

@@ -127,7 +127,7 @@ PAGES: dict[str, tuple[str, str, dict[str, str]]] = {
         {
             "roleml.federated": "training loading",
             "roleml.library.prediction": "predictor",
-            "roleml.library.scripts": "loop",
+            "roleml.library.script_clients": "loop",
         },
     ),
     "roles": (
@@ -161,10 +161,11 @@ PAGES: dict[str, tuple[str, str, dict[str, str]]] = {
         "Ready-made roles",
         "Trainers, federated averaging, groups without a server, the Conductor, initiators, the recorder.",
         {
-            "roleml.library.scripts": "roles",
+            "roleml.library.script_clients": "roles",
             "roleml.library.trainers": "epoch gradient",
-            "roleml.library.federated": "algorithm selector configurator schedules aggregator "
-            "coordinator round",
+            "roleml.library.algorithms": "base fedprox scaffold ditto fedbn fednova registry",
+            "roleml.library.federated": "selector configurator schedules aggregator coordinator",
+            "roleml.library.rounds": "round",
             "roleml.library.updates": "step pipeline sender merger clip noise accountant selection rounding "
             "packing",
             "roleml.library.conductor": "base deployment peers",

@@ -5,7 +5,7 @@ They work wherever a configuration names a class or a function. Nothing is impor
 
 from __future__ import annotations
 
-__all__ = ["SHORT_NAMES"]
+__all__ = ["SHORT_NAMES", "released_name"]
 
 
 SHORT_NAMES: dict[str, str] = {
@@ -17,8 +17,8 @@ SHORT_NAMES: dict[str, str] = {
     "coordinator": "roleml.library.federated.coordinator.FLCoordinator",
     "epoch": "roleml.library.trainers.epoch.EpochTrainer",
     "gradients": "roleml.library.trainers.gradient.GradientsTrainer",
-    "script": "roleml.library.scripts.roles.ScriptTrainer",
-    "script-coordinator": "roleml.library.scripts.roles.ScriptCoordinator",
+    "script": "roleml.library.script_clients.roles.ScriptTrainer",
+    "script-coordinator": "roleml.library.script_clients.roles.ScriptCoordinator",
     "record-trainer": "roleml.library.trainers.records.RecordTrainer",
     "statistics-server": "roleml.library.statistics.roles.StatisticsServer",
     "statistics-client": "roleml.library.statistics.roles.StatisticsClient",
@@ -38,7 +38,7 @@ SHORT_NAMES: dict[str, str] = {
     "estimator": "roleml.library.models.estimators.EstimatorModel",
     "safetensors": "roleml.library.models.saving.write_safetensors",
     # a table for statistics and trees
-    "columns": "roleml.library.tables.table.read_columns",
+    "columns": "roleml.library.analytics.table.read_columns",
     # data in batches
     "data": "roleml.library.data.data.batches",
     "table": "roleml.library.data.data.table",
@@ -46,3 +46,20 @@ SHORT_NAMES: dict[str, str] = {
     "mnist": "roleml.library.data.digits.mnist",
     "images": "roleml.library.data.images.images",
 }
+
+#: the current and the released path of packages whose classes are named in runs
+_RELEASED = {
+    "roleml.library.analytics": "roleml.library.tables",
+    "roleml.library.script_clients": "roleml.library.scripts",
+}
+_ALGORITHMS = "roleml.library.algorithms.", "roleml.library.federated.algorithm"
+
+
+def released_name(dotted: str) -> str:
+    """Return the dotted name of a class or function as released actors and stored runs know it."""
+    if dotted.startswith(_ALGORITHMS[0]):
+        return f"{_ALGORITHMS[1]}.{dotted.rpartition('.')[2]}"
+    for current, released in _RELEASED.items():
+        if dotted.startswith(f"{current}."):
+            return released + dotted.removeprefix(current)
+    return dotted

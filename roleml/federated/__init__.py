@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from roleml.federated.loading import load
 from roleml.federated.training import Trained, statistics, train
-from roleml.library.federated.algorithm import Algorithm
+from roleml.library.algorithms import Algorithm
 from roleml.library.prediction.predictor import Predictor
-from roleml.library.scripts.loop import client, rounds
+from roleml.library.script_clients.loop import client, rounds
 from roleml.runs.statistics.result import Statistics
 
 __all__ = [

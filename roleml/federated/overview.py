@@ -23,17 +23,17 @@ from roleml.experiments.short_form.models import trial_in
 from roleml.experiments.short_form.options import form_of
 from roleml.experiments.short_form.scaling import own_training
 from roleml.federated.loading import description_in
+from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.data.data import not_warning
 from roleml.library.data.sources import some
-from roleml.library.federated.algorithm import Algorithm, make_algorithm
-from roleml.library.federated.evaluation import CLIENTS, plain_name
-from roleml.library.federated.scores import SCORES
 from roleml.library.models.arrays import leaves
 from roleml.library.models.elements import build_model
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
 from roleml.library.models.parameters import size_of
 from roleml.library.prediction.saved import needs_model
+from roleml.library.rounds.metrics import CLIENTS, plain_name
+from roleml.library.rounds.scores import SCORES
 from roleml.library.updates.pipeline import read_steps
 from roleml.runs.folder import PAGE, PREDICTOR, RUNS
 from roleml.runs.privacy import MODEL_EPSILON, guarantee_in

@@ -21,7 +21,7 @@ from roleml.hub.messages import HUB, Assignment
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.signatures import is_signed_by
 from roleml.hub.submission import DATA, SCRIPT, SCRIPT_FILE, Study, Submission
-from roleml.names import SHORT_NAMES
+from roleml.names import SHORT_NAMES, released_name
 from roleml.runs.folder import IN_RUN
 from roleml.runs.settings import settings as values_in
 
@@ -43,7 +43,8 @@ _FUNCTIONS = (
     "roleml.library.recorder.model_file.write_npz",
     "roleml.library.trees.forest.write_xgboost",
 )
-#: classes that run files, write to any folder, or download
+_SHORT = frozenset(map(released_name, SHORT_NAMES.values()))
+#: classes that run files, write to any folder, or download, by their released names
 _NEVER = ("roleml.library.scripts.process.*", "roleml.library.recorder.*.[A-Z]*", SHORT_NAMES["pretrained"])
 _NAMING_KEYS = ("class", "type", "constructor", "initializer", "destructor", "serializer")
 _DESTINATION = "serializer_destination"
@@ -64,13 +65,13 @@ class Allowed:
     """The names that an unsigned run may use: see `roleml.shared.importing.guard_names`."""
 
     def __init__(self, patterns: Sequence[str]) -> None:
-        self._patterns = [SHORT_NAMES.get(each, each) for each in patterns]
+        self._patterns = [released_name(SHORT_NAMES.get(each, each)) for each in patterns]
 
     def __call__(self, name: str) -> None:
         """Raise ValueError for a full name that is not allowed."""
-        is_class = name.rpartition(".")[2][:1].isupper()
-        known = name in SHORT_NAMES.values() or _matches(name, _CLASSES if is_class else _FUNCTIONS)
-        if not _matches(name, self._patterns) and (not known or _matches(name, _NEVER)):
+        is_class, released = name.rpartition(".")[2][:1].isupper(), released_name(name)
+        known = released in _SHORT or _matches(name, _CLASSES if is_class else _FUNCTIONS)
+        if not _matches(released, self._patterns) and (not known or _matches(released, _NEVER)):
             raise ValueError(f"{name} is not allowed here")
 
 
@@ -232,7 +233,7 @@ def _check_script(roles: Sequence[Mapping[str, Any]], study: Study) -> None:
     role = roles[0]
     given = ((role.get("impl") or {}).get("model") or {}).get("constructor_args") or {}
     plain = {"script": SCRIPT, **({"data": given["data"]} if "data" in given else {})}
-    is_trainer = role.get("class") in ("script", SHORT_NAMES["script"])
+    is_trainer = released_name(str(role.get("class"))) in ("script", released_name(SHORT_NAMES["script"]))
     if len(roles) > 1 or not is_trainer or role.get("impl") != {"model": {"constructor_args": plain}}:
         raise ValueError("it only runs its own script, without 'script_args' or other roles")
     for place, text in _texts(given.get("data")):

@@ -108,7 +108,7 @@ class _Walk:
             return name
         try:
             if path[-1:] == ("algorithm",):
-                from roleml.library.federated.algorithm import ALGORITHMS  # needs NumPy
+                from roleml.library.algorithms import ALGORITHMS  # needs NumPy
 
                 if name in ALGORITHMS:
                     return ALGORITHMS[name]

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
+from roleml.names import released_name
 from roleml.shared.printable import without_passwords
 
 __all__ = ["plain"]
@@ -39,7 +40,7 @@ def plain(value: Any) -> Any:
     if isinstance(value, partial):
         return plain({"type": value.func, "options": {**dict(enumerate(value.args)), **value.keywords}})
     if inspect.isclass(value) or inspect.isfunction(value):
-        return f"{value.__module__}.{value.__qualname__}"
+        return released_name(f"{value.__module__}.{value.__qualname__}")
     if getattr(value, "ndim", None) == 0:  # a number of numpy or torch
         return plain(value.item())
     return _described(value)

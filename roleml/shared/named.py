@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import hashlib
 import inspect
+import io
 import os
 import pickle
+import pkgutil
 import re
 import sys
 import uuid
 from collections.abc import Iterator, Mapping
 from typing import Any
+
+from roleml.names import released_name
 
 __all__ = ["UNSAVED", "Named", "as_named", "as_plain", "with_objects"]
 
@@ -35,16 +39,32 @@ class Named(str):
 
     def __reduce_ex__(self, _: Any) -> tuple[Any, ...]:
         try:
-            from cloudpickle import dumps  # also sends the classes of a notebook or a script
+            import cloudpickle  # also sends the classes of a notebook or a script
+
+            pickler = cloudpickle.Pickler
         except ModuleNotFoundError:
             if self.startswith(UNSAVED):
                 raise pickle.PicklingError(
                     f"sending {self} needs cloudpickle; install the extra 'pickle'"
                 ) from None
-            dumps = pickle.dumps
+            pickler = pickle.Pickler
         if "pickled" not in vars(self):  # a simulation tries this for each client
-            vars(self)["pickled"] = dumps(self.value)
+            vars(self)["pickled"] = _pickled(self.value, pickler)
         return _unpickled, (str(self), vars(self)["pickled"], getattr(self.value, "__qualname__", ""))
+
+
+def _pickled(value: Any, base: Any) -> bytes:
+    """Pickle a value. It refers to the library's classes, such as its base class, by their released names."""
+
+    class Pickler(base):  # type: ignore[misc]  # that of cloudpickle or of pickle
+        def reducer_override(self, each: Any) -> Any:
+            name = f"{each.__module__}.{each.__qualname__}" if isinstance(each, type) else ""
+            if released_name(name) != name:
+                return pkgutil.resolve_name, (":".join(released_name(name).rsplit(".", 1)),)
+            return super().reducer_override(each) if hasattr(base, "reducer_override") else NotImplemented
+
+    Pickler(file := io.BytesIO(), pickle.HIGHEST_PROTOCOL).dump(value)
+    return file.getvalue()
 
 
 def _unpickled(name: str, pickled: bytes, qualified: str) -> Named:
@@ -59,7 +79,7 @@ def as_named(value: Any) -> Named:
     if inspect.isclass(value) or inspect.isfunction(value):
         module, name = value.__module__, value.__name__
         importable = module != "__main__" and getattr(sys.modules.get(module), name, None) is value
-        return Named(f"{module}.{name}" if importable else f"{UNSAVED}{name}", value)
+        return Named(released_name(f"{module}.{name}") if importable else f"{UNSAVED}{name}", value)
     digest = hashlib.sha256()
     for part in _content(value):
         digest.update(part)

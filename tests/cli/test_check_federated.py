@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from roleml.experiments.checks.files import check_file
-from roleml.library.federated.algorithm import Algorithm, LocalTraining, name_of
+from roleml.library.algorithms import Algorithm, LocalTraining, name_of
 from roleml.library.models.sklearn import MLPClassifierModel
 from roleml.shared.yaml_files import load_yaml, save_yaml
 

@@ -15,7 +15,7 @@ from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.federated.training import experiment_of
 from roleml.runs.run import Run
-from tests.library.tables.clinics import patients
+from tests.library.analytics.clinics import patients
 from tests.programs import ROOT
 
 CLINICS = ROOT / "examples" / "clinics"

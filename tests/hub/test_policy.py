@@ -44,6 +44,7 @@ def judged(submission: Submission, owner: str = "alice", **settings: Any) -> str
         ({"class": "absent.Model"}, "absent is not installed"),
         ({"constructor": "os.getcwd"}, "os.getcwd is not allowed"),
         ({"constructor": "roleml.shared.importing.load"}, "importing.load is not allowed"),
+        ({"class": "roleml.library.script_clients.process.Script"}, "Script is not allowed"),
         ({"class": "roleml.library.scripts.process.Script"}, "Script is not allowed"),
         ({"constructor_args": {"transforms": ["mine.flip"]}}, "mine.flip is not allowed"),
         ({"deserializer": "pickle"}, "could run code"),

@@ -11,9 +11,9 @@ from unittest.mock import Mock
 import numpy as np
 import pytest
 
-from roleml.library.scripts import loop, process
-from roleml.library.scripts.loop import CLIENT, SOCKET, rounds
-from roleml.library.scripts.process import Script
+from roleml.library.script_clients import loop, process
+from roleml.library.script_clients.loop import CLIENT, SOCKET, rounds
+from roleml.library.script_clients.process import Script
 
 
 @pytest.fixture

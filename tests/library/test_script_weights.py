@@ -9,8 +9,8 @@ import pytest
 from sklearn.linear_model import SGDClassifier
 from sklearn.neural_network import MLPClassifier
 
-from roleml.library.scripts.roles import Weights
-from roleml.library.scripts.weights import weights_in
+from roleml.library.script_clients.roles import Weights
+from roleml.library.script_clients.weights import weights_in
 
 X, Y = np.array([[1.0, 2.0], [3.0, 1.0]]), np.array([0, 1])
 

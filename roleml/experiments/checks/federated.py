@@ -11,20 +11,17 @@ from typing import Any, TypeVar
 from roleml.core.context import RoleInstanceID
 from roleml.experiments.checks.findings import Code
 from roleml.experiments.checks.fitting import ActorView, Check, Hosted
+from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.federated.aggregator import (
     MERGER_HINT,
     CollectiveAggregator,
     WeightedCollectiveAggregator,
     objection_to_sum,
 )
-from roleml.library.federated.algorithm import Algorithm, make_algorithm
-from roleml.library.federated.clients import CLIENT
 from roleml.library.federated.compat import mode_warning
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.federated.coordinator import FLCoordinator
-from roleml.library.federated.evaluation import CLIENTS, mode_of, plain_name
 from roleml.library.federated.schedules import Schedule
-from roleml.library.federated.scores import SCORES
 from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
 from roleml.library.mergers.robust import (
     CoordinateMedian,
@@ -32,6 +29,9 @@ from roleml.library.mergers.robust import (
     RobustMerger,
     TrimmedMean,
 )
+from roleml.library.rounds.metrics import CLIENTS, mode_of, plain_name
+from roleml.library.rounds.presence import CLIENT
+from roleml.library.rounds.scores import SCORES
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort, Stage

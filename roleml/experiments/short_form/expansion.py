@@ -19,14 +19,14 @@ from roleml.experiments.short_form.models import model_of, trial_in
 from roleml.experiments.short_form.options import STUDY, form_of, is_short
 from roleml.experiments.short_form.plan import Plan
 from roleml.experiments.short_form.tables import table_roles, uses_columns
+from roleml.library.algorithms import make_algorithm
 from roleml.library.data.data import not_warning
 from roleml.library.data.options import listed
-from roleml.library.federated.algorithm import make_algorithm
-from roleml.library.federated.evaluation import CLIENTS, plain_name
-from roleml.library.federated.scores import SCORES
-from roleml.library.federated.stopping import Goal
 from roleml.library.models.elements import with_restoring
 from roleml.library.models.files import model_file
+from roleml.library.rounds.metrics import CLIENTS, plain_name
+from roleml.library.rounds.scores import SCORES
+from roleml.library.rounds.stopping import Goal
 from roleml.library.updates.pipeline import Pipeline
 from roleml.shared.collections.nested import value_at
 from roleml.shared.extras import missing_extra
@@ -164,6 +164,7 @@ def _coordinator(plan: Plan, method: Method, model: Config | None) -> Config:
             "share such as 0.1"
         )
     own = {"rounds": options.rounds, "clients": options.per_round or 1.0, "algorithm": method.algorithm}
+    # the released name, which stored runs have and earlier hubs know
     elements = {"model": _saved(plan, model or {"class": "roleml.library.scripts.roles.Weights"})}
     if model is None:
         plan.refuse({"scores", "loss", "evaluate", "model_args", "device", "scale_target"}, "without 'model'")

@@ -18,8 +18,8 @@ from roleml.library.data.items import fields_of
 from roleml.library.data.options import listed
 from roleml.library.data.sources import name_of
 from roleml.library.data.tables.source import TableSource
-from roleml.library.federated.scores import OF_NUMBERS, SCORES
 from roleml.library.models.fields import IGNORED, LABELS
+from roleml.library.rounds.scores import OF_NUMBERS, SCORES
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 

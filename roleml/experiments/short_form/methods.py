@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from roleml.experiments.short_form.plan import Plan
-from roleml.library.federated.algorithm import ALGORITHMS, make_algorithm
+from roleml.library.algorithms import ALGORITHMS, make_algorithm
 from roleml.library.mergers.server import OPTIMIZERS, make_optimizer
 from roleml.library.models.elements import build_model
 from roleml.library.updates.pipeline import STEPS, read_steps

@@ -11,11 +11,11 @@ from roleml.core.builders.errors import Problems
 from roleml.core.builders.value_types import Record, without_empty
 from roleml.experiments.short_form.options import FEDERATED, STUDY, form_of
 from roleml.experiments.short_form.plan import Plan
+from roleml.library.analytics.table import Table
 from roleml.library.data.options import BatchOptions
 from roleml.library.prediction.saved import MODEL_FILE
 from roleml.library.statistics.options import StatisticsOptions
 from roleml.library.statistics.roles import StatisticsServer
-from roleml.library.tables.table import Table
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.server import TreeServer
 from roleml.shared.importing import as_definition

@@ -15,7 +15,6 @@ from roleml.core.role.elements import Factory
 from roleml.core.role.exceptions import ChannelNotFoundError, RoleInteractionError
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import ErrorHandlingStrategy, TaskInvocation
-from roleml.library.federated.answers import messages_for
 from roleml.library.mergers.base import DefaultWeightedMerger
 from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
 from roleml.library.mergers.robust import RobustMerger
@@ -26,6 +25,7 @@ from roleml.library.mergers.server import (
 )
 from roleml.library.models.entries import Entries
 from roleml.library.models.parameters import has_nan
+from roleml.library.rounds.answers import messages_for
 from roleml.library.updates.merger import UnpackingMerger
 from roleml.library.updates.pipeline import Pipeline
 from roleml.shared.collections.merger import DictKeyValueMerger, as_kv_merger

@@ -2,28 +2,23 @@
 
 from __future__ import annotations
 
-import inspect
 import logging
 import re
 from collections.abc import Collection, Mapping
-from functools import cache
-from types import CodeType
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
-from roleml.core.role.elements import Element
 from roleml.core.role.exceptions import ChannelNotFoundError
 from roleml.core.role.types import Message
-from roleml.library.federated.evaluation import USUAL, Mode, mode_of, plain_name
+from roleml.library.rounds.metrics import USUAL, Mode, mode_of, plain_name
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["ClientVersions", "guess_mode", "mode_warning", "names_in", "validation_data"]
+__all__ = ["ClientVersions", "guess_mode", "mode_warning"]
 
 logger = logging.getLogger("roleml.algorithms")
 
-VALIDATION = "dataset_validation"
 REPORT_TIMEOUT_S = 60.0
 
 
@@ -75,31 +70,6 @@ class ClientVersions:
                 roles = report["roles"] if isinstance(report, Mapping) else {}
                 tasks = roles.get(client.instance_name, {}).get("tasks", ())
                 (self._earlier if "train2" in tasks else self._without_train2).add(client)
-
-
-def validation_data(role: Role) -> Element[Any] | None:
-    """Return the element `dataset_validation` of a role, if it is implemented and meant for the library.
-
-    A subclass that declares this element, and also reads it, keeps the element for its own use.
-    """
-    element: Element[Any] = getattr(role, VALIDATION)
-    usable = getattr(element, "implemented", False)  # a subclass may have any value under this name
-    cls: type = type(role)
-    return element if usable and not _keeps_validation(cls) else None
-
-
-@cache
-def _keeps_validation(cls: type) -> bool:
-    *declaring, base = (each for each in cls.__mro__ if VALIDATION in vars(each))
-    members = (member for each in cls.__mro__ if each not in base.__mro__ for member in vars(each).values())
-    functions = (inspect.unwrap(each) for each in members if inspect.isfunction(each))
-    return bool(declaring) and any(VALIDATION in names_in(each.__code__) for each in functions)
-
-
-def names_in(code: CodeType) -> set[str]:
-    """Return the names that a function uses, also in the functions within it."""
-    inner = (names_in(each) for each in code.co_consts if isinstance(each, CodeType))
-    return set(code.co_names).union(*inner)
 
 
 def guess_mode(metric: str | None) -> Mode | None:

@@ -16,27 +16,28 @@ from roleml.core.role.elements import Element
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.metrics import Metrics
 from roleml.core.role.types import Message
+from roleml.library.algorithms import Algorithm, make_algorithm, saved_state
+from roleml.library.compat import validation_data
 from roleml.library.data.bases import IterableDataset
-from roleml.library.federated.algorithm import Algorithm, make_algorithm, saved_state
-from roleml.library.federated.answers import Answer, Answers, messages_for
-from roleml.library.federated.clients import CLIENT, Clients
-from roleml.library.federated.compat import guess_mode, validation_data
-from roleml.library.federated.deadline import RoundDeadline
-from roleml.library.federated.evaluation import (
+from roleml.library.federated.compat import guess_mode
+from roleml.library.federated.merging import Merging
+from roleml.library.federated.neighbours import Neighbours
+from roleml.library.federated.schedules import Schedule, ScheduledNumber
+from roleml.library.federated.summed import SummedMerging
+from roleml.library.models.bases import TestableModel
+from roleml.library.models.parameters import not_finite, size_of
+from roleml.library.rounds.answers import Answer, Answers, messages_for
+from roleml.library.rounds.deadline import RoundDeadline
+from roleml.library.rounds.evaluation import Measuring
+from roleml.library.rounds.metrics import (
     CLIENTS,
     DETAILS,
     Mode,
     failed_loss,
 )
-from roleml.library.federated.measuring import Measuring
-from roleml.library.federated.merging import Merging
-from roleml.library.federated.neighbours import Neighbours
-from roleml.library.federated.round import Round, sizes
-from roleml.library.federated.schedules import Schedule, ScheduledNumber
-from roleml.library.federated.stopping import Goal, Progress
-from roleml.library.federated.summed import SummedMerging
-from roleml.library.models.bases import TestableModel
-from roleml.library.models.parameters import not_finite, size_of
+from roleml.library.rounds.presence import CLIENT, Clients
+from roleml.library.rounds.round import Round, sizes
+from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
 from roleml.shared.added import Added

@@ -10,15 +10,15 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import HandlerError, RoleInteractionError
-from roleml.library.federated.algorithm import Algorithm
-from roleml.library.federated.answers import Answer
-from roleml.library.federated.evaluation import as_number, failed_loss, sample_count
+from roleml.library.algorithms import Algorithm
 from roleml.library.federated.neighbours import Neighbours
-from roleml.library.federated.round import Round
-from roleml.library.federated.sums import SecureSums
 from roleml.library.models.arrays import named
 from roleml.library.models.entries import Entries, in_form, integers_in
 from roleml.library.models.parameters import fitted, is_unchanged, moved, size_of
+from roleml.library.rounds.answers import Answer
+from roleml.library.rounds.metrics import as_number, failed_loss, sample_count
+from roleml.library.rounds.round import Round
+from roleml.library.rounds.secure_sums import SecureSums
 from roleml.library.updates.pipeline import Packed, Pipeline
 
 __all__ = ["Merging"]

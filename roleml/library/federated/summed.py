@@ -8,14 +8,14 @@ from typing import Any
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import RoleInteractionError
-from roleml.library.federated.algorithm import Algorithm
-from roleml.library.federated.answers import Answer
+from roleml.library.algorithms import Algorithm
 from roleml.library.federated.merging import Merging
 from roleml.library.federated.neighbours import Neighbours
-from roleml.library.federated.round import Round
-from roleml.library.federated.sums import SecureSums, Total, checked_receipt
 from roleml.library.models.arrays import named
 from roleml.library.models.entries import integers_in
+from roleml.library.rounds.answers import Answer
+from roleml.library.rounds.round import Round
+from roleml.library.rounds.secure_sums import SecureSums, Total, checked_receipt
 from roleml.library.secure.means import SAMPLES, means_of
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.secure.vector import fields_of

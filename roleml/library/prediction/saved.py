@@ -15,11 +15,11 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from roleml.library.algorithms import ALGORITHMS, make_algorithm
 from roleml.library.data.data import Data, shared
 from roleml.library.data.options import NEW_DATA, OF_FILES, DataOptions
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Schema
-from roleml.library.federated.algorithm import ALGORITHMS, make_algorithm
 from roleml.library.models.elements import build_model, is_a
 from roleml.library.models.files import load_params, model_file
 from roleml.library.prediction.fingerprint import fingerprint, matches

@@ -12,7 +12,8 @@ clients, each one works with some neighbours only: Bell et al., "Secure Single-S
 | `confirm` | its signature of the list of clients in the sum, if it has a signing key |
 | `unmask` | one share for each neighbour: for its own mask if it is in the sum, else for its other masks |
 
-`client.py` and `server.py` make the decisions, without I/O. `role.py` and `federated/sums.py` make the calls.
+`client.py` and `server.py` make the decisions, without I/O.
+`role.py` and `rounds/secure_sums.py` make the calls.
 """
 
 from __future__ import annotations

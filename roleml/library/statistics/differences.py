@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.tables.integers import Array
+from roleml.library.analytics.integers import Array
 
 __all__ = ["differences"]
 

@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from roleml.library.analytics.integers import MOMENTS, Array, Ask, Moments, joined, moments, split
+from roleml.library.analytics.search import Bins, Columns, find_values
 from roleml.library.statistics.options import StatisticsOptions
-from roleml.library.tables.integers import MOMENTS, Array, Ask, Moments, joined, moments, split
-from roleml.library.tables.search import Bins, Columns, find_values
 
 __all__ = ["Figures", "Layout", "Tally", "exact_figures", "round_edges", "tallies", "tally"]
 

@@ -12,8 +12,8 @@ from typing import Any
 
 import numpy as np
 
+from roleml.library.analytics.integers import Array
 from roleml.library.statistics.figures import Figures
-from roleml.library.tables.integers import Array
 
 __all__ = ["hide_clients", "hide_groups"]
 

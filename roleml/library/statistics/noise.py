@@ -17,10 +17,10 @@ from typing import Any
 
 import numpy as np
 
+from roleml.library.analytics.integers import Array, Ask
+from roleml.library.analytics.search import count
 from roleml.library.statistics.figures import Figures, Layout, Tally, round_edges, tallies
 from roleml.library.statistics.options import StatisticsOptions
-from roleml.library.tables.integers import Array, Ask
-from roleml.library.tables.search import count
 from roleml.library.updates.accountant import required_multiplier
 from roleml.library.updates.gaussian import add_noise
 

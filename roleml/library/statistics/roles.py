@@ -13,16 +13,16 @@ import numpy as np
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import Task
+from roleml.library.analytics.client import TableClient
+from roleml.library.analytics.integers import Array
+from roleml.library.analytics.search import Columns, find_categories
+from roleml.library.analytics.server import TableServer
+from roleml.library.analytics.table import by_name, common_kinds, lacking
 from roleml.library.statistics.differences import differences
 from roleml.library.statistics.figures import Figures, Layout, exact_figures, tally
 from roleml.library.statistics.hiding import hide_clients, hide_groups
 from roleml.library.statistics.noise import deviation_for, noisy_figures
 from roleml.library.statistics.options import StatisticsOptions
-from roleml.library.tables.client import TableClient
-from roleml.library.tables.integers import Array
-from roleml.library.tables.search import Columns, find_categories
-from roleml.library.tables.server import TableServer
-from roleml.library.tables.table import by_name, common_kinds, lacking
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["StatisticsClient", "StatisticsServer"]

@@ -15,13 +15,13 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, Service, Task
 from roleml.core.role.elements import Element
 from roleml.core.role.types import Stateful
+from roleml.library.compat import validation_data
 from roleml.library.data.bases import IterableDataset
 from roleml.library.data.counting import Passes, count_samples
 from roleml.library.data.views import DatasetViewFactory
-from roleml.library.federated.compat import validation_data
-from roleml.library.federated.scores import Tally
 from roleml.library.models.bases import Kind, PartsWriteable, Testable, TrainableModel
 from roleml.library.models.entries import Entries
+from roleml.library.rounds.scores import Tally
 
 __all__ = ["BaseModelMaintainer"]
 

@@ -15,11 +15,7 @@ from roleml.core.role.channels import Event, Service, Task
 from roleml.core.role.elements import Element
 from roleml.core.role.metrics import Metrics
 from roleml.core.role.types import Args, Payloads
-from roleml.library.data.bases import IterableDataset
-from roleml.library.data.counting import Passes, count_samples
-from roleml.library.data.loading import Batches
-from roleml.library.data.views import DatasetViewFactory
-from roleml.library.federated.algorithm import (
+from roleml.library.algorithms import (
     ALGORITHMS,
     Algorithm,
     LocalTraining,
@@ -27,12 +23,16 @@ from roleml.library.federated.algorithm import (
     name_of,
     saved_state,
 )
+from roleml.library.data.bases import IterableDataset
+from roleml.library.data.counting import Passes, count_samples
+from roleml.library.data.loading import Batches
+from roleml.library.data.views import DatasetViewFactory
 from roleml.library.models.arrays import named
 from roleml.library.models.entries import Entries
+from roleml.library.rounds.memory import Memory
+from roleml.library.rounds.seeding import seeded_training
 from roleml.library.secure.role import Held
-from roleml.library.trainers.memory import Memory
 from roleml.library.trainers.planner import FixedTrainingPlanner, TrainingPlanner
-from roleml.library.trainers.seeding import seeded_training
 from roleml.library.trainers.summing import SummingTrainer, for_sum
 from roleml.library.updates.sender import Sender
 from roleml.shared.importing import as_class

@@ -14,8 +14,8 @@ from roleml.core.role.types import Stateful
 from roleml.library.data.bases import IterableDataset
 from roleml.library.data.views import DatasetViewFactory
 from roleml.library.models.bases import GradientsOperableModel
+from roleml.library.rounds.seeding import seeded_training
 from roleml.library.trainers.base import BaseModelMaintainer
-from roleml.library.trainers.seeding import seeded_training
 
 __all__ = ["GradientTrainer", "GradientsTrainer"]
 

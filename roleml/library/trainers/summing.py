@@ -10,8 +10,8 @@ from typing import Any
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import Task
 from roleml.core.role.types import Args, Payloads
-from roleml.library.federated.evaluation import as_number, checked_test, failed_loss
-from roleml.library.federated.scores import Tally
+from roleml.library.rounds.metrics import as_number, checked_test, failed_loss
+from roleml.library.rounds.scores import Tally
 from roleml.library.secure.means import metric_terms
 from roleml.library.secure.messages import Receipt
 from roleml.library.secure.role import KEYS, Summand

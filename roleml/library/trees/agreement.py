@@ -6,10 +6,10 @@ from functools import partial
 from itertools import combinations
 
 from roleml.core.logs import warn_once
+from roleml.library.analytics.search import find_categories
+from roleml.library.analytics.server import TableServer
+from roleml.library.analytics.table import by_name, common_kinds, lacking
 from roleml.library.data.sources import is_code
-from roleml.library.tables.search import find_categories
-from roleml.library.tables.server import TableServer
-from roleml.library.tables.table import by_name, common_kinds, lacking
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.problem import Problem
 

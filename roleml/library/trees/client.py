@@ -12,9 +12,9 @@ import numpy as np
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import Task
 from roleml.core.role.helpers import check_cancelled
-from roleml.library.tables.client import TableClient
-from roleml.library.tables.integers import Array, joined, pack
-from roleml.library.tables.search import Columns
+from roleml.library.analytics.client import TableClient
+from roleml.library.analytics.integers import Array, joined, pack
+from roleml.library.analytics.search import Columns
 from roleml.library.trees.forest import Forest
 from roleml.library.trees.growth import Cuts, Growth, Histograms
 from roleml.library.trees.options import TreeOptions

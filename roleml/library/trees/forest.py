@@ -12,14 +12,14 @@ from typing import IO, Any
 import numpy as np
 
 from roleml.core.logs import warn_once
+from roleml.library.analytics.integers import Array
+from roleml.library.analytics.search import Columns
 from roleml.library.data.data import read
 from roleml.library.data.sources import extra, key_of
 from roleml.library.data.tables.formats import as_rows
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import positions
 from roleml.library.models.arrays import as_labels
-from roleml.library.tables.integers import Array
-from roleml.library.tables.search import Columns
 from roleml.library.trees.export import from_xgboost, to_xgboost
 from roleml.library.trees.problem import Problem
 from roleml.library.trees.tree import Tree

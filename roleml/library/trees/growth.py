@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 
 import numpy as np
 
-from roleml.library.tables.integers import Array, Ask, joined
-from roleml.library.tables.search import Bins, find_values
+from roleml.library.analytics.integers import Array, Ask, joined
+from roleml.library.analytics.search import Bins, find_values
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.tree import Node, Tree
 

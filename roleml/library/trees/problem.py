@@ -6,8 +6,8 @@ from dataclasses import dataclass, field, replace
 
 import numpy as np
 
-from roleml.library.tables.integers import MOMENTS, Array, Ask, Moments, moments
-from roleml.library.tables.search import Columns
+from roleml.library.analytics.integers import MOMENTS, Array, Ask, Moments, moments
+from roleml.library.analytics.search import Columns
 from roleml.library.trees.growth import Cuts, find_cuts
 
 __all__ = ["Problem"]

@@ -7,8 +7,8 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.federated.scores import SCORES, Tally
-from roleml.library.tables.integers import MOMENTS, Array, Moments, joined, moments
+from roleml.library.analytics.integers import MOMENTS, Array, Moments, joined, moments
+from roleml.library.rounds.scores import SCORES, Tally
 from roleml.library.trees.problem import Problem
 
 __all__ = ["length_of", "possible_scores", "score_sums", "scores_of"]

@@ -14,10 +14,10 @@ import numpy as np
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import Task
 from roleml.core.role.elements import Element
-from roleml.library.federated.evaluation import mode_of, of_part
-from roleml.library.federated.stopping import Best, Goal, Progress
-from roleml.library.tables.integers import Array, unpack
-from roleml.library.tables.server import TableServer
+from roleml.library.analytics.integers import Array, unpack
+from roleml.library.analytics.server import TableServer
+from roleml.library.rounds.metrics import mode_of, of_part
+from roleml.library.rounds.stopping import Best, Goal, Progress
 from roleml.library.trees.agreement import agree, check_columns
 from roleml.library.trees.forest import Forest
 from roleml.library.trees.growth import Cuts, Growth

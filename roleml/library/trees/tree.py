@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from roleml.library.tables.integers import Array
+from roleml.library.analytics.integers import Array
 
 __all__ = ["Node", "Tree"]
 

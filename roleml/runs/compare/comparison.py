@@ -9,8 +9,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from roleml.library.federated.evaluation import CLIENTS, MODES, Mode, mode_of
-from roleml.library.federated.evaluation import lower_is_better as is_lower_better
+from roleml.library.rounds.metrics import CLIENTS, MODES, Mode, mode_of
+from roleml.library.rounds.metrics import lower_is_better as is_lower_better
 from roleml.runs.compare.differences import differences, identity, relevant, without_seeds
 from roleml.runs.compare.runs import RecordedRun, is_test, is_validation
 from roleml.runs.folder import CONFIG, RUN

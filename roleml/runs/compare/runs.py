@@ -8,8 +8,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from roleml.library.federated.evaluation import MODES, Mode, mode_of
-from roleml.library.federated.stopping import Goal
 from roleml.library.recorder.entries import (
     CHOSEN_STEP,
     OF_THE_WORK,
@@ -20,6 +18,8 @@ from roleml.library.recorder.entries import (
     leading_role,
 )
 from roleml.library.recorder.record import gaps_of
+from roleml.library.rounds.metrics import MODES, Mode, mode_of
+from roleml.library.rounds.stopping import Goal
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, OUTCOME
 from roleml.runs.order import in_order

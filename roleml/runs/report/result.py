@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from roleml.library.federated.evaluation import CLIENTS
 from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK
+from roleml.library.rounds.metrics import CLIENTS
 from roleml.runs.options import OPTIONS
 from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Run

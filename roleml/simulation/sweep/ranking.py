@@ -6,8 +6,8 @@ import math
 from collections.abc import Sequence
 from pathlib import Path
 
-from roleml.library.federated.evaluation import Mode
 from roleml.library.recorder.entries import RECORD, RecordReader
+from roleml.library.rounds.metrics import Mode
 from roleml.runs.compare.comparison import Comparison, Value, with_mode
 from roleml.runs.compare.runs import Curves, RecordedRun, is_test, is_validation, read_run
 from roleml.shared.suggestions import did_you_mean

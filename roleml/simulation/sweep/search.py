@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from roleml.library.federated.evaluation import Mode
+from roleml.library.rounds.metrics import Mode
 from roleml.runs.compare.differences import identity
 from roleml.shared.usage import CommandError
 

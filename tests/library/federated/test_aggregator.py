@@ -16,7 +16,7 @@ from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.federated.selector import ClientSelector
 from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
 from roleml.library.mergers.robust import CoordinateMedian
-from roleml.library.scripts.roles import Weights
+from roleml.library.script_clients.roles import Weights
 from tests.actors import DEADLINE_S, at
 from tests.library.conftest import Caller
 

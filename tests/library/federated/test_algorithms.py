@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from roleml.library.federated.algorithm import Algorithm, make_algorithm
+from roleml.library.algorithms import Algorithm, make_algorithm
 
 
 class Halving(Algorithm):

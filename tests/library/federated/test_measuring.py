@@ -9,8 +9,8 @@ import pytest
 from sklearn import metrics
 
 from roleml.library.data.data import read
-from roleml.library.federated.scores import Tally, check_scores
 from roleml.library.models.sklearn import MLPClassifierModel
+from roleml.library.rounds.scores import Tally, check_scores
 from roleml.library.trainers.epoch import EpochTrainer
 
 from .test_rounds import Federation, Host, Vector

@@ -12,10 +12,10 @@ import pytest
 import roleml.essentials as rml
 from roleml.core.role.elements import ElementImplementation
 from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCollectiveAggregator
-from roleml.library.federated.stopping import Progress
 from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
 from roleml.library.mergers.robust import MultiKrum
 from roleml.library.mergers.server import FedAvgM
+from roleml.library.rounds.stopping import Progress
 from roleml.library.trainers.epoch import EpochTrainer
 from tests.actors import Gate, wait_until
 

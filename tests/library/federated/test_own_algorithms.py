@@ -15,7 +15,7 @@ from torch import nn
 import roleml.essentials as rml
 from roleml import federated
 from roleml.core.role.exceptions import HandlerError
-from roleml.library.federated.algorithm import (
+from roleml.library.algorithms import (
     ALGORITHMS,
     Algorithm,
     LocalTraining,

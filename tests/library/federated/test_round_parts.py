@@ -9,11 +9,11 @@ import numpy as np
 import pytest
 import torch
 
-from roleml.library.federated.deadline import RoundDeadline
-from roleml.library.federated.evaluation import checked_test, mode_of, summary
 from roleml.library.federated.schedules import Schedule
-from roleml.library.federated.stopping import Goal, Progress
 from roleml.library.models.parameters import fitted, moved, size_of
+from roleml.library.rounds.deadline import RoundDeadline
+from roleml.library.rounds.metrics import checked_test, mode_of, summary
+from roleml.library.rounds.stopping import Goal, Progress
 
 MODEL = {"w": np.zeros((2, 3), np.float32), "b": np.zeros(3, np.float32), "seen": np.array(0)}
 

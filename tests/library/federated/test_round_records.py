@@ -13,13 +13,13 @@ import pytest
 from roleml.core.logs import logged_warnings
 from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.types import Message
-from roleml.library.federated.algorithm import Algorithm
-from roleml.library.federated.answers import Answer
-from roleml.library.federated.measuring import Measuring
+from roleml.library.algorithms import Algorithm
 from roleml.library.federated.merging import Merging
-from roleml.library.federated.round import Round
 from roleml.library.federated.summed import ATTEMPTS, SummedMerging
-from roleml.library.federated.sums import Total
+from roleml.library.rounds.answers import Answer
+from roleml.library.rounds.evaluation import Measuring
+from roleml.library.rounds.round import Round
+from roleml.library.rounds.secure_sums import Total
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort

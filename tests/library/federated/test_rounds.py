@@ -13,10 +13,8 @@ import roleml.essentials as rml
 from roleml.core.role.elements import ElementImplementation
 from roleml.library.data.templates import SimpleDataset
 from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCollectiveAggregator
-from roleml.library.federated.clients import Clients
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.federated.coordinator import FLCoordinator
-from roleml.library.federated.deadline import RoundDeadline
 from roleml.library.federated.merging import Merging
 from roleml.library.federated.selector import ClientSelector
 from roleml.library.mergers.numpy import (
@@ -24,6 +22,8 @@ from roleml.library.mergers.numpy import (
     WeightedArrayDictAverager,
 )
 from roleml.library.mergers.robust import CoordinateMedian
+from roleml.library.rounds.deadline import RoundDeadline
+from roleml.library.rounds.presence import Clients
 from roleml.shared.executors import shared_pool, waiting
 from tests.actors import DEADLINE_S, Gate, wait_until
 from tests.library.conftest import Caller
@@ -264,7 +264,7 @@ def test_answers_are_gathered_only_until_there_are_enough(
             ended.wait(DEADLINE_S)
 
     ended = threading.Event()
-    monkeypatch.setattr("roleml.library.federated.answers.GATHER_S", 3600)
+    monkeypatch.setattr("roleml.library.rounds.answers.GATHER_S", 3600)
     monkeypatch.setattr(shared_pool(), "limit", 1)
     app = federation(Client(slow), Client(), Client(), enough=2)
     app.run()
@@ -285,9 +285,9 @@ def test_large_answers_are_merged_before_all_have_arrived(
 
     merged, in_time, usual = threading.Event(), list[bool](), Merging.take
     monkeypatch.setattr(Merging, "take", take)
-    monkeypatch.setattr("roleml.library.federated.answers.GATHER_S", 3600)
-    monkeypatch.setattr("roleml.library.federated.answers.GATHER_BYTES", 1000)
-    monkeypatch.setattr("roleml.library.federated.answers.size_of", lambda _: 600)
+    monkeypatch.setattr("roleml.library.rounds.answers.GATHER_S", 3600)
+    monkeypatch.setattr("roleml.library.rounds.answers.GATHER_BYTES", 1000)
+    monkeypatch.setattr("roleml.library.rounds.answers.size_of", lambda _: 600)
     monkeypatch.setattr(shared_pool(), "limit", 1)
     federation(Client(after_the_first), Client()).run()
     assert in_time == [True]

@@ -12,11 +12,13 @@ import pytest
 
 from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.types import Message
-from roleml.library.federated.algorithm import FedBN, LocalTraining, Scaffold, make_algorithm, near
-from roleml.library.federated.answers import Answer
+from roleml.library.algorithms import FedBN, LocalTraining, Scaffold, make_algorithm, near
 from roleml.library.federated.coordinator import FLCoordinator
-from roleml.library.federated.deadline import RoundDeadline
-from roleml.library.federated.evaluation import (
+from roleml.library.federated.schedules import Schedule
+from roleml.library.rounds.answers import Answer
+from roleml.library.rounds.deadline import RoundDeadline
+from roleml.library.rounds.evaluation import Measuring
+from roleml.library.rounds.metrics import (
     failed_loss,
     lower_is_better,
     mode_of,
@@ -24,11 +26,9 @@ from roleml.library.federated.evaluation import (
     plain_name,
     summary,
 )
-from roleml.library.federated.measuring import Measuring
-from roleml.library.federated.round import Round, sizes
-from roleml.library.federated.schedules import Schedule
-from roleml.library.federated.stopping import Goal, Progress
-from roleml.library.federated.sums import checked_receipt
+from roleml.library.rounds.round import Round, sizes
+from roleml.library.rounds.secure_sums import checked_receipt
+from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.secure.messages import KEY_BYTES, Field, PublicKeys, Receipt
 from roleml.library.secure.vector import BITS
 from tests.actors import at

@@ -14,7 +14,7 @@ from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
 import roleml.essentials as rml
-from roleml.library.federated.algorithm import Algorithm, LocalTraining, make_algorithm, name_of
+from roleml.library.algorithms import Algorithm, LocalTraining, make_algorithm, name_of
 from roleml.library.models.entries import Entries
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.trainers.epoch import EpochTrainer

@@ -11,7 +11,7 @@ import torch
 from torch import nn
 from torch.optim import LBFGS, SGD, Adam
 
-from roleml.library.federated.algorithm import LocalTraining, make_algorithm
+from roleml.library.algorithms import LocalTraining, make_algorithm
 from roleml.library.models.torch.wrapped import ModuleModel
 from tests.actors import at
 

@@ -15,7 +15,7 @@ from torch import nn, optim
 from torch.optim import lr_scheduler
 from torch.optim.swa_utils import SWALR, AveragedModel
 
-from roleml.library.federated.algorithm import LocalTraining, make_algorithm
+from roleml.library.algorithms import LocalTraining, make_algorithm
 from roleml.library.models.torch import parts
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.messaging.codec import Codec

@@ -12,7 +12,7 @@ from tests.actors import Actors
 
 @pytest.fixture
 def actors(monkeypatch: pytest.MonkeyPatch) -> Iterator[Actors]:
-    monkeypatch.setattr("roleml.library.federated.answers.MAYBE_BUSY_S", math.inf)  # a lost client is dead
+    monkeypatch.setattr("roleml.library.rounds.answers.MAYBE_BUSY_S", math.inf)  # a lost client is dead
     yield (actors := Actors())
     actors.stop()
 

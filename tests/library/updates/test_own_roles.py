@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 
 import roleml.essentials as rml
+from roleml.library.analytics.server import TableServer
 from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
 from roleml.library.mergers.robust import CoordinateMedian
 from roleml.library.mergers.server import FedAdam
-from roleml.library.tables.server import TableServer
 from roleml.library.updates.accountant import Accountant
 from roleml.library.updates.merger import UnpackingMerger
 from roleml.library.updates.pipeline import Pipeline

@@ -15,9 +15,9 @@ from dp_accounting import get_epsilon_gaussian
 import roleml.essentials as rml
 from roleml.core.role.elements import ElementImplementation
 from roleml.experiments.checks.files import check_file
+from roleml.library.algorithms import Algorithm, LocalTraining
 from roleml.library.data.templates import SimpleDataset
 from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCollectiveAggregator
-from roleml.library.federated.algorithm import Algorithm, LocalTraining
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.federated.selector import ClientSelector

@@ -1,1 +1,1 @@
-from roleml.library.federated.algorithm import *
+from roleml.library.algorithms import *

@@ -1,1 +1,1 @@
-from roleml.library.federated.answers import *
+from roleml.library.rounds.answers import *

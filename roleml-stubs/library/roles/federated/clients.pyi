@@ -1,1 +1,1 @@
-from roleml.library.federated.clients import *
+from roleml.library.rounds.presence import *

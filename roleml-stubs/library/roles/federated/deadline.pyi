@@ -1,1 +1,1 @@
-from roleml.library.federated.deadline import *
+from roleml.library.rounds.deadline import *

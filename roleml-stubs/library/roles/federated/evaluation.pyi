@@ -1,1 +1,1 @@
-from roleml.library.federated.evaluation import *
+from roleml.library.rounds.metrics import *

@@ -1,1 +1,1 @@
-from roleml.library.federated.round import *
+from roleml.library.rounds.round import *

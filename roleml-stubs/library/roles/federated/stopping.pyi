@@ -1,1 +1,1 @@
-from roleml.library.federated.stopping import *
+from roleml.library.rounds.stopping import *

@@ -1,1 +1,1 @@
-from roleml.library.trainers.memory import *
+from roleml.library.rounds.memory import *

@@ -1,0 +1,1 @@
+from roleml.library.rounds.secure_sums import *

@@ -1,0 +1,1 @@
+from roleml.library.script_clients.weights import *

@@ -1,0 +1,151 @@
+"""The base class of algorithms, which is federated averaging."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Collection, Mapping
+from contextlib import nullcontext
+from dataclasses import dataclass, field
+from typing import Any
+
+from roleml.core.context import RoleInstanceID
+from roleml.library.models.entries import Entries
+from roleml.shared.added import Added
+
+__all__ = ["Algorithm", "Answers", "LocalTraining", "Params"]
+
+Params = Mapping[str, Any]
+Answers = Mapping[RoleInstanceID, Mapping[str, Any]]
+
+
+@dataclass
+class LocalTraining:
+    """One client's part of a round, as provided to an algorithm."""
+
+    client: RoleInstanceID
+    model: Any
+    """The client's model, with the parameters that the server has sent."""
+    run_epochs: Callable[[str], dict[str, Any]]
+    """Trains for the epochs of this round, and returns the metrics. Their names get the given prefix."""
+    metrics: dict[str, Any] = field(default_factory=dict)
+    """The metrics of the last epoch, which are sent to the server."""
+
+    def params(self) -> Any:
+        """Return a copy of the model's current parameters."""
+        return copy.deepcopy(self.model.get_params())
+
+    def weights(self) -> dict[str, Any]:
+        """Return a copy of those parameters that are trained, without statistics and counters."""
+        return copy.deepcopy(Entries.of(self.model).trained(self.model.get_params()))
+
+    def train(self, *, prefix: str = "", **hooks: Callable[[Params], Any] | bool) -> None:
+        """Train the model for the epochs of this round.
+
+        Args:
+            prefix: added to the names of the metrics, if a client trains a second model.
+            hooks: `loss_term` and `correct`, which modify each step: see `HookedModel`. A torch model also
+                accepts `keep_graph=True`, for a term that uses outputs of layers.
+        """
+        with self.model.hooked(**hooks) if hooks else nullcontext():
+            self.metrics.update(self.run_epochs(prefix))
+
+
+class Algorithm:
+    """Federated averaging: clients train as usual, and the mean of their models is the next global model.
+
+    McMahan et al., "Communication-Efficient Learning of Deep Networks from Decentralized Data", AISTATS 2017
+    (arXiv:1602.05629).
+
+    The server and each client have one instance each, made with the same options. `state_dict` and
+    `load_state_dict` are for checkpoints, on both sides.
+    """
+
+    spec: Mapping[str, Any] = {"type": "fedavg", "options": {}}
+    """The name and options that were given to `make_algorithm`."""
+
+    needs_hooks = False
+    """True if `train` needs a `HookedModel`. The models of the torch template are such models."""
+
+    reports = False
+    """True if the answers of clients have a `state`. Protected clients cannot send one."""
+
+    partial = False
+    """True if clients keep a part of the model, so that only they can test it.
+
+    For both flags, only the value True counts. A subclass may use their names for something else.
+    """
+
+    entries = Added(Entries(), Entries)
+    """At the server: the kinds of the entries of its model."""
+
+    clients: Added[Collection[RoleInstanceID] | None] = Added(None, (frozenset, set, list, tuple))
+    """At the server: all clients that can take part, selected or not."""
+
+    personal: Any = None
+    """The state (`state_dict`) of a client's own model, if the client does not use the server's model."""
+
+    #: the attributes after the constructor, each with its length
+    _initial_attributes: Mapping[str, tuple[Any, int | None]] | None = None
+
+    def require_hooks(self, model: type) -> None:
+        """Raise TypeError if this algorithm cannot train models of the given class."""
+        if self.needs_hooks and not hasattr(model, "hooked"):
+            raise TypeError(
+                f"the algorithm {self.spec['type']!r} cannot train {model.__qualname__}, which has no method "
+                "'hooked'; use a torch module or a SimpleTorchXYModel, or the algorithm 'fedavg'"
+            )
+
+    # at the server
+
+    def options(self) -> dict[str, Any]:
+        """Return additional arguments for each client's task `train2`."""
+        return {} if type(self).train is Algorithm.train else {"algorithm": self.spec}
+
+    def state(self) -> Any:
+        """Return the `state` that is passed to `train` at each client of this round, or None."""
+        return None
+
+    def travelling(self, params: Any) -> Any:
+        """Return the part of a model's parameters that the server and the clients exchange."""
+        return params
+
+    def check(self, answer: Mapping[str, Any], params: Any) -> None:
+        """Raise ValueError if a client's answer is invalid, apart from its `update`.
+
+        The coordinator calls this before it merges the answer. `params` are those of the server's model.
+        """
+
+    def next_model(self, before: Any, merged: Any, answers: Answers, num_clients: int) -> Any:
+        """Return the parameters of the server's model after a round.
+
+        Args:
+            before: the parameters before the round, with the same names as `merged`.
+            merged: the clients' updates, merged by the merger. Only changes of trained parameters have an
+                effect. Statistics stay as they were merged.
+            answers: the answer of each of these clients, without `update`, and with the `weight` that its
+                model had for the merger.
+            num_clients: the number of all clients, selected or not, except those without samples.
+        """
+        if isinstance(before, Mapping) and isinstance(merged, Mapping):
+            # a merger of one's own may return something else than a model, which `set_params` understands
+            return merged if merged and merged.keys().isdisjoint(before) else {**before, **merged}
+        return merged
+
+    # at each client
+
+    def train(self, local: LocalTraining, state: Any) -> tuple[Any, Any]:
+        """Train the model of a client. Return the update, and the `state` for the answer to the server.
+
+        Parameters that are missing in the update are those of the model.
+        """
+        local.train()
+        return local.model.get_params(), None
+
+    # at both
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the state for a checkpoint."""
+        return {}
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        """Continue from an earlier `state_dict`."""

@@ -1,0 +1,31 @@
+"""FedProx, for clients whose data differ."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from roleml.library.algorithms.base import Algorithm, LocalTraining, Params
+
+__all__ = ["FedProx", "near"]
+
+
+class FedProx(Algorithm):
+    """FedProx: clients stay near the server's model, by the loss term `mu / 2 * |w - w_server|^2`.
+
+    Li et al., "Federated Optimization in Heterogeneous Networks", MLSys 2020 (arXiv:1812.06127).
+    """
+
+    needs_hooks = True
+
+    def __init__(self, mu: float = 0.01) -> None:
+        self.mu = mu
+
+    def train(self, local: LocalTraining, state: Any) -> tuple[Any, Any]:
+        start = local.params()
+        local.train(loss_term=lambda weights: near(weights, start, self.mu))
+        return local.model.get_params(), None
+
+
+def near(weights: Params, start: Params, strength: float) -> Any:
+    """Return a loss term that keeps parameters near their start values."""
+    return strength / 2 * sum(((weight - start[name]) ** 2).sum() for name, weight in weights.items())

@@ -1,0 +1,105 @@
+"""Algorithms by name, and warnings about usual mistakes in an algorithm of one's own."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections import deque
+from collections.abc import Mapping
+from typing import Any
+
+from roleml.core.logs import warn_once
+from roleml.library.algorithms.base import Algorithm
+from roleml.library.algorithms.ditto import Ditto
+from roleml.library.algorithms.fedbn import FedBN
+from roleml.library.algorithms.fednova import FedNova
+from roleml.library.algorithms.fedprox import FedProx
+from roleml.library.algorithms.scaffold import Scaffold
+from roleml.library.compat import names_in
+from roleml.shared.importing import load
+from roleml.shared.suggestions import nearest
+
+__all__ = ["ALGORITHMS", "make_algorithm", "name_of", "saved_state"]
+
+logger = logging.getLogger("roleml.algorithms")
+
+ALGORITHMS: dict[str, type[Algorithm]] = {
+    "fedavg": Algorithm,
+    "fedprox": FedProx,
+    "scaffold": Scaffold,
+    "ditto": Ditto,
+    "fedbn": FedBN,
+    "fednova": FedNova,
+}
+"""The algorithms that configurations can select by name."""
+
+
+def name_of(algorithm: type[Algorithm]) -> str:
+    """Return the name in `ALGORITHMS`, or the dotted name if it is not listed there."""
+    names = [name for name, each in ALGORITHMS.items() if each is algorithm]
+    return names[0] if names else f"{algorithm.__module__}.{algorithm.__qualname__}"
+
+
+def make_algorithm(spec: Any = None) -> Algorithm:
+    """Make the algorithm that a configuration names.
+
+    `spec` is a name in `ALGORITHMS` or the dotted name of a subclass of `Algorithm`. It can also be a mapping
+    with such a name as `type`, and the arguments of the constructor as `options`. None is federated
+    averaging.
+
+    Raises:
+        TypeError, ValueError, ModuleNotFoundError, AttributeError: the algorithm does not exist, or does not
+            accept these options.
+    """
+    algorithm: Algorithm = load(spec or "fedavg", Algorithm, builtin_sources=ALGORITHMS)
+    options = spec.get("options") if isinstance(spec, Mapping) else None
+    algorithm.spec = {"type": name_of(type(algorithm)), "options": dict(options or {})}
+    algorithm._initial_attributes = _attributes(algorithm)
+    _warn_of_misspelt_methods(type(algorithm))
+    return algorithm
+
+
+def saved_state(algorithm: Algorithm) -> dict[str, Any]:
+    """Return the state for a checkpoint. Warn if the algorithm has changed attributes that it would lose."""
+    cls, initial = type(algorithm), algorithm._initial_attributes
+    lacking = [name for name in ("state_dict", "load_state_dict") if _inherits(cls, name)]
+    if lacking and initial is not None:
+        changed = [
+            name
+            for name, (value, length) in _attributes(algorithm).items()
+            if name not in initial or initial[name][0] is not value or initial[name][1] != length
+        ]
+        if changed:
+            warn_once(
+                logger,
+                f"checkpoints lose {', '.join(map(repr, changed))} of the algorithm {name_of(cls)}, so a "
+                f"resumed run may have other results; write {' and '.join(lacking)}",
+            )
+    return algorithm.state_dict()
+
+
+def _attributes(algorithm: Algorithm) -> dict[str, tuple[Any, int | None]]:
+    """Return the algorithm's own attributes. The length of a container shows that it was filled."""
+    return {
+        name: (value, len(value) if isinstance(value, Mapping | list | set | deque) else None)
+        for name, value in vars(algorithm).items()
+        if name not in ("spec", "_initial_attributes")
+        and value is not Algorithm.entries.of(algorithm)
+        and not (name.endswith("clients") and value is Algorithm.clients.of(algorithm))
+    }
+
+
+def _inherits(cls: type[Algorithm], method: str) -> bool:
+    return getattr(cls, method) is getattr(Algorithm, method)
+
+
+def _warn_of_misspelt_methods(cls: type[Algorithm]) -> None:
+    """Warn of a method that nothing calls, and whose name is like that of a step which the class lacks."""
+    methods = {name: each for name, each in inspect.getmembers(cls, inspect.isfunction) if name[0] != "_"}
+    steps = [name for name in methods if hasattr(Algorithm, name) and _inherits(cls, name)]
+    used = {
+        name for _, each in inspect.getmembers(cls, inspect.isfunction) for name in names_in(each.__code__)
+    }
+    for name in methods:
+        if not hasattr(Algorithm, name) and name not in used and (meant := nearest(name, steps)):
+            warn_once(logger, f"nothing calls {cls.__qualname__}.{name}; did you mean {meant!r}?")

@@ -1,0 +1,206 @@
+"""The role that asks clients for sums over their tables, while they come and go."""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any, TypeVar
+
+import numpy as np
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
+from roleml.core.role.base import Role
+from roleml.core.role.channels import MemberChange, MemberHandler
+from roleml.core.role.exceptions import RoleInteractionError
+from roleml.core.role.metrics import Metrics
+from roleml.core.role.types import Message
+from roleml.library.analytics.integers import Array, unpack
+from roleml.library.models.parameters import size_of
+from roleml.library.rounds.answers import Answers
+from roleml.library.rounds.presence import CLIENT, Clients
+from roleml.library.rounds.secure_sums import SecureSums
+from roleml.library.secure.messages import TooFewClientsError
+from roleml.library.updates.pipeline import Pipeline, read_steps
+from roleml.shared.deadline import Deadline
+from roleml.shared.shares import share_of
+
+__all__ = ["TableServer"]
+
+T = TypeVar("T")
+
+#: A client is left out after it has failed so often in a row. A restarted one fails once.
+ATTEMPTS = 2
+
+
+class _Incomplete(Exception):
+    """A client is missing in a sum, which therefore does not fit the sums before it."""
+
+
+class TableServer(Role):
+    """The base class of roles that calculate with sums over the members of the relationship `client`."""
+
+    metrics = Metrics()
+
+    def __init__(
+        self,
+        updates: Sequence[Any] = (),
+        deadline_s: float | None = None,
+        at_least: int | float = 0.5,
+        min_clients: int | None = None,
+    ) -> None:
+        """
+        Args:
+            updates: `[secure-sum]` hides each client's part of the sums from this role.
+            deadline_s: the time limit for each answer of a client, in seconds.
+            at_least: the number or share of clients without which the work does not continue.
+            min_clients: a run begins when this many clients are online. By default it waits for all clients
+                that are still starting, for up to ten seconds.
+        """
+        super().__init__()
+        if other := [step.name for step in read_steps(updates) if step.name != "secure-sum"]:
+            raise ValueError(f"'updates' has {other[0]}, and sums over tables are exact; use only secure-sum")
+        if not at_least > 0 or (isinstance(at_least, float) and at_least > 1):
+            raise ValueError(f"'at_least' is {at_least}; write a number of clients, or a share such as 0.8")
+        step = Pipeline(updates).secure
+        for name in {name for each in read_steps(updates) for name in each.options} & {"bits", "limit"}:
+            warn_once(self.logger, f"{name!r} of 'secure-sum' has no effect on sums over tables; remove it")
+        self.secure = step and SecureSums(self, threshold=step.threshold, timeout_s=step.timeout_s)
+        self.deadline_s, self.at_least, self.min_clients = deadline_s, at_least, min_clients
+        self.clients = Clients(self)
+        #: the clients that are asked
+        self.members: list[RoleInstanceID] = []
+        #: grows whenever a member may have missed a message
+        self.changes = 0
+        #: the size of all arrays that were transferred, to the clients and back
+        self.nbytes = 0
+        #: true if offline clients are waited for until the deadline, and a sum may then lack some
+        self.waits = False
+        self._threshold = step.threshold if step else 1
+        self._failures: Counter[RoleInstanceID] = Counter()
+        self._reasons: dict[RoleInstanceID, str] = {}
+        self._answers = Answers(self, "answer")
+        self._running = threading.Lock()
+
+    @MemberHandler(CLIENT)
+    def on_client(self, client: RoleInstanceID, change: MemberChange) -> None:
+        """Leave out clients that are offline, until they are back."""
+        if change in ("joined", "back"):
+            self._failures.pop(client, None)
+        self.clients.record(client, change)
+        self._answers.record(client, change)
+        if self.secure:
+            self.secure.record(client, change)
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Wait for the clients, and refuse other runs within the context."""
+        self.require(self._running.acquire(blocking=False), "another run is in progress; wait until it ends")
+        try:
+            self._failures.clear()
+            self.clients.wait_for(self.min_clients, self.logger)
+            self.members, self.changes = sorted(self.clients.all()), self.changes + 1
+            yield
+        finally:
+            self._running.release()
+
+    def completely(self, work: Callable[[], T]) -> T:
+        """Do work whose sums all need the same clients. If one leaves, begin again without it."""
+        while True:
+            members = self._available()
+            for client in sorted(set(self.members) - set(members)):
+                self.logger.warning("continuing without %s: %s", client, self._why(client))
+            self.changes += members != self.members
+            self.members, self._reasons = (
+                members,
+                {c: r for c, r in self._reasons.items() if c not in members},
+            )
+            try:
+                result = work()
+            except _Incomplete:
+                self.changes += 1
+                continue
+            for client in members:
+                self._failures.pop(client, None)
+            return result
+
+    def total(self, question: str, length: int, /, **details: Any) -> Array:
+        """Return the sum of the members' answers to a question. Call this within `completely`."""
+        payloads = {"question": question, "secure": bool(self.secure), "details": details}
+        row = np.zeros(length, np.int64)
+        if not self.secure:
+            self.each(
+                "answer", payloads, lambda own: np.add(row, unpack(own, length), out=row), some=self.waits
+            )
+            return row
+        try:
+            total = self.secure.add_up(self.each("answer", payloads), like={"row": row})
+        except TooFewClientsError as error:
+            reasons = {**dict.fromkeys(error.lost, "it is offline"), **error.failed}
+            raise self._without(reasons or dict.fromkeys(self.members, str(error))) from error
+        self.nbytes += total.nbytes
+        if missing := set(self.members) - set(total.clients):
+            raise self._without({client: total.failed.get(client, "it is offline") for client in missing})
+        return np.asarray(total.values["row"])
+
+    def each(
+        self,
+        task: str,
+        payloads: Mapping[str, Any],
+        read: Callable[[Any], Any] = lambda answer: answer,
+        *,
+        some: bool = False,
+    ) -> dict[RoleInstanceID, Any]:
+        """Call a task of the members within `completely`, and return their answers in order.
+
+        `read` converts an answer, or raises ValueError. With `some`, `at_least` answers are enough.
+        """
+        values, reasons = {}, dict.fromkeys(self.members, "it has not answered before the deadline")
+        self.nbytes += len(self.members) * size_of(payloads)
+        with Answers(self, task, waits=self.waits) as self._answers:
+            self._answers.ask(dict.fromkeys(self.members, Message({}, payloads)))
+            for client in self.clients.away().intersection(self.members):
+                self._answers.lose(client)
+            for answer in self._answers.until(Deadline(self.deadline_s)):
+                try:
+                    values[answer.client] = read(answer.result())
+                    self.nbytes += size_of(answer.value)
+                    del reasons[answer.client]
+                except (ValueError, RoleInteractionError) as error:
+                    reasons[answer.client] = str(error)
+        if reasons and not (some and len(values) >= self._needed()):
+            raise self._without(reasons)
+        for client, reason in reasons.items():
+            self.changes += 1
+            self.logger.warning("continuing without %s: %s", client, reason)
+        return dict(sorted(values.items()))
+
+    def _without(self, reasons: Mapping[RoleInstanceID, str]) -> _Incomplete:
+        self._failures.update(reasons.keys())
+        self._reasons.update(reasons)
+        return _Incomplete()
+
+    def _why(self, client: RoleInstanceID) -> str:
+        return self._reasons.get(client, "it is offline")
+
+    def _needed(self) -> int:
+        if isinstance(self.at_least, float):
+            return max(share_of(len(self.clients.all()), self.at_least, up=True), self._threshold)
+        return max(self.at_least, self._threshold)
+
+    def _available(self) -> list[RoleInstanceID]:
+        """Return the clients to ask. Wait while too many are offline, and raise if too many have failed."""
+        deadline = Deadline()
+        while True:
+            arrivals, known, needed = self.clients.arrivals, self.clients.all(), self._needed()
+            away = set() if self.waits else self.clients.away() & known
+            failed = {client for client in known - away if self._failures[client] >= ATTEMPTS}
+            if len(members := known - away - failed) >= needed:
+                return sorted(members)
+            if len(known - failed) < needed:
+                why = f"; {min(failed)} failed: {self._why(min(failed))}" if failed else ""
+                raise RuntimeError(f"{self.id} needs {needed} clients and has {len(known - failed)}{why}")
+            deadline.report(self.logger, "waiting for %s to return", ", ".join(map(str, sorted(away))))
+            self.clients.wait(arrivals)

@@ -1,0 +1,124 @@
+"""The table of a client, and the columns on which several clients agree."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
+from roleml.library.analytics.integers import Array
+from roleml.library.analytics.search import LARGEST, Columns
+from roleml.library.data.data import Data, shared
+from roleml.library.data.tables.source import TableSource
+
+__all__ = ["Table", "by_name", "common_kinds", "lacking", "read_columns"]
+
+logger = logging.getLogger("roleml.data")
+
+#: the results of `Table.describe`, by the name of the client
+Descriptions = Mapping[str, Mapping[str, Any]]
+
+
+class Table:
+    """The rows of a client, with their values as they are. The columns of an array are f0, f1 and so on.
+
+    Raises:
+        ValueError: the data are not a table, or have several targets.
+    """
+
+    def __init__(self, data: Data, client: int | str | None = None) -> None:
+        source, schema = data.source, data.schema
+        if len(schema.shape) != 1:
+            raise ValueError(f"{data.name} has {source.noun}; statistics and trees need a table")
+        if data.targets.y.ndim > 1:
+            raise ValueError("'target' has several values for a row; choose one column, or set 'task'")
+        self._data, self._client = data, client
+        self._parts: dict[str, Columns] = {}
+        self.target = None if source.labels is None else (schema.target or ["target"])[0]
+        if isinstance(source, TableSource):
+            self._kinds = {name: kind for name, kind in data.kinds.items() if name in source.inputs}
+        else:
+            self._kinds = {f"f{place}": "number" for place in range(schema.shape[0])}
+        for name in (name for name, kind in self._kinds.items() if kind == "vector"):
+            raise ValueError(f"the column {name!r} of {data.name} has lists of numbers; name it in 'ignore'")
+        if self.target:
+            self._kinds[self.target] = "category" if schema.classes else "number"
+
+    def columns(self, part: str) -> Columns:
+        """Return the rows of `train`, `validation`, `test` or `all`. Classes are strings."""
+        if part not in self._parts:
+            self._parts[part] = Columns(self._read(part))
+        return self._parts[part]
+
+    def describe(self) -> dict[str, Any]:
+        """Return the names of the client, the target and the columns with values, and the kinds of these."""
+        name = self._data.clients[self._client] if isinstance(self._client, int) else self._client
+        numbered = self._data.clients == [str(number) for number in range(len(self._data.clients))]
+        columns = self.columns("all")
+        filled = [column for column in columns.headings if len(columns.present(column))]
+        return {
+            "name": None if numbered and not self._data.options.by else name,
+            "target": self.target,
+            "filled": filled,  # also texts, which may be categories at a client with more rows
+            "kinds": {column: kind for column, kind in self._kinds.items() if column in filled},
+        }
+
+    def _read(self, part: str) -> dict[str, Array]:
+        data, rows = self._data, self._data.indices(part, self._client)
+        if isinstance(data.source, TableSource):
+            columns = {
+                name: each for name, each in data.columns(part, self._client).items() if each.ndim == 1
+            }
+        else:
+            x = data.source.take(rows) if len(rows) else np.empty((0, *data.schema.shape))
+            columns = dict(zip(self._kinds, np.asarray(x, float).T, strict=False))
+        if self.target and data.schema.classes:
+            columns[self.target] = np.array(data.schema.classes, object)[data.targets.y[rows]]
+        elif self.target:
+            columns.setdefault(self.target, data.targets.y[rows].astype(float))
+        for name, values in columns.items():
+            if values.dtype != object and (np.abs(values) >= LARGEST).any():
+                warn_once(
+                    logger, f"the column {name!r} has values beyond {LARGEST:g}, which count as missing"
+                )
+        return columns
+
+
+def read_columns(source: Any, client: int | str | None = None, seed: int = 0, **options: Any) -> Table:
+    """Return a table, or one client's rows: see `read`. In a configuration, this is `columns`."""
+    if not isinstance(source, Data):  # else they have their seed
+        options["seed"] = seed
+    return Table(shared(source, **options), client)
+
+
+def by_name(descriptions: Mapping[RoleInstanceID, Mapping[str, Any]]) -> Descriptions:
+    """Name the clients as their data do, or else by their actors."""
+    names = [each["name"] or client.actor_name for client, each in descriptions.items()]
+    if len(set(names)) < len(names):
+        names = list(map(str, descriptions))
+    return dict(zip(names, descriptions.values(), strict=True))
+
+
+def common_kinds(tables: Descriptions) -> dict[str, str]:
+    """Return the kind of each column that any client has. Raises ValueError if clients disagree."""
+    found: dict[str, tuple[str, str]] = {}
+    for client, table in sorted(tables.items(), key=lambda each: -len(each[1]["kinds"])):
+        for name, kind in table["kinds"].items():
+            first, other = found.setdefault(name, (kind, client))
+            if kind != first:
+                option = "'task'" if name == table["target"] else f"'types: {{{name}: {first}}}' or 'missing'"
+                raise ValueError(
+                    f"the column {name!r} is a {first} at {other} and a {kind} at {client}; set {option}"
+                )
+    if not found:
+        raise ValueError("no client has a column with values; check 'columns' and 'delimiter'")
+    return {name: kind for name, (kind, _) in found.items()}
+
+
+def lacking(tables: Descriptions, column: str) -> list[str]:
+    """Return the clients without values in a column."""
+    return [client for client, table in tables.items() if column not in table["filled"]]

@@ -1,0 +1,1 @@
+"""The parts of a round, for any architecture."""

@@ -1,0 +1,124 @@
+"""The tests of a model that a coordinator makes: with its own data, and at the clients."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import nullcontext
+from typing import Any
+
+from roleml.core.logs import warn_once
+from roleml.core.role.exceptions import RoleInteractionError
+from roleml.library.data.counting import Passes
+from roleml.library.models.arrays import named
+from roleml.library.rounds.answers import Answer
+from roleml.library.rounds.metrics import CLIENTS, as_number, checked_test, of_part, summary
+from roleml.library.rounds.scores import Tally, check_scores
+from roleml.library.rounds.secure_sums import SecureSums, checked_receipt
+from roleml.library.rounds.stopping import Goal
+from roleml.library.secure.means import means_of
+from roleml.library.secure.messages import TooFewClientsError
+
+__all__ = ["Measuring"]
+
+
+class Measuring:
+    """The metrics of a model, with further `scores`: see `Tally`."""
+
+    def __init__(self, scores: Collection[str]) -> None:
+        self.scores = [scores] if isinstance(scores, str) else list(scores)
+        check_scores(self.scores)
+        #: True once a client has measured a model on its part for validation
+        self.clients_validate = False
+        self._passes = Passes()
+        #: a client for each digest of a schema
+        self._schemas: dict[str, object] = {}
+
+    def here(self, model: Any, dataset: Any, part: str | None) -> dict[str, Any]:
+        """Test a model on the server's data. The names of the metrics tell the `part`, if there is one."""
+        with self._passes.over(dataset) if isinstance(dataset, Iterator) else nullcontext(dataset) as data:
+            metrics = {name: as_number(value) for name, value in model.test(data).items()}
+        if self.scores:
+            metrics |= Tally(self.scores).count(model, dataset).scores()
+        return of_part(part, metrics)
+
+    def request(self, part: str | None) -> dict[str, Any]:
+        """Return the args of the clients' task `evaluate`. Trainers of one's own may accept none."""
+        return {name: value for name, value in (("part", part), ("scores", self.scores)) if value}
+
+    def of_clients(self, answers: Iterable[Answer], goal: Goal, logger: logging.Logger) -> dict[str, Any]:
+        """Return the means and the spread of the clients' metrics, and the scores of all their samples.
+
+        Raises:
+            RuntimeError: the tests of all clients have failed.
+        """
+        tests = []
+        tallies: dict[str | None, Tally] = {}
+
+        def take(answer: Answer, part: str | None) -> None:
+            size, metrics = checked_test(answer.value)
+            if self.scores and size:
+                tallies.setdefault(part, Tally(self.scores)).add(answer.value.get("tally"))
+            tests.append((size, of_part(part, metrics)))
+
+        self._read(answers, take, logger)
+        found = summary(tests, goal.mode_of)
+        for part, tally in tallies.items():
+            found |= of_part(part, {CLIENTS + name: value for name, value in tally.scores().items()})
+        return found
+
+    def of_sum(self, answers: Iterable[Answer], sums: SecureSums, logger: logging.Logger) -> dict[str, Any]:
+        """Work like `of_clients`, for answers of `evaluate-for-sum`. A sum does not tell the spread."""
+        receipts: dict[str | None, dict[Any, Any]] = {}
+
+        def take(answer: Answer, part: str | None) -> None:
+            if (receipt := named(answer.value).get("receipt")) is not None:
+                receipts.setdefault(part, {})[answer.client] = checked_receipt(receipt)
+
+        self._read(answers, take, logger)
+        found: dict[str, Any] = {}
+        for part, held in receipts.items():
+            try:
+                total = sums.add_up(held)
+            except TooFewClientsError as error:
+                logger.warning("the tests of the clients stay secret: %s", error)
+                continue
+            for client, reason in total.failed.items():
+                logger.warning("the test of %s is not in the sum: %s", client, reason)
+            values = Tally(self.scores).add_terms(total.values).scores()
+            for name, (mean, count) in means_of(total.values).items():
+                values = {name: mean, f"{name}.count": count, **values}
+            found |= of_part(part, {CLIENTS + name: value for name, value in values.items()})
+        return found
+
+    def _read(
+        self, answers: Iterable[Answer], take: Callable[[Answer, str | None], None], logger: logging.Logger
+    ) -> None:
+        """Pass on each answer with the part of the data that it is about. Log those that fail."""
+        arrived, errors = (
+            sorted((each for each in answers if not each.lost), key=lambda each: each.client),
+            [],
+        )
+        for answer in arrived:
+            try:
+                part = str(named(answer.result()).get("part"))
+                take(answer, part if part in ("validation", "test") else None)
+                self.clients_validate |= part == "validation"
+            except (ValueError, RoleInteractionError) as error:
+                logger.warning("%s has not tested the model: %s", answer.client, error)
+                errors.append(error)
+        if errors and len(errors) == len(arrived):
+            raise RuntimeError(f"no client could test the model; the first error: {errors[0]}") from errors[0]
+
+    def compare_schemas(self, answers: Mapping[Any, Mapping[str, Any]], logger: logging.Logger) -> None:
+        """Warn if the same number means different things to two clients, which makes all metrics wrong."""
+        for client, answer in answers.items():
+            if isinstance(answer.get("schema"), str) and len(self._schemas) < 2:
+                self._schemas.setdefault(answer["schema"], client)
+        if len(self._schemas) > 1:
+            first, second = sorted(map(str, self._schemas.values()))
+            warn_once(
+                logger,
+                f"{first} and {second} have different classes, columns or scales, so they do not train the "
+                "same model; give the data of all clients the same 'classes' or 'schema'",
+            )

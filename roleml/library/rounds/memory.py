@@ -1,0 +1,46 @@
+"""The state that a trainer keeps from round to round."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Any
+
+from roleml.library.algorithms import Algorithm, make_algorithm
+from roleml.library.models.parameters import size_of
+from roleml.library.secure.role import Held
+from roleml.library.updates.pipeline import Pipeline
+
+__all__ = ["Memory"]
+
+
+class Memory(Held):
+    """The algorithm of a trainer's last round, with its state, and the numbers that its update left out.
+
+    It also holds the update for a secure sum.
+
+    It is `Freeable`, so a simulation puts it away while the trainer is idle. An algorithm without a
+    `state_dict` of its own stays.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.algorithm = Algorithm()
+        self.updates = Pipeline(())
+
+    def nbytes(self) -> int:
+        return size_of([self.algorithm.state_dict(), self.updates.lost, self.arrays])
+
+    def free(self, *, replaced: Collection[str] = ()) -> tuple[Any, Callable[[Any], None]]:
+        cls, spec, state = type(self.algorithm), self.algorithm.spec, self.algorithm.state_dict()
+        if state:
+            self.algorithm = Algorithm()
+        lost, self.updates.lost = self.updates.lost, None
+        arrays, self.arrays = self.arrays, {}
+
+        def fill(values: Any) -> None:
+            if values["algorithm"]:
+                self.algorithm = make_algorithm({**spec, "type": cls})
+                self.algorithm.load_state_dict(values["algorithm"])
+            self.updates.lost, self.arrays = values["lost"], values["held"]
+
+        return {"algorithm": state, "lost": lost, "held": arrays}, fill

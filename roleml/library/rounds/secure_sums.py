@@ -1,0 +1,208 @@
+"""Secure sums over clients, as a server's role makes them. `roleml.library.secure` has the protocol."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
+from roleml.core.role.base import Role
+from roleml.core.role.channels import MemberChange
+from roleml.core.role.exceptions import RoleInteractionError
+from roleml.core.role.types import Message
+from roleml.library.rounds.answers import Answers
+from roleml.library.rounds.presence import Clients
+from roleml.library.secure.messages import (
+    KEY_BYTES,
+    Alarm,
+    Field,
+    ForgeryError,
+    Plan,
+    PublicKeys,
+    Receipt,
+    TooFewClientsError,
+    require_cryptography,
+)
+from roleml.library.secure.vector import BITS, Arrays, fields_of
+from roleml.shared.deadline import Deadline
+
+__all__ = ["SecureSums", "Total", "checked_receipt"]
+
+#: the task of `Summand`
+CHANNEL = "secure-sum"
+UNSIGNED = (
+    "secure-sum has no signing keys: a server or a broker's administrator who forges messages can read "
+    "single clients; see 'roleml broker provision --keys'"
+)
+
+
+@dataclass
+class Total:
+    """The result of a secure sum."""
+
+    values: Arrays = field(default_factory=dict)
+    """The sum of each array that all clients have, as int64 or float64."""
+    clients: list[RoleInstanceID] = field(default_factory=list)
+    """The clients in the sum. Those that left after they had sent their masked values are among them."""
+    lost: set[RoleInstanceID] = field(default_factory=set)
+    """Other clients, which went offline or were restarted."""
+    failed: dict[RoleInstanceID, str] = field(default_factory=dict)
+    """The remaining clients, with the reason."""
+    nbytes: int = 0
+    """The size of the arrays, keys and shares that were transferred, to the clients and back."""
+    received_nbytes: int = 0
+    """The part of it that the clients sent."""
+
+
+class SecureSums:
+    """The sums of a server, one at a time. Its clients are `Summand` roles."""
+
+    def __init__(self, role: Role, threshold: int = 2, timeout_s: float | None = 300.0) -> None:
+        """
+        Args:
+            threshold: the least number of clients in a sum. It also needs two thirds of those that begin.
+            timeout_s: a phase continues without the missing clients if no answer has arrived for this long.
+        """
+        self._role, self.threshold, self.timeout_s = role, threshold, timeout_s
+        self._clients, self._answers = Clients(role), Answers(role, CHANNEL)
+
+    def record(self, client: RoleInstanceID, change: MemberChange) -> None:
+        """Record a change that was reported to a member handler, so that no sum waits for a lost client."""
+        self._clients.record(client, change)
+        self._answers.record(client, change)
+
+    def ask(
+        self,
+        clients: Collection[RoleInstanceID],
+        channel: str,
+        message: Message,
+        like: Mapping[str, Any] | None = None,
+    ) -> Total:
+        """Call a task of the clients that returns a receipt, and then `add_up`."""
+        total = Total()
+        answers: dict[str, Any] = {}
+        self._exchange(channel, dict.fromkeys(clients, message), answers.__setitem__, total)
+        return self._add_up(answers, like, total)
+
+    def add_up(
+        self,
+        receipts: Mapping[RoleInstanceID, Any],
+        like: Mapping[str, Any] | None = None,
+        *,
+        at_least: int = 0,
+    ) -> Total:
+        """Return the sum of the values that clients hold. Clients without arrays `like` these are left out.
+
+        `at_least` raises the threshold for this sum.
+
+        Raises:
+            TooFewClientsError: too many clients have left. For another sum, they must hold new values.
+            ForgeryError: a key, share or signature of the client that it names is not genuine.
+        """
+        nbytes = _size(list(receipts.values()))
+        answers = {str(client): receipt for client, receipt in receipts.items()}
+        return self._add_up(answers, like, Total(nbytes=nbytes, received_nbytes=nbytes), at_least)
+
+    def _add_up(
+        self, answers: Mapping[str, Any], like: Mapping[str, Any] | None, total: Total, at_least: int = 0
+    ) -> Total:
+        receipts, wanted = {}, fields_of(like or {})
+        for name, answer in answers.items():
+            try:
+                receipts[name] = checked_receipt(answer, wanted)
+            except ValueError as error:
+                total.failed[RoleInstanceID.of(name)] = str(error)
+        try:
+            self._run(receipts, max(self.threshold, at_least), total)
+        except TooFewClientsError as error:
+            error.lost, error.failed, error.nbytes = total.lost, total.failed, total.nbytes
+            raise
+        for client in total.clients:
+            total.lost.discard(client)
+            total.failed.pop(client, None)
+        return total
+
+    def _run(self, receipts: Mapping[str, Receipt], threshold: int, total: Total) -> None:
+        require_cryptography()
+        from roleml.library.secure.server import ServerSide
+
+        server, warn = ServerSide(receipts, threshold), partial(warn_once, self._role.logger)
+        if not server.signed:
+            warn(UNSIGNED)
+        if rare := {each for receipt in receipts.values() for each in receipt.fields} - {*server.plan.fields}:
+            names = ", ".join(sorted({repr(each.name) for each in rare}))
+            warn(f"the secure sum leaves out {names}, which not all clients have in the same shape")
+        for phase in server.phases():
+            messages, message = {}, Message({}, {})
+            for name, request in phase.requests.items():
+                if request is not message.payloads:  # clients with the same message share an upload
+                    message = Message({"phase": phase.name}, request)
+                messages[RoleInstanceID.of(name)] = message
+            self._exchange(CHANNEL, messages, phase.take, total)
+        total.values, total.clients = server.result(), sorted(map(RoleInstanceID.of, server.survivors))
+
+    def _exchange(
+        self,
+        channel: str,
+        messages: Mapping[RoleInstanceID, Message],
+        take: Callable[[str, Any], None],
+        total: Total,
+    ) -> None:
+        """Call the clients, and pass on their answers as they arrive. Record those that give none."""
+        last, nbytes = None, 0
+        for message in messages.values():
+            last, nbytes = message, nbytes if message is last else _size(message.payloads)
+            total.nbytes += nbytes
+        with Answers(self._role, channel) as self._answers:
+            self._answers.ask(messages)
+            for client in self._clients.away() & messages.keys():
+                self._answers.lose(client)
+            while answer := next(self._answers.until(Deadline(self.timeout_s)), None):
+                if isinstance(answer.value, Alarm):
+                    raise ForgeryError(f"{answer.value.text} (noticed by {answer.client})")
+                total.nbytes += (nbytes := _size(answer.value))
+                total.received_nbytes += nbytes
+                try:
+                    if answer.lost or answer.result() is None:
+                        total.lost.add(answer.client)
+                    else:
+                        take(str(answer.client), answer.value)
+                except (ValueError, RoleInteractionError) as error:
+                    total.failed[answer.client] = str(error)
+            for client in self._answers.missing:
+                total.failed[client] = f"it has not answered within {self.timeout_s:g} s ('timeout_s')"
+
+
+def checked_receipt(answer: Any, wanted: Collection[Field] = ()) -> Receipt:
+    """Return a client's answer if it is a receipt for the wanted arrays. Otherwise, raise ValueError."""
+    if not (isinstance(answer, Receipt) and _is_complete(answer)):
+        raise ValueError("its answer is not a receipt for a secure sum; see EpochTrainer and Summand.hold")
+    for each in wanted:
+        if each not in answer.fields:
+            kind = "integers" if each.whole else "floats"
+            raise ValueError(f"it does not have {each.name!r} as {kind} of the shape {each.shape}")
+    return answer
+
+
+def _is_complete(receipt: Receipt) -> bool:
+    return (
+        [type(each) for each in vars(receipt).values()] == [PublicKeys, tuple, int, int]
+        and receipt.bits in BITS
+        and all(type(key) is bytes for key in receipt.keys)
+        and all(len(key) == KEY_BYTES for key in receipt.keys[:-1])
+        and all(type(each) is Field and [*map(type, each)] == [str, tuple, bool] for each in receipt.fields)
+        and all(type(side) is int and side >= 0 for each in receipt.fields for side in each.shape)
+    )
+
+
+def _size(value: Any) -> int:
+    if isinstance(value, str | bytes):
+        return len(value)
+    if isinstance(value, Plan | Receipt):
+        return _size(vars(value))
+    if isinstance(value, dict | list | tuple):
+        return sum(map(_size, value.items() if isinstance(value, dict) else value))
+    return int(getattr(value, "nbytes", 0))

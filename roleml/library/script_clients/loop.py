@@ -1,0 +1,149 @@
+"""The loop of rounds in a training script.
+
+An actor starts the script with one end of a socket pair. The actor sends the description of the data, and the
+script sends its first weights. Then the actor sends `(weights, last)` for each round, and the script replies
+with `(weights, samples, metrics)` unless `last` is true.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+from collections.abc import Iterator, Mapping
+from functools import cached_property
+from multiprocessing.connection import Connection
+from typing import Any, NamedTuple
+
+from roleml.library.data.data import Data, read
+from roleml.library.data.options import DIVISION
+from roleml.library.rounds.metrics import as_number
+from roleml.library.script_clients.weights import ArrayWeights, weights_in
+
+__all__ = ["Client", "Round", "client", "rounds"]
+
+#: the environment variables with the `Client` of a script, the descriptor of its socket, and the run's seed
+CLIENT, SOCKET, SEED = "ROLEML_CLIENT", "ROLEML_SOCKET", "ROLEML_SEED"
+
+
+class Client(NamedTuple):
+    """The place of a script among simulated clients."""
+
+    number: int
+    """Counted from 0."""
+    total: int
+
+    @property
+    def seed(self) -> int:
+        """The seed of the run, for the script's own random numbers. Outside of a run, it is 0."""
+        return int(os.environ.get(SEED, "0"))
+
+
+def client() -> Client:
+    """Return the number of this client and that of all clients. Outside of simulations, this is `(0, 1)`."""
+    return Client(*json.loads(os.environ.get(CLIENT, "[0, 1]")))
+
+
+class _Share:
+    """This client's share of the data, which are read at their first use.
+
+    The options of the run replace the script's `own`. Those that divide the data hold only for the script's
+    own data in a simulation.
+    """
+
+    def __init__(self, own: Mapping[str, Any], of_run: Mapping[str, Any], weights: ArrayWeights) -> None:
+        unused = DIVISION[1:] if client().total == 1 else DIVISION if "source" in of_run else ()
+        self._options = {**{name: each for name, each in own.items() if name not in unused}, **of_run}
+        self._weights = weights
+        self._batches: dict[str, Any] = {}
+        self.client = None
+        if client().total > 1:
+            self.client = client().number
+            self._options["clients"] = client().total
+
+    @cached_property
+    def data(self) -> Data:
+        if self._options["source"] is None:
+            raise ValueError("the rounds have no data; write federated.rounds(model, data=...)")
+        return read(**self._options)
+
+    def batches(self, part: str) -> Any:
+        if part not in self._batches:  # new batches would repeat the order of the first pass
+            self._batches[part] = self._weights.batches(self.data.batches(part, self.client))
+        return self._batches[part]
+
+
+class Round:
+    """One pass of the loop. The model has the server's weights when it begins."""
+
+    def __init__(self, number: int, share: _Share) -> None:
+        self.number = number
+        """The count of this client's rounds, from 1. A pass that only shapes an estimator has 0."""
+        self._share = share
+        self._answer: tuple[int, dict[str, float]] | None = None
+
+    def batches(self, part: str = "train") -> Any:
+        """Return this client's batches of `train`, `validation` or `test`: tensors for a torch module."""
+        return self._share.batches(part)
+
+    def arrays(self, part: str = "train") -> tuple[Any, Any]:
+        """Return this client's samples and labels of `train`, `validation` or `test`."""
+        return self._share.data.arrays(part, self._share.client)
+
+    def answer(self, samples: int, **metrics: Any) -> None:
+        """Report the number of training samples, which weights this client, and metrics such as `loss`.
+
+        The model is sent at the end of the pass.
+        """
+        count: object = as_number(samples)
+        if not isinstance(count, int) or count < 0:
+            raise ValueError(f"'samples' is {samples!r}; write the number of samples that the model has seen")
+        numbers = {name: as_number(value) for name, value in metrics.items()}
+        for name, value in numbers.items():
+            if not isinstance(value, int | float):
+                raise TypeError(f"the metric {name!r} is a {type(value).__qualname__}; report one number")
+        self._answer = count, numbers
+
+    def _result(self) -> tuple[int, dict[str, float]]:
+        if self._answer is None:
+            raise RuntimeError("a round has no answer; call round.answer(samples=...) at the end of the loop")
+        return self._answer
+
+
+def rounds(model: Any, data: Any = None, **options: Any) -> Iterator[Round]:
+    """Wait for the server's weights, load them into `model`, and yield a round, until the run ends.
+
+    After the loop, the model has the result of the run. In a script that is not a client, the loop runs once.
+
+    Args:
+        model: a torch module, a scikit-learn estimator, or a dict of arrays.
+        data: the source of `Round.batches` and `Round.arrays`, with `options` such as `target`. The data of
+            the run or of the device replace it.
+    """
+    weights, own = weights_in(model), {"source": data, **options}
+    if CLIENT not in os.environ:
+        with weights.training():
+            yield (this := Round(1, _Share(own, {}, weights)))
+        this._result()
+        return
+    if SOCKET not in os.environ:
+        raise RuntimeError("the rounds of this client are over; a script can have only one loop of rounds")
+    with Connection(int(os.environ.pop(SOCKET))) as actor:
+        os.set_inheritable(actor.fileno(), False)
+        try:
+            share = _Share(own, actor.recv(), weights)
+            if not weights.exist():
+                with weights.training():
+                    yield Round(0, share)
+                weights.forget()
+            actor.send((weights.read(), weights.kinds()))
+            for number in itertools.count(1):
+                arrays, last = actor.recv()
+                weights.load(arrays)
+                if last:
+                    return
+                with weights.training():
+                    yield (this := Round(number, share))
+                actor.send((weights.read(), *this._result()))
+        except (EOFError, ConnectionError):
+            raise SystemExit("the actor of this script has ended before the last round") from None

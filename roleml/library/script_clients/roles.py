@@ -1,0 +1,130 @@
+"""The roles of a run whose clients are scripts."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from functools import wraps
+from typing import Any
+
+from roleml.core.context import Context, RoleInstanceID
+from roleml.core.role.channels import Task
+from roleml.core.role.elements import Element
+from roleml.core.role.exceptions import RoleInteractionError
+from roleml.core.role.types import Message
+from roleml.library.federated.coordinator import FLCoordinator
+from roleml.library.federated.schedules import Schedule
+from roleml.library.models.bases import Kind
+from roleml.library.rounds.answers import Answers
+from roleml.library.rounds.metrics import CLIENTS, DETAILS, mode_of, summary
+from roleml.library.rounds.round import Round
+from roleml.library.script_clients.process import Script
+from roleml.library.trainers.epoch import EpochTrainer
+from roleml.shared.deadline import Deadline
+
+__all__ = ["ScriptCoordinator", "ScriptTrainer", "Weights"]
+
+
+@wraps(Script, updated=())
+def _with_run_seed(*arguments: Any, **options: Any) -> Script:
+    context = Context.active_context()
+    return Script(*arguments, **{"seed": context.seed if context.seeded else 0, **options})
+
+
+class ScriptTrainer(EpochTrainer):
+    """A trainer whose model is a `Script`. The script reads its data itself."""
+
+    answers_in_sums = True
+
+    model: Element[Any] = Element(Script, default_constructor=_with_run_seed, default_destructor=Script.close)
+    dataset: Element[Any] = Element(object, default_impl=("the data of the script",))
+
+    @Task(expand=True)
+    def get_first_weights(self, _: RoleInstanceID) -> dict[str, Any]:
+        """Return the `params` with which the script has entered its loop, and their `kinds`."""
+        self.require_public()
+        with self.lock:
+            return {"params": self.model().first()[0], "kinds": self.model().param_kinds()}
+
+    @Task(expand=True)
+    def finish(self, _: RoleInstanceID, update: Any) -> None:
+        """End the loop of the script with the result of the run, and wait for the end of the script."""
+        with self.lock:
+            self._start_from(update)
+            self.model().finish()
+
+    def _count_samples(self) -> int | None:
+        samples: int | None = self.model().samples
+        return samples
+
+
+class Weights:
+    """The model of a server that does not know the clients' code: only arrays by name."""
+
+    def __init__(self) -> None:
+        self.params: Mapping[str, Any] = {}
+        self.kinds: Mapping[str, Kind] = {}
+
+    def get_params(self) -> Mapping[str, Any]:
+        return self.params
+
+    def set_params(self, params: Mapping[str, Any]) -> None:
+        self.params = dict(params)
+
+    def param_kinds(self) -> Mapping[str, Kind]:
+        return self.kinds
+
+    def state_dict(self) -> dict[str, Any]:
+        return {"params": self.params, "kinds": self.kinds}
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        self.params, self.kinds = state_dict["params"], state_dict["kinds"]
+
+    def unwrapped(self) -> Mapping[str, Any]:
+        """Return the arrays."""
+        return self.params
+
+
+class ScriptCoordinator(FLCoordinator):
+    """A coordinator of `ScriptTrainer` roles. Without a model of its own, it takes that of a client.
+
+    The metrics of the scripts' answers are logged as `clients.loss` and so on.
+    """
+
+    model: Element[Any] = Element(object, default_constructor=Weights)
+
+    def _run(self, rounds: int, clients: Schedule) -> dict[str, Any] | None:
+        self._reported: dict[str, Any] = {}
+        while isinstance(model := self.model(), Weights) and not model.kinds:
+            self._clients.wait_for(1, self.logger)
+            for answer in self._ask_for("get-first-weights", Message({}, {}), 1):
+                first = answer.result()
+                model.params, model.kinds = model.params or first["params"], first["kinds"]
+        result = super()._run(rounds, clients)
+        for answer in self._ask_for(
+            "finish", Message({}, {"update": self._merging.sent(model.get_params())})
+        ):
+            try:
+                answer.result()
+            except RoleInteractionError as error:
+                self.logger.warning("after the last round, %s", error)
+        return {**self._reported, **(result or {})}
+
+    def _ask_for(self, task: str, message: Message, most: int | None = None) -> list[Any]:
+        """Call a task of the clients that are online, and return the answers of those that stay so."""
+        clients = sorted(self._clients.all() - self._clients.away())[:most]
+        with Answers(self, task) as self._evaluations:
+            self._call(self._evaluations, dict.fromkeys(clients, message))
+            return [answer for answer in self._evaluations.until(Deadline()) if not answer.lost]
+
+    def _test(self, this: Round) -> None:
+        super()._test(this)
+        told = [(each["data_size"], each["metrics"]) for each in this.answers.values() if each.get("metrics")]
+        hidden = DETAILS if self.updates.secure else ()  # a sum does not tell the spread
+        found = {name: value for name, value in summary(told).items() if not name.endswith(hidden)}
+        self._reported = this.evaluation = found
+        for name in {name for _, metrics in told for name in metrics}:
+            if f"{CLIENTS}{name}.worst" in self._reported:
+                values = [metrics[name] for _, metrics in told if not math.isnan(metrics.get(name, math.nan))]
+                best = min(values) if mode_of(name) == "min" else max(values)
+                self._reported = {**self._reported, f"{CLIENTS}{name}.best": best}
