@@ -34,7 +34,8 @@ def run(arguments: argparse.Namespace) -> int:
     try:
         with reading(arguments.config):
             experiment = Experiment.load(arguments.config)
+        config = experiment.portable().config
     except ConfigError as error:
         raise CommandError(str(error), of=error) from error
-    print(yaml_text(experiment.portable().config, compact=True), end="")
+    print(yaml_text(config, compact=True), end="")
     return 0

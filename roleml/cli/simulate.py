@@ -158,7 +158,7 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
     broker, hint = _broker(arguments.broker)
     with StopSignals() as signals:
         try:
-            overview = _introduce(experiment, arguments)
+            experiment, overview = _introduce(experiment, arguments)
             own = begin(
                 experiment, arguments.output, device=arguments.device, processes=arguments.processes, say=_say
             )
@@ -218,23 +218,26 @@ def _broker(given: str | None) -> tuple[str, str]:
         raise CommandError(f"{error}\n{hint}") from error
 
 
-def _introduce(experiment: Experiment, arguments: argparse.Namespace) -> Overview | None:
-    """Print what was understood. An experiment in the short form is also checked."""
+def _introduce(experiment: Experiment, arguments: argparse.Namespace) -> tuple[Experiment, Overview | None]:
+    """Validate an experiment, and print what was understood. A short form also has an overview."""
+    from roleml.experiments.validation import require_valid, validate
+
     if experiment.short is None:
         from roleml.experiments.datasets import first_lines
 
+        experiment = require_valid(experiment)
         for line in () if arguments.quiet else first_lines(experiment):
             _say(line)
-        return None
+        return experiment, None
     from roleml.federated.tables import overview_of
 
-    overview = overview_of(experiment, arguments.output)
+    overview = overview_of(validate(experiment, arguments.output), arguments.output)
     if arguments.quiet:
         overview.warn()
     else:
         stream = sys.stderr if arguments.json else sys.stdout
         print(fitted(overview.understood, stream), file=stream, flush=True)
-    return overview
+    return overview.experiment, overview
 
 
 def _say(text: str) -> None:

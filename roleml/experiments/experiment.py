@@ -1,18 +1,20 @@
-"""An experiment: a configuration of several actors, and the settings to run it on one machine.
+"""An experiment: a configuration of several actors, and the settings to run it.
 
-It is either a run configuration, which a Conductor deploys and controls by commands, or a list of actors that
-configure themselves, as for `roleml batch`.
+It is a run configuration, which a Conductor deploys and controls by commands; the short form of one; or a
+list of actors that configure themselves, as for `roleml batch`.
 """
 
 from __future__ import annotations
 
 import contextlib
+import copy
 import logging
 import os
 import random
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
@@ -30,7 +32,14 @@ from roleml.experiments.keys import (
     configures_actors,
     shared_keys,
 )
-from roleml.experiments.short_form.options import form_of, is_short, refuse_misplaced
+from roleml.experiments.short_form.changes import changed
+from roleml.experiments.short_form.options import (
+    check_options,
+    form_of,
+    is_short,
+    refuse_misplaced,
+    run_section,
+)
 from roleml.library.conductor.base import Conductor
 from roleml.library.conductor.expansion import expand, outline
 from roleml.library.conductor.helpers import one_by_one
@@ -48,12 +57,14 @@ __all__ = ["CONDUCTOR", "SECTION", "Experiment"]
 logger = logging.getLogger("roleml.simulation")
 
 
-@dataclass(frozen=True, init=False)
+@dataclass(frozen=True, init=False, repr=False)
 class Experiment:
     """A configuration of several actors, and the settings to run it.
 
     The settings are in the section `experiment` of the configuration. Arguments of the constructor replace
     them, the properties below read them, and :meth:`changed` returns an experiment with other settings.
+
+    Constructing an experiment reads no data. A short form is expanded when `config` is first needed.
 
     Raises:
         ConfigError: lists all errors in the form of the configuration, with their positions.
@@ -61,11 +72,16 @@ class Experiment:
 
     path: Path
     """The configuration file. Classes are imported from its folder."""
-    config: Mapping[str, Any]
+    config: Mapping[str, Any] = cast(Any, cached_property(lambda self: self._expand()))
+    """The complete configuration. For a short form, this reads the data, and may raise ConfigError."""
     marks: Marks | None = field(default=None, repr=False, compare=False)
     """The positions of the configuration in its files."""
     short: Mapping[str, Any] | None = field(default=None, repr=False, compare=False)
     """The configuration with a section `federated`, if `config` is its complete form."""
+
+    if TYPE_CHECKING:  # at run time, these are not fields
+        _section: Mapping[str, Any] = field(init=False)
+        _pending: bool = field(init=False)
 
     def __init__(
         self,
@@ -80,22 +96,28 @@ class Experiment:
         short: Mapping[str, Any] | None = None,
     ) -> None:
         refuse_misplaced(config, marks)
+        settings = {
+            "conductor": conductor,
+            "commands": commands,
+            "seed": seed,
+            "devices": devices,
+            "actor": actor,
+        }
         if is_short(config):
-            from roleml.experiments.short_form.expansion import complete  # needs NumPy
-
-            short, config = config, complete(config, path.parent, marks)
-        if isinstance(config, Mapping):
-            config = _with_section(
-                config, conductor=conductor, commands=commands, seed=seed, devices=devices, actor=actor
-            )
-        vars(self).update(path=path, config=config, marks=marks, short=short)
-        if configures_actors(config):
-            check_list(config, self.marks)
-        elif isinstance(config, Mapping) and config.get("fixed") is True:
-            validate_run_spec(config, self.marks, conductor=CONDUCTOR)
+            check_options(config, marks)
+            short, usual = config, {"experiment": run_section(config[form_of(config).name])}
+            section = changed(usual, {"experiment": config.get("experiment")})["experiment"]
+            section = _with_values(section, settings)
         else:
-            validate_run_spec_template(config, self.marks)
-        check_section(self._section, self.marks)
+            if isinstance(config, Mapping) and without_empty(settings):
+                config = {**config, "experiment": _with_values(config.get("experiment") or {}, settings)}
+            _check_form(config, marks)
+            vars(self)["config"], section = config, config.get("experiment") or {}
+        check_section(section, marks)
+        vars(self).update(path=path, marks=marks, short=short, _section=section, _pending=short is not None)
+
+    def __repr__(self) -> str:
+        return f"Experiment(path={self.path!r}, config={vars(self).get('config', self.short)!r})"
 
     @staticmethod
     def load(path: str | os.PathLike[str]) -> Experiment:
@@ -110,9 +132,46 @@ class Experiment:
         config, marks = load_yaml_with_marks(path)
         return Experiment(Path(path).absolute(), config, marks)
 
+    def _expand(self) -> Mapping[str, Any]:
+        from roleml.experiments.short_form.expansion import complete  # needs NumPy
+
+        config = {**complete(self.short, self.path.parent, self.marks), "experiment": self._section}
+        _check_form(config, self.marks)
+        return config
+
+    def _with(self, **attributes: Any) -> Experiment:
+        """Return a copy with other attributes. Unlike `replace`, this neither expands nor checks it."""
+        other = copy.copy(self)
+        vars(other).update(attributes)
+        return other
+
+    def _with_section(self, section: Mapping[str, Any]) -> Experiment:
+        check_section(section, self.marks)
+        if not self.is_expanded:
+            return self._with(_section=section)
+        return self.with_config({**self.config, "experiment": section})
+
+    def with_config(self, config: Mapping[str, Any]) -> Experiment:
+        """Return an experiment with another complete configuration, whose form is known to be right."""
+        return self._with(config=config, _section=config.get("experiment") or {})
+
+    def expanded_to(self, template: Mapping[str, Any]) -> Experiment:
+        """Return an experiment with the template of its short form, and with its own settings."""
+        return self._with(config={**template, "experiment": self._section})
+
+    def as_validated(self) -> Experiment:
+        """Return an experiment that does not need another validation."""
+        return self._with(_pending=False)
+
     @property
-    def _section(self) -> Mapping[str, Any]:
-        return self.config.get("experiment") or {}
+    def is_expanded(self) -> bool:
+        """False for a short form, until its `config` is made."""
+        return "config" in vars(self)
+
+    @property
+    def needs_validation(self) -> bool:
+        """True if the configuration comes from a short form, and was not validated after its last change."""
+        return self._pending
 
     @property
     def _options(self) -> ExperimentOptions:
@@ -208,22 +267,27 @@ class Experiment:
         settings = dict(settings or {})
         for name in list(filter(self._means_run_seed, settings)):
             seed = settings.pop(name)
-        changed = self._with_settings(settings)
-        config = changed.config
+        result = self._with_settings(settings)
         if actor and not self.conducted:
-            config = {**config, "profiles": [{**profile, **actor} for profile in config["profiles"]]}
-        config = _with_section(
-            config,
-            commands=commands,
-            seed=seed,
-            workers=workers,
-            remote_workers=remote_workers,
-            batch=batch,
-            track=track,
-            devices=devices,
-            actor={**self.actor, **actor} if actor else None,
+            profiles = [{**profile, **actor} for profile in result.config["profiles"]]
+            result = result.with_config({**result.config, "profiles": profiles})
+        values = without_empty(
+            {
+                "commands": commands,
+                "seed": seed,
+                "workers": workers,
+                "remote_workers": remote_workers,
+                "batch": batch,
+                "track": track,
+                "devices": devices,
+                "actor": {**self.actor, **actor} if actor else None,
+            }
         )
-        return replace(changed, config=config)
+        if values:
+            result = result._with_section(_with_values(result._section, values))
+            if not result.conducted:
+                check_list(result.config, self.marks)
+        return result._with(_pending=self._pending or self.short is not None)
 
     def _means_run_seed(self, name: str) -> bool:
         """Tell whether a setting is the seed of the run, which the configuration does not need to have."""
@@ -237,14 +301,14 @@ class Experiment:
 
     def _with_settings(self, settings: Mapping[str, Any]) -> Experiment:
         """Change the options of the short form first. After other settings, that form no longer holds."""
-        changed, rest, form = self, dict(settings), form_of(self.short or {})
+        result, rest, form = self, dict(settings), form_of(self.short or {})
         names = {name: name.removeprefix(f"{form.name}.") for name in settings} if self.short else {}
         own = {short: rest.pop(name) for name, short in names.items() if short in form.fields}
         if own and self.short:
             section = {key: value for key, value in self._section.items() if key not in own}
             config = {**self.short, form.name: {**self.short[form.name], **own}, "experiment": section}
-            changed = replace(self, config=config)
-        return replace(changed, config=with_settings(changed, rest), short=None) if rest else changed
+            result = replace(self, config=config)
+        return replace(result, config=with_settings(result, rest), short=None) if rest else result
 
     def reseeded(self, number: int) -> Experiment:
         """Return an experiment in which each `seed` is higher by this number. A random one, -1, stays.
@@ -279,13 +343,12 @@ class Experiment:
 
     def with_defaults(self, **keys: Any) -> Experiment:
         """Return an experiment with these keys for every actor, unless it sets them itself."""
-        section = {**self._section, "actor": {**keys, **self.actor}}
-        return replace(self, config={**self.config, "experiment": section})
+        return self._with_section({**self._section, "actor": {**keys, **self.actor}})
 
     @property
     def conducted(self) -> bool:
         """True if there is a Conductor. Otherwise, the actors configure themselves."""
-        return not configures_actors(self.config)
+        return not (self.is_expanded and configures_actors(self.config))
 
     @property
     def actor_names(self) -> list[str]:
@@ -346,14 +409,19 @@ class Experiment:
         return {"src": str(self.path.parent), **shared_keys(self._section)}
 
 
-def _with_section(config: Mapping[str, Any], **settings: Any) -> Mapping[str, Any]:
-    """Return a configuration with other settings in its section `experiment`. `None` leaves one unchanged."""
-    given = {
-        key: list(value) if key == "commands" else value
-        for key, value in settings.items()
-        if value is not None
-    }
-    return {**config, "experiment": {**(config.get("experiment") or {}), **given}} if given else config
+def _check_form(config: Any, marks: Marks | None) -> None:
+    if configures_actors(config):
+        check_list(config, marks)
+    elif isinstance(config, Mapping) and config.get("fixed") is True:
+        validate_run_spec(config, marks, conductor=CONDUCTOR)
+    else:
+        validate_run_spec_template(config, marks)
+
+
+def _with_values(section: Any, values: Mapping[str, Any]) -> Any:
+    """Return a section `experiment` with other values. `None` leaves one unchanged."""
+    given = {key: list(value) if key == "commands" else value for key, value in without_empty(values).items()}
+    return {**section, **given} if given else section
 
 
 def _reseeded(config: Any, number: int) -> Any:

@@ -2,82 +2,58 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from functools import partial
-from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from roleml.core.builders.errors import ConfigError
-from roleml.experiments.checks.files import check_config
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
-from roleml.experiments.short_form.expansion import planning
 from roleml.experiments.short_form.methods import takes_optimizer
 from roleml.experiments.short_form.models import trial_in
-from roleml.experiments.short_form.options import form_of
 from roleml.experiments.short_form.scaling import own_training
+from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
-from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.data.data import not_warning
-from roleml.library.data.sources import some
 from roleml.library.models.arrays import leaves
-from roleml.library.models.elements import build_model
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
 from roleml.library.models.parameters import size_of
 from roleml.library.prediction.saved import needs_model
 from roleml.library.rounds.metrics import CLIENTS, plain_name
-from roleml.library.rounds.scores import SCORES
 from roleml.library.updates.pipeline import read_steps
 from roleml.runs.folder import PAGE, PREDICTOR, RUNS
 from roleml.runs.privacy import MODEL_EPSILON, guarantee_in
 from roleml.shared.collections.nested import value_at
+from roleml.shared.importing import importing_from
 from roleml.shared.named import UNSAVED, Named
 from roleml.shared.printable import printable
-from roleml.shared.suggestions import did_you_mean
 from roleml.shared.units import counted, size
 
 __all__ = ["Line", "Overview", "as_table", "rounds_of"]
 
-logger = logging.getLogger("roleml.federated")
 
 Line = tuple[str, str]
 
 
 class Overview:
-    """An experiment in the short form, after its check. `output` is the folder that the user has named.
+    """The summary of an experiment in the short form. A plain `Experiment` is passed to `validate` first."""
 
-    Raises:
-        ConfigError: options do not fit each other, the data or the model.
-    """
-
-    def __init__(self, experiment: Experiment, output: Path | None = None) -> None:
-        assert experiment.short is not None
-        folder, marks = experiment.path.parent, experiment.marks
-        self._coordinator = experiment.config["roles"]["server"]["coordinator"]
+    def __init__(self, experiment: Validated | Experiment, output: Path | None = None) -> None:
+        valid = experiment if isinstance(experiment, Validated) else validate(experiment, output)
+        self.experiment, self.plan, self.model = valid.experiment, valid.plan, valid.model
+        self._coordinator = self.experiment.config["roles"]["server"]["coordinator"]
         self._options: Mapping[str, Any] = self._coordinator.get("options", {})
-        self.before: dict[str, Any] = {}
-        """The metrics of a pretrained model on the test part, before the training."""
-        self.partial = False
+        self._valid, self._output, self._resumable = valid, output, "checkpoint" in self.experiment.actor
+        self.partial = valid.partial
         """True if the clients keep a part of the model."""
-        findings = check_config(experiment.config, marks, folder, short=experiment.short).findings
-        if findings.errors:
-            raise ConfigError(*findings.errors)
-        self._output, self._resumable = output, "checkpoint" in experiment.actor
-        self._warnings = [each.text for each in findings.warnings]
-        self._changed = list(experiment.short.get("roles") or ())
-        name = form_of(experiment.short).name
-        section = {**experiment.short[name], "seed": experiment.seed}
-        with planning({name: section}, folder, marks) as self.plan:
-            with not_warning(self.plan.data.warnings if self.plan.data else ()):
-                self._make_model()
-                self._doubts = [*self.plan.warnings, *self._of_numbering()]
+        with importing_from([self.plan.folder]):
+            self.before = self._test_pretrained()
+            """The metrics of a pretrained model on the test part, before the training."""
             self._lines = list(self._understood())
         self.understood = as_table(self._lines)
         """The data, the clients, the model and the rounds, as a text."""
@@ -93,68 +69,20 @@ class Overview:
         load_params(self.model, model_file(folder))
         return self.model
 
-    def _make_model(self) -> None:
-        element, output = self._coordinator["impl"]["model"], self._output
-        self.model = build_model(element)
-        """A model like that of the server."""
-        self.partial = make_algorithm(self._options.get("algorithm")).partial is True
-        start, data = self.plan.options.start_from, self.plan.data
-        if start is not None:
-            file = model_file(self.plan.located(start))
-            if output is not None and file.parent.resolve() == output.resolve():
-                raise ValueError("'start_from' is the run that this one would replace; use another output")
-            load_params(self.model, file)
-        if self.plan.options.model is not None:
-            self._try_model()
-        if data is not None and data.schema.task == "text" and data.size("test") and self.plan.options.model:
-            self.before = self.model.test(data.batches("test"))
-
-    def _try_model(self) -> None:
-        """Raise ValueError for mistakes that only the model itself reveals."""
-        algorithm, data = make_algorithm(self._options.get("algorithm")), self.plan.data
-        Algorithm.entries.put(algorithm, Entries.of(self.model))
-        algorithm.travelling(self.model.get_params())
-        metric, scores = self._options.get("metric"), self._options.get("scores") or ()
-        if metric is not None and data is not None and not self._changed:
-            own = self.model.test(list(islice(data.batches("validation"), 1)))
-            evaluate, known = self.plan.options.evaluate, [*own, *SCORES]
-            for name in sorted(own.keys() & scores) if evaluate else ():
-                raise ValueError(f"'scores' has {name}, which 'evaluate' returns too; remove one of them")
-            if (name := plain_name(metric).partition(".")[0]) in ([*own, *scores] if evaluate else known):
-                return
-            if evaluate:
-                other = f", or add 'scores: [{name}]'" if name in SCORES else ""
-                raise ValueError(f"'evaluate' returns no {name}; name one of its results as 'metric'{other}")
-            if self.plan.options.metric is None:
-                raise ValueError(f"the model's outputs give no {name} with this loss; add 'metric: loss'")
-            raise ValueError(f"'metric' is {metric}, which is not measured{did_you_mean(name, known)}")
+    def _test_pretrained(self) -> dict[str, Any]:
+        data = self.plan.data
+        if data is None or self.model is None or not self.plan.options.model or data.schema.task != "text":
+            return {}
+        with not_warning(data.warnings):
+            return self.model.test(data.batches("test")) if data.size("test") else {}
 
     def _understood(self) -> Iterator[Line]:
         yield from self._of_data()
         yield from self._of_method()
         yield from self._of_scaling()
-        if self._changed:
-            yield "note", f"'roles' changes {' and '.join(self._changed)}; 'roleml show' prints the result"
-        yield from (("warning", text) for text in (*self._warnings, *self._doubts))
-
-    def _of_numbering(self) -> Iterator[str]:
-        """Warn if labels get new numbers, although a module has an output for each of their own."""
-        plan, data = self.plan, self.plan.data
-        if data is None or plan.is_study or plan.schema.task != "classification":
-            return
-        classes = list(plan.schema.classes)
-        if value_at(self._coordinator, "impl", "model", "class") != "torch-module":
-            return
-        if plan.options.script or plan.earlier or "classes" in plan.given or not self.model.has_scores:
-            return
-        if not all(map(str.isdecimal, classes)) or (last := max(map(int, classes))) < len(classes):
-            return
-        outputs = self.model.scores(data.sample(data.options.batch_size)[0]).shape[1:2]
-        if outputs and outputs[0] > last:
-            yield (
-                f"the model has {outputs[0]} outputs, but learns the labels {some(classes)} as the first "
-                f"{len(classes)}; to keep their numbers, list 0 to {outputs[0] - 1} as 'classes'"
-            )
+        if changed := value_at(self.experiment.short, "roles"):
+            yield "note", f"'roles' changes {' and '.join(changed)}; 'roleml show' prints the result"
+        yield from (("warning", text) for text in (*self._valid.check_warnings, *self._valid.warnings))
 
     def _of_scaling(self) -> Iterator[Line]:
         """Say whether a regression learns standardised numbers, if RoleML has decided that."""
@@ -179,8 +107,7 @@ class Overview:
 
     def warn(self) -> None:
         """Log the warnings that only `understood` has, for a run that does not print it."""
-        for text in self._doubts:
-            logger.warning("%s", text)
+        self._valid.log_warnings()
 
     def _of_data(self) -> Iterator[Line]:
         plan, options = self.plan, self.plan.options

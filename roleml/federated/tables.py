@@ -11,6 +11,7 @@ from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.options import STUDY, form_of
 from roleml.experiments.short_form.tables import uses_columns
+from roleml.experiments.validation import Validated
 from roleml.federated.overview import Line, Overview, as_table
 from roleml.library.prediction.saved import MODEL_FILE, forest_in
 from roleml.library.trees.options import TreeOptions
@@ -19,18 +20,16 @@ from roleml.runs.statistics.result import Statistics
 __all__ = ["overview_of"]
 
 
-def overview_of(experiment: Experiment, output: Path | None = None) -> Overview:
+def overview_of(experiment: Validated | Experiment, output: Path | None = None) -> Overview:
     """Return the overview that fits an experiment in the short form."""
-    assert experiment.short is not None
-    if form_of(experiment.short) is STUDY:
+    short = (experiment.experiment if isinstance(experiment, Validated) else experiment).short
+    assert short is not None
+    if form_of(short) is STUDY:
         return _OfStudy(experiment, output)
-    return (_OfTrees if uses_columns(experiment.short) else Overview)(experiment, output)
+    return (_OfTrees if uses_columns(short) else Overview)(experiment, output)
 
 
 class _OfTables(Overview):
-    def _make_model(self) -> None:
-        """Make no model, since the clients first have to agree on their columns."""
-
     def _of_scaling(self) -> Iterator[Line]:
         return iter(())
 

@@ -14,6 +14,7 @@ from roleml.core.builders.value_types import Record
 from roleml.experiments.lifecycle import begin_run
 from roleml.experiments.notebook import in_notebook, run_as_html
 from roleml.experiments.short_form.options import STUDY, TRAINING
+from roleml.experiments.validation import validate
 from roleml.federated.overview import Overview, rounds_of
 from roleml.federated.tables import overview_of
 from roleml.library.prediction.predictor import Predictor
@@ -104,7 +105,8 @@ def _carry_out(
     experiment: Experiment, output: str | os.PathLike[str] | None, quiet: bool
 ) -> tuple[Overview, Outcome]:
     folder = None if output is None else Path(output)
-    overview = overview_of(experiment, folder)
+    valid = validate(experiment, folder)
+    experiment, overview = valid.experiment, overview_of(valid, folder)
 
     def say(text: object) -> None:
         if not quiet:

@@ -13,6 +13,7 @@ import pytest
 from roleml import federated
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
+from roleml.experiments.validation import validate
 from roleml.federated.training import experiment_of
 from roleml.runs.run import Run
 from tests.library.analytics.clinics import patients
@@ -96,7 +97,7 @@ def test_an_estimator_of_xgboost_gives_its_options() -> None:
     options = config["roles"]["server"]["coordinator"]["options"]
     assert (options["rounds"], options["trees"]["gamma"]) == (7, 2)
     with pytest.raises(ConfigError, match="booster='dart'"):
-        experiment_of(model=XGBClassifier(booster="dart"), data=CLINICS)
+        validate(experiment_of(model=XGBClassifier(booster="dart"), data=CLINICS))
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from roleml.experiments.short_form.changes import changed
 from roleml.experiments.short_form.fitting import fitted
 from roleml.experiments.short_form.methods import Method, method_of, record_options, steps_of, takes_optimizer
 from roleml.experiments.short_form.models import model_of, trial_in
-from roleml.experiments.short_form.options import STUDY, form_of, is_short
+from roleml.experiments.short_form.options import STUDY, check_options, form_of, is_short, run_section
 from roleml.experiments.short_form.plan import Plan
 from roleml.experiments.short_form.tables import table_roles, uses_columns
 from roleml.library.algorithms import make_algorithm
@@ -35,7 +35,7 @@ from roleml.shared.importing import as_definition, importing_from
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import Marks
 
-__all__ = ["complete", "planning"]
+__all__ = ["complete", "expanded", "planning"]
 
 Config = dict[str, Any]
 
@@ -52,10 +52,13 @@ def complete(config: Any, folder: Path, marks: Marks | None = None, *, schema: C
     """
     if not is_short(config):
         return config
-    with (
-        planning(config, folder, marks, schema=schema) as plan,
-        not_warning(plan.data.warnings if plan.data else ()),  # the run has them
-    ):
+    with planning(config, folder, marks, schema=schema) as plan:
+        return expanded(plan, config)
+
+
+def expanded(plan: Plan, config: Mapping[str, Any]) -> Config:
+    """Return the template for the plan of a short form. Call this within `planning`."""
+    with not_warning(plan.data.warnings if plan.data else ()):  # the run has them
         template = {
             "profiles": [{"name": "client", "count": plan.clients}, {"name": "server"}],
             "roles": table_roles(plan) if uses_columns(config) else _roles(plan),
@@ -63,7 +66,7 @@ def complete(config: Any, folder: Path, marks: Marks | None = None, *, schema: C
                 "server": {"client": "client.*/trainer"},
                 "conductor": {"coordinator": "server"},
             },
-            "experiment": _experiment(plan),
+            "experiment": run_section(plan.given),
         }
         result = changed(template, {key: each for key, each in config.items() if key != form_of(config).name})
         if isinstance(chosen := value_at(result, "roles", "server", "coordinator", "options"), Mapping):
@@ -85,9 +88,8 @@ def planning(
 
     With `tries`, the data are read, and the model is tried on them: see `fitted`.
     """
+    check_options(config, marks)
     problems, form = Problems(marks), form_of(config)
-    form.check(config[form.name], (form.name,), problems)
-    problems.raise_if_any()
     try:
         with importing_from([folder]):
             plan = Plan(config[form.name], folder, schema, is_study=form is STUDY)
@@ -237,15 +239,3 @@ def _saved(plan: Plan, model: Config) -> Config:
     if plan.options.start_from is not None:
         model = with_restoring(model, file=str(model_file(plan.located(plan.options.start_from))))
     return {**model, "serializer": writer, "serializer_destination": f"$run/model.{suffix}"}
-
-
-def _experiment(plan: Plan) -> Config:
-    options = plan.options
-    section = {"commands": ["call coordinator run"]}
-    section |= {key: plan.given[key] for key in ("seed", "workers", "track") if key in plan.given}
-    if options.checkpoint is None:
-        if options.resume:
-            raise ValueError("'resume' needs the 'checkpoint' of the run; without one, use 'start_from'")
-        return section
-    actor = {"checkpoint": os.path.abspath(options.checkpoint), "resume": options.resume or None}
-    return {**section, "actor": without_empty(actor)}

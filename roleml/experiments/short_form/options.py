@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from roleml.core.builders.errors import Problems, UnknownKeyError
 from roleml.core.builders.keys import ACTOR
-from roleml.core.builders.value_types import Field, Flag, Integer, Number, Record
+from roleml.core.builders.value_types import Field, Flag, Integer, Number, Record, without_empty
 from roleml.library.data.options import BatchOptions, DataOptions
 from roleml.library.statistics.options import StatisticsOptions
 from roleml.shared.suggestions import nearest
@@ -22,9 +23,11 @@ __all__ = [
     "STUDY",
     "TRAINING",
     "Training",
+    "check_options",
     "form_of",
     "is_short",
     "refuse_misplaced",
+    "run_section",
 ]
 
 #: the name of the section
@@ -178,6 +181,28 @@ STUDY = _study()
 def form_of(config: Mapping[str, Any]) -> Record:
     """Return the options of a configuration in the short form. Their `name` is that of its section."""
     return TRAINING if FEDERATED in config else STUDY
+
+
+def check_options(config: Mapping[str, Any], marks: Marks | None = None) -> None:
+    """Raise ConfigError for unknown options of a short form, and for invalid values. No data are read."""
+    problems, form = Problems(marks), form_of(config)
+    form.check(config[form.name], (form.name,), problems)
+    problems.raise_if_any()
+    if config[form.name].get("resume") and config[form.name].get("checkpoint") is None:
+        text = "'resume' needs the 'checkpoint' of the run; without one, use 'start_from'"
+        problems.add((form.name, "resume"), text)
+    problems.raise_if_any()
+
+
+def run_section(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the section `experiment` that the options of a short form stand for."""
+    given = without_empty(options)
+    section = {"commands": ["call coordinator run"]}
+    section |= {key: given[key] for key in ("seed", "workers", "track") if key in given}
+    if "checkpoint" not in given:
+        return section
+    actor = {"checkpoint": os.path.abspath(given["checkpoint"]), "resume": given.get("resume") or None}
+    return {**section, "actor": without_empty(actor)}
 
 
 def refuse_misplaced(config: Any, marks: Marks | None = None) -> None:

@@ -1,0 +1,97 @@
+"""The validation of a short form, which every entrance passes once before its run begins.
+
+It reads the data, expands the options, checks that the roles fit together, and tries the model. A complete
+configuration is not validated here: `Experiment` checks its form, and the actors check their roles.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from roleml.core.builders.errors import ConfigError
+from roleml.experiments.experiment import Experiment
+from roleml.experiments.short_form.options import form_of
+
+if TYPE_CHECKING:
+    from roleml.experiments.short_form.plan import Plan
+
+__all__ = ["Validated", "require_valid", "validate"]
+
+logger = logging.getLogger("roleml.federated")
+
+
+@dataclass(frozen=True)
+class Validated:
+    """An experiment in the short form that can run, and the facts that its validation has found."""
+
+    experiment: Experiment
+    plan: Plan
+    #: a model like that of the server; None for statistics and trees, whose clients first agree on columns
+    model: Any = None
+    #: True if the clients keep a part of the model
+    partial: bool = False
+    #: the warnings that `roleml check` also has
+    check_warnings: Sequence[str] = ()
+    #: the warnings about the data and the model
+    warnings: Sequence[str] = ()
+
+    def log_warnings(self) -> None:
+        """Log the `warnings`, for an entrance that prints no summary."""
+        for text in self.warnings:
+            logger.warning("%s", text)
+
+
+def validate(experiment: Experiment, output: Path | None = None) -> Validated:
+    """Validate an experiment in the short form. `output` is the folder that the user has named.
+
+    Raises:
+        ConfigError: options do not fit each other, the data or the model.
+    """
+    # a complete configuration needs no NumPy
+    from roleml.experiments.checks.trial import label_warnings, try_model
+    from roleml.experiments.short_form.expansion import expanded, planning
+    from roleml.experiments.short_form.tables import uses_columns
+    from roleml.library.algorithms import make_algorithm
+
+    assert experiment.short is not None
+    short, name = experiment.short, form_of(experiment.short).name
+    if experiment.seed != (short[name].get("seed") or 0):  # it divides the data, and leaves the roles
+        experiment = experiment.with_config(experiment.config)
+        short = {**short, name: {**short[name], "seed": experiment.seed}}
+    with planning(short, experiment.path.parent, experiment.marks) as plan:
+        if not experiment.is_expanded:
+            experiment = experiment.expanded_to(expanded(plan, short))
+        found = _check_roles(experiment, experiment.short)
+        model, partial, warnings = None, False, plan.warnings
+        if not uses_columns(short):
+            coordinator = experiment.config["roles"]["server"]["coordinator"]
+            model = try_model(plan, coordinator, None if short.get("roles") else plan.data, output)
+            partial = make_algorithm(coordinator.get("options", {}).get("algorithm")).partial is True
+            warnings = [*warnings, *label_warnings(plan, coordinator, model)]
+    return Validated(experiment.as_validated(), plan, model, partial, found, warnings)
+
+
+def require_valid(experiment: Experiment, output: Path | None = None) -> Experiment:
+    """Return an experiment of any form, validated unless it is already. Raises as `validate`."""
+    if not experiment.needs_validation:
+        return experiment
+    if experiment.short is None:  # settings have changed its roles, so its options no longer describe them
+        _check_roles(experiment, None)
+        return experiment.as_validated()
+    valid = validate(experiment, output)
+    valid.log_warnings()
+    return valid.experiment
+
+
+def _check_roles(experiment: Experiment, short: Mapping[str, Any] | None) -> list[str]:
+    """Raise ConfigError for the errors that `roleml check` finds, and return its warnings."""
+    from roleml.experiments.checks.files import check_config
+
+    findings = check_config(experiment.config, experiment.marks, experiment.path.parent, short=short).findings
+    if findings.errors:
+        raise ConfigError(*findings.errors)
+    return [each.text for each in findings.warnings]
