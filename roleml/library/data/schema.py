@@ -106,9 +106,12 @@ def moments(blocks: Iterable[Array]) -> tuple[list[int], list[float], list[float
     """Return the count, mean and deviation of each column of some blocks of rows, without NaN."""
     count, mean, std = np.zeros(1, int), [0.0], [0.0]
     for block in blocks:
-        own = np.isfinite(block).sum(axis=0)
-        centre = np.nansum(block, axis=0, dtype=float) / np.maximum(own, 1)
-        spread = np.sqrt(np.nansum((block - centre) ** 2, axis=0) / np.maximum(own, 1))
+        finite = np.isfinite(block)
+        whole = finite.all()  # `sum` is much faster
+        own = np.full(block.shape[1:], len(block)) if whole else finite.sum(axis=0)
+        add: Any = np.sum if whole else np.nansum
+        centre = add(block, axis=0, dtype=float) / np.maximum(own, 1)
+        spread = np.sqrt(add((block - centre) ** 2, axis=0) / np.maximum(own, 1))
         mean, std = _pooled(
             *(np.broadcast_arrays(a, b) for a, b in ((count, own), (mean, centre), (std, spread)))
         )

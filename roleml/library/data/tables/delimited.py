@@ -11,12 +11,15 @@ import zlib
 from collections import Counter, deque
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
 from roleml.library.data.options import ReadOptions
-from roleml.library.data.tables.grid import Grid, Rows, grid_of_rows
+from roleml.library.data.tables.blocks import read_block
+from roleml.library.data.tables.grid import Block, Body, Grid, grid_of_rows
 from roleml.library.data.tables.values import is_value
 
 __all__ = ["TextFile", "read_delimited"]
@@ -35,6 +38,8 @@ _BINARY = re.compile(
 )
 #: the characters of a cell; the default of `csv` is too low for long texts
 _LONGEST_CELL = 1 << 24
+#: the characters that are read at once, and the number of parts in which an irregular block is tried again
+_BLOCK, _PARTS = 1 << 21, 16
 #: in Western text, other bytes than ASCII stand alone or in pairs, and no symbol is inside a word
 _NOT_WESTERN = re.compile(
     rb"[\x80-\xff]{4}|[\x81\x8d\x8f\x90\x9d]|[\xc0-\xff]{3}|[a-z][\xb3\xb9\xbf\x9f][a-z]"
@@ -55,12 +60,29 @@ class TextFile:
 
     def lines(self) -> Generator[str, None, None]:
         """Yield the lines with their ends. Raises ValueError if the file has another encoding."""
+        with closing(self.blocks(1 << 16)) as blocks:
+            for block in blocks:
+                yield from _lines(block)
+
+    def blocks(self, size: int) -> Generator[str, None, None]:
+        """Yield whole lines, about `size` characters at a time. Raises ValueError as `lines` does."""
         try:
             with self._open() as file, io.TextIOWrapper(file, self.encoding, newline="") as text:
-                for line in text:
-                    yield line.lstrip("\ufeff").replace("\0", "").removesuffix("\x1a")  # DOS ends files so
+                while block := text.read(size):
+                    block += text.readline()
+                    if "\ufeff" in block:
+                        block = re.sub("(?<![^\r\n])\ufeff+", "", block)
+                    yield block.replace("\0", "").removesuffix("\x1a")  # DOS ends files so
         except (UnicodeError, LookupError) as error:
             raise ValueError(f"{self.path} cannot be read as {self.encoding}; set 'encoding'") from error
+
+    def lines_with(self, sign: str) -> Iterator[str]:
+        """Yield the lines with an ASCII character. This is quick if there are none."""
+        with self._open() as file:
+            if not any(sign.encode() in block for block in iter(partial(file.read, 1 << 16), b"")):
+                return
+        with closing(self.lines()) as lines:
+            yield from (line for line in lines if sign in line)
 
     @contextmanager
     def _open(self) -> Iterator[Any]:
@@ -106,40 +128,99 @@ def read_delimited(path: Path, options: ReadOptions) -> Grid:
     if len(delimiter) != 1:
         raise ValueError(f"'delimiter' is {delimiter!r}; write one character, or 'tab'")
     csv.field_size_limit(max(csv.field_size_limit(), _LONGEST_CELL))
-    with closing(file.lines()) as lines:
-        literal = delimiter == "\t" and any(map(_QUOTATION.search, lines))
+    literal = delimiter == "\t" and any(map(_QUOTATION.search, file.lines_with('"')))
     escaped = not literal and _has_escapes(file, delimiter)
-
-    def rows() -> Rows:
-        with closing(file.lines()) as written:
-            lines = map(_with_doubled_quotes, written) if escaped else written
-            # a space may follow a closing quote
-            spaces = re.compile(rf'(?<=[^"]") +(?={re.escape(delimiter)}|[\r\n]*$)')
-            reader = csv.reader(
-                (spaces.sub("", line) if '" ' in line and delimiter != " " else line for line in lines),
-                delimiter=delimiter,
-                skipinitialspace=True,
-                quoting=csv.QUOTE_NONE if literal else csv.QUOTE_MINIMAL,
-                strict=True,
-            )
-            line = 1
-            try:
-                for row in reader:
-                    cells = [cell.strip() for cell in row]
-                    fence = len(cells) == 1 and cells[0].startswith("```")
-                    if any(cells) and not fence and not (stated and line == 1):
-                        yield line, cells
-                    line = reader.line_num + 1
-            except csv.Error as error:
-                raise ValueError(
-                    f"line {line} of {path} has a wrong quote ({error}); put the cell in quotes, and write "
-                    '"" for a quote inside it'
-                ) from error
-
-    grid = grid_of_rows(str(path), rows, options)
+    size = max(_BLOCK, sum(map(len, top)))  # a block of a wide table still has many rows
+    reader = _Reader(file, delimiter, size, literal=literal, escaped=escaped, stated=bool(stated))
+    grid = grid_of_rows(str(path), reader.rows, options, in_blocks=reader.rows)
     grid.delimiter = delimiter
     grid.notes += file.notes
     return grid
+
+
+@dataclass
+class _Reader:
+    """A file with a known dialect."""
+
+    file: TextFile
+    delimiter: str
+    #: the characters of a block
+    size: int
+    #: quotes are a part of the cells
+    literal: bool
+    #: a backslash keeps a quote inside its cell
+    escaped: bool
+    #: the first line names the delimiter
+    stated: bool
+
+    def rows(self, body: Body | None = None) -> Generator[Any, None, None]:
+        """Yield the rows that are not empty. A library reads the regular lines of `body`, as a `Block`."""
+        with closing(self.file.blocks(self.size)) as blocks:
+            texts = map(_with_doubled_quotes, blocks) if self.escaped else blocks
+            line = 1
+            #: lines that are read, and wait for their turn
+            waiting = deque[str]()
+
+            def lines() -> Iterator[str]:
+                while waiting or (text := next(texts, None)) is not None:
+                    if waiting:
+                        yield waiting.popleft()
+                    else:  # a cell in quotes goes on in the next block
+                        waiting.extend(_lines(text))
+
+            reader = self._reader(lines())
+            for text in texts:
+                if body and line >= body.first and (block := self._block(text, line, body)):
+                    yield block
+                    line = block.lines.stop
+                    continue
+                waiting.extend(_lines(text))
+                step, careful = len(waiting) // _PARTS + 1, line
+                while waiting:
+                    if body and line >= max(body.first, careful):
+                        part = list(islice(waiting, step))
+                        if block := self._block("".join(part), line, body):
+                            yield block
+                            line = block.lines.stop
+                            for _ in part:
+                                waiting.popleft()
+                            continue
+                        careful = line + step
+                    before = reader.line_num
+                    if cells := self._next_row(reader, line):
+                        yield line, cells
+                    line += reader.line_num - before
+
+    def _block(self, text: str, line: int, body: Body) -> Block | None:
+        columns = read_block(text, self.delimiter, body.width, quotes=not self.literal)
+        return body.block(line, columns) if columns else None
+
+    def _reader(self, lines: Iterator[str]) -> Any:
+        delimiter = self.delimiter
+        # a space may follow a closing quote
+        spaces = re.compile(rf'(?<=[^"]") +(?={re.escape(delimiter)}|[\r\n]*$)')
+        return csv.reader(
+            (spaces.sub("", line) if '" ' in line and delimiter != " " else line for line in lines),
+            delimiter=delimiter,
+            skipinitialspace=True,
+            quoting=csv.QUOTE_NONE if self.literal else csv.QUOTE_MINIMAL,
+            strict=True,
+        )
+
+    def _next_row(self, reader: Any, line: int) -> list[str] | None:
+        try:
+            cells = list(map(str.strip, next(reader)))
+        except csv.Error as error:
+            raise ValueError(
+                f"line {line} of {self.file.path} has a wrong quote ({error}); put the cell in quotes, and "
+                'write "" for a quote inside it'
+            ) from error
+        fence = len(cells) == 1 and cells[0].startswith("```")
+        return cells if any(cells) and not fence and not (self.stated and line == 1) else None
+
+
+def _lines(text: str) -> Iterator[str]:
+    return io.StringIO(text, newline="")
 
 
 def _has_escapes(file: TextFile, delimiter: str) -> bool:
@@ -153,8 +234,7 @@ def _has_escapes(file: TextFile, delimiter: str) -> bool:
                 return False
         return True
 
-    with closing(file.lines()) as lines:
-        occurs = any('\\"' in line for line in lines)
+    occurs = any('\\"' in line for line in file.lines_with("\\"))
     return occurs and not parses(str) and parses(_with_doubled_quotes)
 
 

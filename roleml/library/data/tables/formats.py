@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import json
+import math
 import re
+import unicodedata
 import zipfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
+from decimal import Decimal
 from itertools import compress, islice, takewhile
 from pathlib import Path
 from typing import Any
@@ -19,9 +22,12 @@ from roleml.library.data.sources import Array, extra, key_of, name_of, some
 from roleml.library.data.tables.delimited import TextFile, read_delimited
 from roleml.library.data.tables.grid import Chunk, Grid, Rows, chunk_rows, grid_of_rows, unique_names
 from roleml.library.data.tables.records import Records, flat, json_records
+from roleml.library.data.tables.values import Typed
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["FORMATS", "as_cell", "as_rows", "columns_of", "grid_of", "has_images", "is_frame", "suffix_of"]
+
+_NUMBERS = (float, int, np.floating, np.integer, Decimal)
 
 
 def suffix_of(path: Path) -> str:
@@ -71,7 +77,13 @@ def grid_of(table: Any, options: ReadOptions) -> Grid:
 
 
 def as_cell(value: Any) -> str:
-    """Return a value as a CSV file would have it. Each item of a list ends with `|`."""
+    """Return a value as a CSV file would have it. Each item of a list ends with `|`. Numbers are `Typed`."""
+    if isinstance(value, Typed):
+        return value
+    if type(value) is str:
+        return unicodedata.normalize("NFC", value).strip()
+    if isinstance(value, _NUMBERS) and not isinstance(value, bool | np.timedelta64) and math.isfinite(value):
+        return Typed(name_of(value))
     if isinstance(value, list | tuple | set | np.ndarray):
         return "|".join(map(name_of, value)) + "|"
     if isinstance(value, bytes):

@@ -7,19 +7,22 @@ from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
-from itertools import islice
-from typing import Any
+from itertools import groupby, islice
+from typing import Any, NamedTuple
+
+import numpy as np
 
 from roleml.library.data.options import ReadOptions, listed
-from roleml.library.data.sources import key_of, tidy
+from roleml.library.data.sources import Array, key_of, tidy
+from roleml.library.data.tables.cells import Cells, Words
 from roleml.library.data.tables.values import UNKNOWN, is_value, number_of
 
-__all__ = ["Chunk", "Grid", "Rows", "chunk_rows", "grid_of_rows", "unique_names"]
+__all__ = ["Block", "Body", "Chunk", "Grid", "Rows", "chunk_rows", "grid_of_rows", "unique_names"]
 
 #: the number of a line, and its cells
 Row = tuple[int, list[str]]
 Rows = Generator[Row, None, None]
-#: the numbers of some lines, and their cells by column: strings, or an array of numbers
+#: the numbers of some lines, and their cells by column: strings, `Cells`, or an array of numbers
 Chunk = tuple[Sequence[int], Sequence[Any]]
 
 _TOTAL = re.compile(
@@ -46,6 +49,44 @@ class Grid:
             self.notes.append(line)
 
 
+class Block(NamedTuple):
+    """Consecutive lines that are all ordinary rows, and how many of them have each word for a total."""
+
+    lines: range
+    columns: Sequence[Cells]
+    totals: Counter[str]
+
+
+class Body(NamedTuple):
+    """The lines of a file, from `first` on, that its reader may return in blocks instead of rows."""
+
+    first: int
+    width: int
+    header: list[str] | None
+
+    def block(self, line: int, columns: Sequence[Cells]) -> Block | None:
+        """Return the cells from a line on as a block, or None if a row may have to be left out."""
+        empty = repeated = np.ones(len(columns[0]), bool)
+        for at, column in enumerate(columns):
+            empty = empty & column.may_be("") if empty.any() else empty
+            if self.header and repeated.any():
+                repeated = repeated & column.may_be(self.header[at])
+        if empty.any() or (self.header and repeated.any()):
+            return None
+        found: Array = np.full(len(empty), -1)
+        names: list[str] = []
+        for cells in (each.parsed() for each in [*columns[:3], columns[-1]]):
+            if isinstance(cells, Words):
+                for word in filter(_TOTAL.fullmatch, cells.words):
+                    found[(cells.codes == cells.words.index(word)) & (found < 0)] = len(names)
+                    names.append(word)
+        totals = Counter(names[at] for at in found[found >= 0].tolist())
+        is_total = found[-1] >= 0 and totals[names[found[-1]]] == 1
+        if is_total or (len(columns) > 1 and all(each.may_be("")[-1] for each in columns[1:])):
+            return None  # these may be the end of the table
+        return Block(range(line, line + len(empty)), columns, totals)
+
+
 def chunk_rows(width: int) -> int:
     """Return the number of rows that are read at once."""
     return max(100, 50_000 // max(width, 1))
@@ -60,8 +101,16 @@ def unique_names(cells: Iterable[object]) -> list[str]:
     return list(names)
 
 
-def grid_of_rows(name: str, rows: Callable[[], Rows], options: ReadOptions) -> Grid:
+def grid_of_rows(
+    name: str,
+    rows: Callable[[], Rows],
+    options: ReadOptions,
+    *,
+    in_blocks: Callable[[Body], Generator[Row | Block, None, None]] | None = None,
+) -> Grid:
     """Return the table in the rows of a file. `rows` yields those that are not empty.
+
+    `in_blocks` yields the same rows, but may join those of the body to blocks, which is faster.
 
     Raises:
         ValueError: the file is empty, or lacks the line of the option `header`.
@@ -78,10 +127,15 @@ def grid_of_rows(name: str, rows: Callable[[], Rows], options: ReadOptions) -> G
         cells = ["", *cells]
 
     def chunks() -> Iterator[Chunk]:
-        with closing(rows()) as reading:
-            body = _body(islice(reading, begin, None), None if header is None else cells, grid)
-            while block := list(islice(body, chunk_rows(len(cells)))):
-                yield [line for line, _ in block], list(zip(*(row for _, row in block), strict=True))
+        size, names = chunk_rows(len(cells)), None if header is None else cells
+        first = top[min(begin, len(top) - 1)][0] + size  # a small table does not need a library
+        with closing(in_blocks(Body(first, len(cells), names)) if in_blocks else rows()) as reading:
+            found: Any
+            for kind, found in groupby(_body(islice(reading, begin, None), names, grid), type):
+                if kind is Block:
+                    yield from ((each.lines, each.columns) for each in found)
+                while block := list(islice(found, size)):
+                    yield [line for line, _ in block], list(zip(*(row for _, row in block), strict=True))
 
     grid = Grid(name, unique_names(cells), chunks)
     if shifted:
@@ -164,13 +218,18 @@ def _lacks_first_name(header: list[str], rows: Sequence[Row]) -> bool:
     return longer and len({cells[0] for _, cells in rows}) == len(rows) > 2
 
 
-def _body(rows: Iterable[Row], header: list[str] | None, grid: Grid) -> Iterator[Row]:
+def _body(rows: Iterable[Row | Block], header: list[str] | None, grid: Grid) -> Iterator[Row | Block]:
     """Yield the rows with equally many cells, without repeated headers, and totals and remarks at the end."""
     width, short, previous = len(grid.names), False, 0
     totals = Counter[str]()
     #: the latest rows, as long as they may be the end
     end: list[Row] = []
-    for line, cells in rows:
+    for each in rows:
+        if isinstance(each, Block):
+            yield from [*end, each]
+            end, previous, totals = [], each.lines[-1], totals + each.totals
+            continue
+        line, cells = each
         if any(cells[width:]):
             raise ValueError(
                 f"line {line} of {grid.name} has {len(cells)} cells, and the table has {width} columns; put "

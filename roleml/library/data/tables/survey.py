@@ -2,24 +2,42 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from functools import lru_cache
 from typing import Any
 
 import numpy as np
 
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.sources import Array, name_of, some
+from roleml.library.data.tables.cells import FEW, Numbers, Words, decisive, floats, parsed
 from roleml.library.data.tables.grid import Grid
-from roleml.library.data.tables.values import UNKNOWN, date_of, number_of
+from roleml.library.data.tables.values import (
+    UNKNOWN,
+    Percent,
+    Typed,
+    date_of,
+    iso_dates,
+    may_be_value,
+    number_of,
+)
 
-__all__ = ["Survey", "kind_of"]
+__all__ = ["Style", "Survey", "kind_of"]
+
+#: How a column is written: its `decimal` sign, the order of its `dates`, and its `unit`, which may be empty.
+#: A key is absent if the table does not tell.
+Style = dict[str, str]
 
 #: a column with more different words has texts
 MOST_CATEGORIES = 1000
 #: units that change the value, so 5% and 5 cannot stand in one column
 _FACTORS = {"%", "k", "K", "M", "Mio", "bn", "$k", "$K", "$M", "$bn"}
 _STYLES = {"number": (".", ","), "date": ("day-first", "month-first")}
+_OPTIONS = {"number": "decimal", "date": "dates"}
+#: a season such as 2019-20, among which 2010-11 is not a month
+_SEASON = re.compile(r"\d{4}[-/]\d\d")
 
 
 class Survey:
@@ -28,7 +46,8 @@ class Survey:
     def __init__(self, grid: Grid, name: str, options: ReadOptions) -> None:
         self.grid, self.name, self._options = grid, name, options
         self.missing = {name_of(each).lower() for each in listed(options.missing)}
-        self._unknown = UNKNOWN | self.missing
+        #: the cells that are missing among numbers and dates, in lower case
+        self.gaps = UNKNOWN | self.missing if self.missing else UNKNOWN
         #: the number of cells of each kind: number, date, vector and word
         self.counts = Counter[str]()
         #: the first different words, and the first different cells of any kind
@@ -45,34 +64,52 @@ class Survey:
         #: a cell whose value depends on the style, by kind
         self._ambiguous: dict[str, str] = {}
         self._style = "."
+        #: the decimal signs with which plain numbers were converted in advance; "" for those without one
+        self._signs: set[str] = set()
+        #: True if a number is typed, and if a spreadsheet shows one as a percentage
+        self._typed = self._percent = False
+        #: True if the file or an option tells the style
+        self._told = False
 
     def add(self, cells: Any) -> None:
         """Count some cells."""
+        cells = parsed(cells, self.gaps)
         if isinstance(cells, np.ndarray):
             self.counts["number" if cells.ndim == 1 else "vector"] += len(cells)
             self.shapes.add(cells.shape[1:])
+            self.bare = self._typed = True
+            return
+        words = cells.sample if isinstance(cells, Numbers) else cells.words
+        if len(self.distinct) <= FEW:
+            self.distinct.update(words[: 2 * FEW])
+        if isinstance(cells, Numbers):
+            self._signs.add(cells.sign)
+            self.counts["number"] += int(np.count_nonzero(np.isfinite(cells.values)))
             self.bare = True
-            return
-        if len(self.distinct) <= 10:
-            self.distinct.update(list(set(cells))[:11])
-        plain = _floats(cells)
-        if plain is not None:
-            self.counts["number"] += int(np.isfinite(plain).sum())
-            self.bare |= bool(np.nan_to_num(plain).any())
-            for cell in cells:
-                if "." in self.styles:
-                    break
-                if "." in cell:
+            for cell in words if self.words else words[:3]:
+                if cell.lower() not in self.gaps:
                     self._classify(cell)
-            return
-        for cell, count in Counter(cells).items():
-            if cell.lower() not in self._unknown:
-                self.counts[self._classify(cell)] += count
+        elif set(map(type, words)) == {str} and (plain := floats(words)) is not None:
+            self.counts["number"] += int(np.count_nonzero(np.isfinite(plain)[cells.codes]))
+            self.bare = self.bare or bool((abs(plain) > 0).any())
+            if cell := decisive(words, ".") or next((each for each in words if "." in each), None):
+                self._classify(cell)
+        else:
+            self._add_words(cells)
+
+    def _add_words(self, cells: Words) -> None:
+        known = {at: cell for at, cell in enumerate(cells.words) if cell.lower() not in self.gaps}
+        counts = cells.counts()
+        if len(known) > MOST_CATEGORIES and not self.words and iso_dates(list(known.values())) is not None:
+            self.counts["date"] += sum(map(counts.__getitem__, known))
+        elif len(self.words) > MOST_CATEGORIES and not any(map(may_be_value, known.values())):
+            self.counts["word"] += sum(map(counts.__getitem__, known))
+        else:
+            for at, cell in known.items():
+                self.counts[self._classify(cell)] += counts[at]
 
     def _classify(self, cell: str) -> str:
-        kind, (values, unit) = "number", number_of(cell)
-        if not values:
-            kind, values, unit = "date", date_of(cell), ""
+        kind, values, unit = _meaning(cell)
         if not values:
             if len(self.words) <= MOST_CATEGORIES:
                 self.words.add(cell)
@@ -82,26 +119,39 @@ class Survey:
         if unit and len(self.units) < 10:
             self.units.add(unit)
         self.bare |= not unit and any(values.values())
-        if len(values) == 1:
+        if isinstance(cell, Typed):
+            self._typed, self._percent = True, self._percent or isinstance(cell, Percent)
+        elif len(values) == 1:
             self.styles.update(values)
         elif len(set(values.values())) > 1:
             self._ambiguous.setdefault(kind, cell)
         return kind
 
-    def decide(self, kind: str, of_file: Collection[str]) -> None:
-        """Choose the decimal sign or the order of dates. `of_file` are the styles of all columns.
+    def fits(self, kind: str) -> bool:
+        """Tell whether the numbers that were converted in advance are right, after `decide`."""
+        return not self._signs or (kind == "number" and self._signs <= {"", self._style})
+
+    def decide(self, kind: str, of_file: Collection[str], trained: Style | None = None) -> None:
+        """Choose the decimal sign or the order of dates.
+
+        `of_file` are the styles of all columns. `trained` is the style of this column in a training.
 
         Raises:
-            ValueError: the file does not tell.
+            ValueError: neither the file nor the training tells.
         """
-        both, cell = _STYLES[kind], self._ambiguous.get(kind)
-        option = "decimal" if kind == "number" else "dates"
+        both, cell, option = _STYLES[kind], self._ambiguous.get(kind), _OPTIONS[kind]
         found = [each for each in both if each in self.styles] or [each for each in both if each in of_file]
-        delimiter = self.grid.delimiter
-        if given := getattr(self._options, option):
+        delimiter, given = self.grid.delimiter, getattr(self._options, option)
+        self._told = bool(given or len(found) == 1 or cell)
+        if given:
             self._style = given
         elif len(found) == 1 or cell is None:
             self._style = (found or both)[0]
+        elif not found and (earlier := (trained or {}).get(option)) in both:
+            self._style = str(earlier)
+            if kind == "number" and earlier not in cell:
+                meant = name_of(number_of(cell)[0][self._style])
+                self.grid.note(f"{cell!r} is read as {meant}, as in the training; else set 'decimal'")
         elif kind == "number" and not found and (delimiter == "," or (delimiter != ";" and "." in cell)):
             self._style = "."
             if "," in cell:
@@ -112,6 +162,35 @@ class Survey:
                 f"{option!r} to {both[0]!r} or {both[1]!r}"
             )
 
+    def style(self, kind: str) -> Style:
+        """Return how the numbers or dates are written, as far as the file shows it."""
+        found = {_OPTIONS[kind]: self._style} if self._told else {}
+        if kind == "number" and (self.units or self.bare):
+            found["unit"] = min(self.units, default="%" if self._percent else "")
+        return found
+
+    def check_unit(self, trained: str | None, largest: float) -> None:
+        """Raise ValueError if the numbers have another unit than in a training. `largest` is their size."""
+        where, units = f"the column {self.name!r}", self.units | ({"%"} if self._percent else set())
+        if trained is None or (not units and not self.bare):
+            return
+        if others := sorted(units - {trained}):
+            if not trained and len(units) == 1 and others[0] not in _FACTORS:
+                self.grid.note(f"{where} has the unit {others[0]!r}, and had none in the training")
+                return
+            found = f"the unit {others[0]!r}"
+        elif trained not in _FACTORS or not self.bare or self._percent:
+            return
+        elif trained == "%" and self._typed and largest <= 1:
+            self.grid.note(f"{where} had percent signs in the training, so 0.5 is read as 50%")
+            return
+        else:
+            found = "numbers without a unit"
+        raise ValueError(
+            f"{where} of {self.grid.name} has {found}, and the training had "
+            f"{repr(trained) if trained else 'no unit'}; convert the values to the form of the training"
+        )
+
     def values(self, kind: str, cells: Any, lines: Sequence[int]) -> Array:
         """Return numbers or dates as floats, with NaN for missing and infinite ones.
 
@@ -120,27 +199,47 @@ class Survey:
         """
         if kind == "date" and isinstance(cells, np.ndarray):
             cells = list(map(name_of, cells))
-        if isinstance(cells, np.ndarray):
-            found = cells.astype(np.float64)
-        elif self._style == "." and (plain := _floats(cells)) is not None:
-            found = plain
+        cells = parsed(cells, self.gaps, numbers=False)
+        if isinstance(cells, Words):
+            found = self._of_words(kind, cells, lines)[cells.codes]
         else:
-            known = {cell: self._value(kind, cell) for cell in dict.fromkeys(cells)}
-            for cell in (cell for cell, value in known.items() if value is None):
-                raise ValueError(
-                    f"line {lines[cells.index(cell)]} of {self.grid.name} has {cell!r} in the column "
-                    f"{self.name!r}, which is not a {kind}; correct it, list it in 'missing', or write "
-                    f"'types: {{{self.name}: category}}'"
-                )
-            found = np.array([known[cell] for cell in cells], np.float64)
-        marks = [number_of(each)[0].get(".", np.nan) for each in self.missing]
-        return np.where(np.isinf(found) | np.isin(found, marks), np.nan, found)
+            found = (cells.values if isinstance(cells, Numbers) else cells).astype(np.float64)
+        found[np.isinf(found)] = np.nan
+        for mark in self.missing:
+            found[found == number_of(mark)[0].get(".", np.nan)] = np.nan
+        return found
+
+    def _of_words(self, kind: str, cells: Words, lines: Sequence[int]) -> Array:
+        if self._style == "." and (plain := floats(cells.words)) is not None:
+            return plain
+        places = [at for at, cell in enumerate(cells.words) if cell.lower() not in self.gaps]
+        found, words = np.full(len(cells.words), np.nan), [cells.words[at] for at in places]
+        values: Any = iso_dates(words) if kind == "date" else None
+        if values is None and None in (values := [self._value(kind, cell) for cell in words]):
+            at = places[values.index(None)]
+            raise ValueError(
+                f"line {lines[int(np.argmax(cells.codes == at))]} of {self.grid.name} has "
+                f"{cells.words[at]!r} in the column {self.name!r}, which is not a {kind}; correct it, list "
+                f"it in 'missing', or write 'types: {{{self.name}: category}}'"
+            )
+        found[places] = values
+        return found
 
     def _value(self, kind: str, cell: str) -> float | None:
-        if cell.lower() in self._unknown:
-            return np.nan
-        values = number_of(cell)[0] if kind == "number" else date_of(cell)
+        own, values, _ = _meaning(cell)
+        values = values if own == kind else date_of(cell) if kind == "date" else {}
         return values.get(self._style, next(iter(values.values()), None))
+
+
+@lru_cache(1 << 15, typed=True)
+def _value_of(cell: str) -> tuple[str, Mapping[str, float], str]:
+    values, unit = number_of(cell)
+    return ("number", values, unit) if values else ("date", date_of(cell), "")
+
+
+def _meaning(cell: str) -> tuple[str, Mapping[str, float], str]:
+    """Return the kind of a cell, its value in each style, and its unit. A word has no values."""
+    return _value_of(cell) if may_be_value(cell) else ("word", {}, "")
 
 
 def kind_of(surveys: Sequence[Survey]) -> str:
@@ -160,8 +259,10 @@ def kind_of(surveys: Sequence[Survey]) -> str:
     if counts["vector"]:
         return "vector" if counts["vector"] == total and len(shapes) == 1 else "text"
     kind = max(("number", "date"), key=counts.__getitem__)
+    if kind == "date" and any(map(_SEASON.fullmatch, words)) and len(words) > 1:
+        return "category"
     mixed = counts["word"] > len(words) or 0 < counts[kind] <= 2 * counts["word"]
-    if len(distinct) <= 10 and (len(units) > 1 or mixed):  # such as 0, 1, 2, 3+
+    if len(distinct) <= FEW and (len(units) > 1 or mixed):  # such as 0, 1, 2, 3+
         return "category"
     least = 0 if len(words) <= 5 and len(among) > 20 else 0.5 if len(words) <= 20 else 0.9
     if counts[kind] >= least * total and len(units) < 10:
@@ -175,12 +276,3 @@ def kind_of(surveys: Sequence[Survey]) -> str:
         return kind
     many = len(words) > min(MOST_CATEGORIES, max(20, counts["word"] / 2)) or len(words) == total > 7
     return "text" if many or len(units) >= 10 or len(among) > MOST_CATEGORIES else "category"
-
-
-def _floats(cells: Sequence[str]) -> Array | None:
-    """Return the numbers if Python can read all of them, which is much faster."""
-    try:
-        found = np.array([float(cell or "nan") for cell in cells])
-    except ValueError:
-        return None
-    return None if "_" in "".join(cells) else found

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
+import pickle
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -12,9 +13,11 @@ import numpy as np
 
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.sources import Array, Store, as_typed, is_code, key_of, tidy
+from roleml.library.data.tables.cells import Cells, Words, parsed
 from roleml.library.data.tables.formats import as_cell
-from roleml.library.data.tables.grid import Grid
-from roleml.library.data.tables.survey import Survey, kind_of
+from roleml.library.data.tables.grid import Chunk, Grid
+from roleml.library.data.tables.progress import Progress
+from roleml.library.data.tables.survey import Style, Survey, kind_of
 from roleml.library.data.tables.values import MISSING
 
 __all__ = ["Column", "Table", "common_names"]
@@ -34,6 +37,8 @@ class Column:
     categories: list[str] = field(default_factory=list)
     #: the number of rows with a value
     filled: int = 0
+    #: how its numbers or dates are written, where all files agree
+    style: Style = field(default_factory=dict)
 
     @property
     def place(self) -> slice:
@@ -54,7 +59,7 @@ def common_names(grids: Sequence[Grid], known: Iterable[str] = ()) -> list[str]:
 
 
 class Table:
-    """The columns `names` of some grids, which are read twice, a chunk at a time.
+    """The columns `names` of some grids, which are read a chunk at a time.
 
     `rows` has all values as float64, with NaN for missing ones. A large table stays in a temporary file.
 
@@ -66,28 +71,30 @@ class Table:
         self, grids: Sequence[Grid], names: Collection[str], kinds: Mapping[str, str], options: ReadOptions
     ) -> None:
         self.grids = grids
-        #: the number of rows of each grid
-        self.sizes: list[int] = []
         self.notes: list[str] = []
-        self.columns: dict[str, Column] = {}
-        surveys = [self._survey(grid, set(names), options) for grid in grids]
-        if not sum(self.sizes):
-            raise ValueError(f"{grids[0].name} has no rows of data")
-        self._width = 0
-        for name in names:
-            own = [each[name] for each in surveys if name in each]
-            kind = kinds.get(name) or kind_of(own)
-            shapes = (shape for each in own for shape in each.shapes)
-            shape = next(shapes) if kind == "vector" else (2,) if kind == "text" else ()
-            self.columns[name] = Column(kind, self._width, shape)
-            self._width += math.prod(shape)
+        self._trained: Mapping[str, Style] = (options.schema or {}).get("styles") or {}
+        as_words = {name for name, kind in kinds.items() if kind != "number"}
+        while True:
+            surveys = [_Surveyed(grid, set(names), as_words, options) for grid in grids]
+            #: the number of rows of each grid
+            self.sizes = [each.size for each in surveys]
+            if not sum(self.sizes):
+                raise ValueError(f"{grids[0].name} has no rows of data")
+            self.columns = self._columns(names, kinds, surveys)
+            if not (unfit := {name for each in surveys for name in self._decide(each.surveys)}):
+                break
+            as_words |= unfit
+        self._width = sum(math.prod(column.shape) for column in self.columns.values())
         with Store() as rows, Store() as texts:
-            for grid, of_grid in zip(grids, surveys, strict=True):
-                self._convert(grid, of_grid, rows, texts)
+            for each in surveys:
+                self._convert(each, rows, texts)
             self.rows = rows.array(np.float64).reshape(sum(self.sizes), self._width)
             self.texts = texts.array(np.uint8)
         for name, column in self.columns.items():
-            self._join_spellings(name, column)
+            if column.kind in ("number", "date"):
+                self._compare_styles(name, [each.surveys[name] for each in surveys if name in each.surveys])
+            else:
+                self._join_spellings(name, column)
 
     def values(self, name: str, indices: Array | slice = slice(None)) -> Array:
         """Return values of a column: floats with NaN, or strings with None."""
@@ -102,34 +109,58 @@ class Table:
             )
         return found
 
-    def _survey(self, grid: Grid, names: Collection[str], options: ReadOptions) -> dict[str, Survey]:
-        surveys = {name: Survey(grid, name, options) for name in grid.names if name in names}
-        self.sizes.append(0)
-        for lines, columns in grid.chunks():
-            self.sizes[-1] += len(lines)
-            for name, cells in zip(grid.names, columns, strict=True):
-                if name in surveys:
-                    surveys[name].add(cells)
-        return surveys
+    def _columns(
+        self, names: Iterable[str], kinds: Mapping[str, str], surveyed: Sequence[_Surveyed]
+    ) -> dict[str, Column]:
+        columns, at = {}, 0
+        for name in names:
+            own = [each.surveys[name] for each in surveyed if name in each.surveys]
+            kind = kinds.get(name) or kind_of(own)
+            shapes = (shape for each in own for shape in each.shapes)
+            shape = next(shapes) if kind == "vector" else (2,) if kind == "text" else ()
+            columns[name] = Column(kind, at, shape)
+            at += math.prod(shape)
+        return columns
 
-    def _convert(self, grid: Grid, surveys: Mapping[str, Survey], rows: Store, texts: Store) -> None:
+    def _decide(self, surveys: Mapping[str, Survey]) -> list[str]:
+        """Choose the styles of a file. Return the columns that have to be read again, as words."""
         typed = [each for name, each in surveys.items() if self.columns[name].kind in ("number", "date")]
-        styles = {style for each in typed for style in each.styles}
+        # A column that is written as in the training says nothing new about the other columns.
+        styles = {
+            style for each in typed for style in each.styles - {*self._trained.get(each.name, {}).values()}
+        }
+        every = {style for each in typed for style in each.styles}
         for each in typed:
-            each.decide(self.columns[each.name].kind, styles)
-        for lines, columns in grid.chunks():
-            block = np.full((len(lines), self._width), np.nan)
-            for name, cells in zip(grid.names, columns, strict=True):
-                if name not in surveys:
-                    continue
-                column, survey = self.columns[name], surveys[name]
+            trained = self._trained.get(each.name, {})
+            each.decide(self.columns[each.name].kind, styles if trained.keys() - {"unit"} else every, trained)
+        return [name for name, each in surveys.items() if not each.fits(self.columns[name].kind)]
+
+    def _convert(self, surveyed: _Surveyed, rows: Store, texts: Store) -> None:
+        for lines, columns in surveyed.chunks():
+            block = np.full((self._width, len(lines)), np.nan)
+            for (name, survey), cells in zip(surveyed.surveys.items(), columns, strict=True):
+                column = self.columns[name]
                 if column.kind in ("category", "text"):
                     values = _coded(cells, column, MISSING | survey.missing, texts)
                 else:
                     values = survey.values(column.kind, cells, lines)
-                block[:, column.place] = values.reshape(len(lines), -1)
-                column.filled += int(np.isfinite(block[:, column.at]).sum())
-            rows.add(block.tobytes())
+                block[column.place] = values.reshape(len(lines), -1).T
+                column.filled += int(np.count_nonzero(np.isfinite(block[column.at])))
+            rows.add(block.T.tobytes())
+            surveyed.progress.add(len(lines))
+
+    def _compare_styles(self, name: str, surveys: Sequence[Survey]) -> None:
+        """Record the style of a column. Raises ValueError if its unit is not that of the training."""
+        column = self.columns[name]
+        found = {pair for each in surveys for pair in each.style(column.kind).items()}
+        if len(found) > 1 and any(key == "unit" and value for key, value in found):
+            found.discard(("unit", ""))
+        keys = Counter(key for key, _ in found) if len(surveys) > 1 else {}
+        column.style = {key: value for key, value in sorted(found) if keys.get(key, 1) == 1}
+        if column.kind == "number" and (unit := self._trained.get(name, {}).get("unit")) is not None:
+            largest = np.nanmax(np.abs(self.values(name)), initial=0) if unit == "%" else 0
+            for each in surveys:
+                each.check_unit(unit, largest)
 
     def _join_spellings(self, name: str, column: Column) -> None:
         """Read `Paris`, `paris` and `Paris.` as the most frequent one. The codes `a` and `A` stay apart."""
@@ -147,22 +178,44 @@ class Table:
             self.notes.append(f"spellings such as {joined[0]!r} and {joined[1]!r} in {name!r} count as one")
 
 
+class _Surveyed:
+    """The surveys of the columns of a grid, and their chunks, which wait in a `Store` for the conversion."""
+
+    def __init__(self, grid: Grid, names: set[str], as_words: set[str], options: ReadOptions) -> None:
+        self.surveys = {name: Survey(grid, name, options) for name in grid.names if name in names}
+        places = {name: at for at, name in enumerate(grid.names)}
+        self.size, self._places, self.progress = 0, [], Progress(grid.name)
+        with Store() as store:
+            for lines, columns in grid.chunks():
+                own = [
+                    parsed(columns[places[name]], survey.gaps, numbers=name not in as_words)
+                    for name, survey in self.surveys.items()
+                ]
+                for survey, cells in zip(self.surveys.values(), own, strict=True):
+                    survey.add(cells)
+                self._places.append(store.add(pickle.dumps((lines, own), pickle.HIGHEST_PROTOCOL)))
+                self.size += len(lines)
+                self.progress.add(len(lines))
+            self._stored = store.array(np.uint8)
+        self.progress.total(self.size)
+
+    def chunks(self) -> Iterator[Chunk]:
+        return (pickle.loads(self._stored[begin:end].data) for begin, end in self._places)
+
+
 def _coded(cells: Any, column: Column, missing: Collection[str], texts: Store) -> Array:
     """Return the numbers of categories, or the places of texts."""
-    if isinstance(cells, np.ndarray) or column.kind == "text":
-        cells = list(map(as_cell, cells))
+    found = cells if isinstance(cells, Words) else Cells(list(map(as_cell, cells))).words()
+    present = [at for at, cell in enumerate(found.words) if cell.lower() not in missing]
+    values = np.full((len(found.words), *column.shape), np.nan)
     if column.kind == "text":
-        nothing = (np.nan, np.nan)
-        return np.array(
-            [
-                nothing if cell.lower() in missing else texts.add(cell.encode(errors="replace"))
-                for cell in cells
-            ]
-        )
-    codes = {}
-    for cell, count in Counter(cells).items():
-        if cell.lower() not in missing:
-            word = tidy(cell)
-            codes[cell] = column.codes.setdefault(word, len(column.codes))
-            column.counts[word] += count
-    return np.array([codes.get(cell, np.nan) for cell in cells])
+        encoded = [as_cell(found.words[at]).encode(errors="replace") for at in present]
+        ends = texts.add(b"".join(encoded))[0] + np.cumsum([0, *map(len, encoded)])
+        values[present] = np.column_stack([ends[:-1], ends[1:]])
+    else:
+        counts = found.counts()
+        for at in present:
+            word = tidy(found.words[at])
+            values[at] = column.codes.setdefault(word, len(column.codes))
+            column.counts[word] += counts[at]
+    return np.asarray(values[found.codes])

@@ -4,9 +4,24 @@ from __future__ import annotations
 
 import re
 import unicodedata
+from collections.abc import Sequence
 from datetime import date
 
-__all__ = ["MISSING", "UNKNOWN", "date_of", "is_value", "number_of"]
+import numpy as np
+
+from roleml.library.data.sources import Array
+
+__all__ = [
+    "MISSING",
+    "UNKNOWN",
+    "Percent",
+    "Typed",
+    "date_of",
+    "is_value",
+    "iso_dates",
+    "may_be_value",
+    "number_of",
+]
 
 #: missing values in any column, in lower case
 MISSING = frozenset(
@@ -29,10 +44,31 @@ _DATE = re.compile(
     r"(?:(?:t|,? )(\d\d?):(\d\d)(?::(\d\d(?:\.\d+)?))? ?([ap]m)? ?(?:z|utc|([-+])(\d\d):?(\d\d)?)?)?"
 )
 _MONTHS = "january february march april may june july august september october november december".split()
+#: a month of a year, such as 2021-03, 03/2021 or March 2021
+_MONTH = re.compile(r"((?:1[89]|2[01])\d\d)[-/](\d\d)|(\d\d?/|[a-z]{3,9}[- ])((?:1[89]|2[01])\d\d)")
+_ISO_DATE = re.compile(r"[1-9]\d{3}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?Z?)?", re.ASCII)
+#: a quick test that most words fail, and all numbers and dates pass
+may_be_value = re.compile(
+    rf"(?:{_NUMBER.pattern})$|(?i:{_DATE.pattern}|{_MONTH.pattern})$|\(|.*[^\0-\x7f]", re.DOTALL
+).match
+
+
+class Typed(str):
+    """A cell that is a number by its type, as in Excel or JSON. No decimal sign changes its value."""
+
+    __slots__ = ()
+
+
+class Percent(Typed):
+    """A typed number that a spreadsheet shows as a percentage: 0.82 for 82%."""
+
+    __slots__ = ()
 
 
 def number_of(cell: str) -> tuple[dict[str, float], str]:
     """Return the value of a cell for each decimal sign with which it is a number, and its unit."""
+    if isinstance(cell, Typed):
+        return dict.fromkeys(".,", float(cell)), ""
     text = unicodedata.normalize("NFKC", cell).replace("−", "-")
     if text.startswith("(") and text.endswith(")"):  # as accountants write it
         text = f"-{text[1:-1]}"
@@ -48,7 +84,13 @@ def number_of(cell: str) -> tuple[dict[str, float], str]:
 
 
 def date_of(cell: str) -> dict[str, float]:
-    """Return the days since 1970 for each order, `day-first` and `month-first`, in which a cell is a date."""
+    """Return the days since 1970 for each order, `day-first` and `month-first`, in which a cell is a date.
+
+    A month stands for its first day.
+    """
+    if month := _MONTH.fullmatch(cell.lower()):
+        first = _days(month[1] or month[4], month[2] or month[3][:-1], "1")
+        return {} if first is None else dict.fromkeys(("day-first", "month-first"), float(first))
     if not (match := _DATE.fullmatch(cell.lower())):
         return {}
     a, between, b, c, hour, minute, second, half, zone, zone_hours, zone_minutes = match.groups("")
@@ -66,9 +108,21 @@ def date_of(cell: str) -> dict[str, float]:
     return {order: day + time for order, day in days.items() if day is not None}
 
 
+def iso_dates(cells: Sequence[str]) -> Array | None:
+    """Return the days since 1970 if all cells are dates of ISO 8601 in UTC, which is much faster."""
+    if not all(map(_ISO_DATE.fullmatch, cells)):
+        return None
+    try:
+        minutes = np.array([cell[:16] for cell in cells], "datetime64[m]").astype(np.int64)
+    except ValueError:
+        return None
+    seconds = np.array([float(cell[17:].removesuffix("Z") or 0) for cell in cells])
+    return np.asarray(minutes // 1440 + (minutes % 1440 * 60 + seconds) / 86400)
+
+
 def is_value(cell: str) -> bool:
-    """Tell whether a cell is a number or a date."""
-    return bool(number_of(cell)[0] or date_of(cell))
+    """Tell whether a cell is a number or a day. A month may be the name of a column."""
+    return bool(number_of(cell)[0] or (date_of(cell) and not _MONTH.fullmatch(cell.lower())))
 
 
 def _days(year: str, month: str, day: str) -> int | None:

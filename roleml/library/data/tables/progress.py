@@ -1,0 +1,32 @@
+"""Reports on a table that takes long to read."""
+
+from __future__ import annotations
+
+import logging
+import time
+
+__all__ = ["Progress"]
+
+logger = logging.getLogger("roleml.data.progress")
+
+#: the time before the first report, and between two reports
+_INTERVAL_S = 2.0
+
+
+class Progress:
+    """A count of rows, which is logged while the reading goes on."""
+
+    def __init__(self, name: str) -> None:
+        self._name, self._rows, self._total = name, 0, ""
+        self._due_s = time.monotonic() + _INTERVAL_S
+
+    def add(self, rows: int) -> None:
+        self._rows += rows
+        if time.monotonic() >= self._due_s:
+            self._due_s = time.monotonic() + _INTERVAL_S
+            verb = "converting" if self._total else "reading"
+            logger.info("%s %s: %s rows", verb, self._name, f"{self._rows:,}{self._total}")
+
+    def total(self, rows: int) -> None:
+        """Begin the second pass, which converts so many rows."""
+        self._rows, self._total = 0, f" of {rows:,}"
