@@ -110,6 +110,7 @@ MOVED: dict[str, str] = {
     "roleml.library.short_form.saved": "roleml.library.prediction.saved",
     "roleml.library.tables": "roleml.library.analytics",
     "roleml.library.trainers.memory": "roleml.library.rounds.memory",
+    "roleml.library.trainers.planner": "roleml.library.rounds.planner",
     "roleml.library.trainers.seeding": "roleml.library.rounds.seeding",
     "roleml.library.workload.datasets": "roleml.library.data",
     "roleml.library.workload.datasets.base": "roleml.library.data.bases",

@@ -1,4 +1,8 @@
-"""Support for subclasses that were written for earlier releases of the library."""
+"""Support for subclasses that were written for earlier releases of the library.
+
+A class declares what it supports in attributes, such as `is_plain_mean`. Those subclasses declare nothing,
+and an inherited declaration may be wrong for the methods that they override. `declared` knows which.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +14,44 @@ from typing import Any
 from roleml.core.role.base import Role
 from roleml.core.role.elements import Element
 
-__all__ = ["names_in", "validation_data"]
+__all__ = ["declared", "names_in", "validation_data"]
 
 VALIDATION = "dataset_validation"
+
+#: For each declaration: the methods that it describes, and its value for a subclass that overrides one of
+#: them without declaring it again. Without methods, a declaration holds only for the class that makes it.
+_IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
+    # algorithms and models
+    "changes_training": (("train",), True),
+    "trains_as_usual": (("train",), False),
+    "can_drop_gradients": (("drop_gradients",), False),
+    "params_are_state_dict": (("get_params",), False),
+    # datasets
+    "has_plain_items": (("__getitem__",), False),
+    # trainers
+    "counts_its_dataset": (("get_data_size",), False),
+    "only_sets_params": (("apply_update",), False),
+    "reads_gradients": ((), True),
+    # aggregators, mergers and steps for updates
+    "accepts_mean": (("add",), False),
+    "merges_with_weights": (("make_merger",), True),
+    "merges_only_models": ((), False),
+    "is_plain_mean": (("push", "_push"), False),
+    "is_only_mean_and_step": (("push", "merge"), False),
+    "call_of_merged": (("merged",), "needed"),
+}
+
+
+def declared(value: object, name: str) -> Any:
+    """Return what an object or a class declares in an attribute, or the cautious value if it has not."""
+    methods, cautious = _IMPLIED[name]
+    for cls in (value if isinstance(value, type) else type(value)).__mro__:
+        body = vars(cls)
+        if name in body:
+            return getattr(value, name)
+        if not methods or any(method in body for method in methods):
+            break
+    return cautious
 
 
 def validation_data(role: Role) -> Element[Any] | None:

@@ -73,9 +73,8 @@ def _is_passive_role(builder: RoleBuilder) -> bool:
         if at_start or (impl.impl is not None and (impl.destructor or impl.serializer_destination)):
             return False
     plugins = [type(getattr(cls, name)) for names in cls.plugin_attributes.values() for name in names]
-    return all(each.__module__.startswith("roleml.") for each in plugins) and all(
-        base.__module__.startswith("roleml.library.trainers.")
-        or base in Role.__mro__
+    return all(vars(each).get("made_on_demand") for each in plugins) and all(
+        base in Role.__mro__
         or vars(base).get("made_on_demand", vars(base).keys().isdisjoint(("__new__", "__init__", "attach")))
         for base in cls.__mro__
     )

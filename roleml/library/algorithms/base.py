@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
+from roleml.library.compat import declared
 from roleml.library.models.entries import Entries
 from roleml.shared.added import Added
 
@@ -63,6 +64,12 @@ class Algorithm:
     spec: Mapping[str, Any] = {"type": "fedavg", "options": {}}
     """The name and options that were given to `make_algorithm`."""
 
+    changes_training = False
+    """True if clients need this algorithm's `train`. Otherwise, they are not told of the algorithm."""
+
+    trains_as_usual = True
+    """True if `train` returns the model's own statistics, and reads no gradients of an earlier round."""
+
     needs_hooks = False
     """True if `train` needs a `HookedModel`. The models of the torch template are such models."""
 
@@ -99,7 +106,7 @@ class Algorithm:
 
     def options(self) -> dict[str, Any]:
         """Return additional arguments for each client's task `train2`."""
-        return {} if type(self).train is Algorithm.train else {"algorithm": self.spec}
+        return {"algorithm": self.spec} if declared(self, "changes_training") else {}
 
     def state(self) -> Any:
         """Return the `state` that is passed to `train` at each client of this round, or None."""

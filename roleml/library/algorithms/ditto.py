@@ -18,7 +18,7 @@ class Ditto(Algorithm):
     (arXiv:2012.04221). `lam` is the paper's lambda. The server's model is trained by federated averaging.
     """
 
-    needs_hooks = True
+    changes_training = trains_as_usual = needs_hooks = True
 
     def __init__(self, lam: float = 0.1) -> None:
         self.lam = lam

@@ -20,7 +20,7 @@ class FedNova(Algorithm):
     of steps of the clients.
     """
 
-    needs_hooks = True
+    changes_training = trains_as_usual = needs_hooks = True
     reports = True
 
     def check(self, answer: Mapping[str, Any], params: Any) -> None:

@@ -15,7 +15,7 @@ class FedProx(Algorithm):
     Li et al., "Federated Optimization in Heterogeneous Networks", MLSys 2020 (arXiv:1812.06127).
     """
 
-    needs_hooks = True
+    changes_training = trains_as_usual = needs_hooks = True
 
     def __init__(self, mu: float = 0.01) -> None:
         self.mu = mu

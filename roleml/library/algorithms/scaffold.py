@@ -29,7 +29,7 @@ class Scaffold(Algorithm):
     answers with the change `since` that one, or with None there if it has lost it in a restart.
     """
 
-    needs_hooks = True
+    changes_training = trains_as_usual = needs_hooks = True
     reports = True
 
     #: the weights that the counted clients have in the mean

@@ -11,7 +11,7 @@ from roleml.core.role.channels import Task
 from roleml.core.role.elements import Element
 from roleml.library.analytics.integers import Array, pack
 from roleml.library.analytics.search import Columns
-from roleml.library.analytics.table import Table
+from roleml.library.analytics.table import ClientTable
 from roleml.library.secure.role import Summand
 
 __all__ = ["TableClient"]
@@ -22,7 +22,7 @@ class TableClient(Summand):
 
     answers_in_sums = True
 
-    dataset: Element[Table] = Element(Table)
+    dataset: Element[ClientTable] = Element(ClientTable)
 
     def __init__(self) -> None:
         super().__init__()

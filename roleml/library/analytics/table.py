@@ -15,15 +15,15 @@ from roleml.library.analytics.search import LARGEST, Columns
 from roleml.library.data.data import Data, shared
 from roleml.library.data.tables.source import TableSource
 
-__all__ = ["Table", "by_name", "common_kinds", "lacking", "read_columns"]
+__all__ = ["ClientTable", "Table", "by_name", "common_kinds", "lacking", "read_columns"]
 
 logger = logging.getLogger("roleml.data")
 
-#: the results of `Table.describe`, by the name of the client
+#: the results of `ClientTable.describe`, by the name of the client
 Descriptions = Mapping[str, Mapping[str, Any]]
 
 
-class Table:
+class ClientTable:
     """The rows of a client, with their values as they are. The columns of an array are f0, f1 and so on.
 
     Raises:
@@ -88,11 +88,15 @@ class Table:
         return columns
 
 
-def read_columns(source: Any, client: int | str | None = None, seed: int = 0, **options: Any) -> Table:
+#: the released name
+Table = ClientTable
+
+
+def read_columns(source: Any, client: int | str | None = None, seed: int = 0, **options: Any) -> ClientTable:
     """Return a table, or one client's rows: see `read`. In a configuration, this is `columns`."""
     if not isinstance(source, Data):  # else they have their seed
         options["seed"] = seed
-    return Table(shared(source, **options), client)
+    return ClientTable(shared(source, **options), client)
 
 
 def by_name(descriptions: Mapping[RoleInstanceID, Mapping[str, Any]]) -> Descriptions:

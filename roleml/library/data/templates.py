@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from roleml.library.compat import declared
 from roleml.library.data.bases import Dataset
 from roleml.library.models.arrays import is_tensor
 
@@ -38,6 +39,9 @@ class XYDataset:
         ValueError: `x` and `y` have different lengths.
     """
 
+    has_plain_items = True
+    """True if item `i` is `(x[i], y[i])` unchanged, so that `take` may read many at once."""
+
     def __init__(self, x: Any, y: Any) -> None:
         if len(x) != len(y):
             raise ValueError(f"there are {len(x)} samples x, but {len(y)} labels y")
@@ -55,8 +59,8 @@ class XYDataset:
 
         Return None if `x` or `y` is not an array or tensor of numbers, or if a subclass changes the samples.
         """
-        own = type(self).__getitem__ is XYDataset.__getitem__
-        if not own or not all(isinstance(each, np.ndarray) or is_tensor(each) for each in (self.x, self.y)):
+        plain = declared(self, "has_plain_items")
+        if not plain or not all(isinstance(each, np.ndarray) or is_tensor(each) for each in (self.x, self.y)):
             return None
         x, y = np.asarray(self.x), np.asarray(self.y)
         return None if x.dtype.hasobject or y.dtype.hasobject else (x[indices], y[indices])

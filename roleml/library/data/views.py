@@ -12,6 +12,7 @@ from typing import Any, SupportsIndex
 
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Stateful
+from roleml.library.compat import declared
 from roleml.library.data.bases import (
     DataCombiner,
     DataModifier,
@@ -45,6 +46,9 @@ class DatasetView(ABC):
     is the modified sample `i`. Each `iter()` starts a new, independent pass. In a cancelled task, reading the
     next batch raises `TaskCancelledError`; another task may continue the pass.
     """
+
+    has_plain_items = True
+    """True if `view[i]` only applies the modifier, so that a batch may be read from the dataset at once."""
 
     def __init__(
         self,
@@ -134,7 +138,7 @@ class Samples(Iterator[Any]):
         Return None if the dataset is not an `XYDataset` of arrays or tensors, or if there is a modifier.
         """
         view = self._view
-        if view.modifier is not identity or type(view).__getitem__ is not DatasetView.__getitem__:
+        if view.modifier is not identity or not declared(view, "has_plain_items"):
             return None
         return view.dataset.take(self._indices) if isinstance(view.dataset, XYDataset) else None
 

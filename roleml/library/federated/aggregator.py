@@ -10,11 +10,13 @@ from typing import Any, TypeGuard, cast
 from roleml.core.actor.group.util.collections import TaskResultCollector
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
-from roleml.core.role.channels import MARK, Event, Service, Task
+from roleml.core.role.channels import Event, Service, Task
 from roleml.core.role.elements import Factory
 from roleml.core.role.exceptions import ChannelNotFoundError, RoleInteractionError
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import ErrorHandlingStrategy, TaskInvocation
+from roleml.library.compat import declared
+from roleml.library.federated.compat import only_in_aggregate
 from roleml.library.mergers.base import DefaultWeightedMerger
 from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
 from roleml.library.mergers.robust import RobustMerger
@@ -34,10 +36,6 @@ __all__ = ["CollectiveAggregator", "WeightedCollectiveAggregator", "objection_to
 
 #: the channels of trainers that `aggregate` uses by default
 TRAIN, DATA_SIZE = "train", "get-data-size"
-#: the services that merge models one by one
-STEPS = ("begin", "add", "merge")
-#: the mergers whose result a single NaN would spoil
-MEANS = (ArrayDictAverager, WeightedArrayDictAverager, DefaultWeightedMerger)
 MERGER_HINT = (
     "use the class 'weighted-aggregator' for the merger 'weighted-average', and 'aggregator' for mergers "
     "without weights"
@@ -46,9 +44,8 @@ MERGER_HINT = (
 
 def objection_to_sum(merger: type) -> str:
     """Return why a merger cannot work with the sum of the models, or an empty string if it can."""
-    for mean in (ArrayDictAverager, WeightedArrayDictAverager):
-        if all(getattr(merger, name, None) is getattr(mean, name, None) for name in ("push", "_push")):
-            return ""
+    if declared(merger, "is_plain_mean"):
+        return ""
     return (
         f"the merger {merger.__name__} needs single updates, which 'secure-sum' hides; use 'average' or "
         "'weighted-average'"
@@ -56,7 +53,7 @@ def objection_to_sum(merger: type) -> str:
 
 
 def _is_divisible(merger: object) -> TypeGuard[RoundMerger[Any]]:
-    return isinstance(merger, RoundMerger) and merger.is_only_mean_and_step
+    return isinstance(merger, RoundMerger) and declared(merger, "is_only_mean_and_step")
 
 
 def _failed(error: Exception) -> TaskInvocation:
@@ -75,6 +72,11 @@ class CollectiveAggregator(Role):
 
     #: the maximum weight of a source
     max_weight = math.inf
+
+    merges_with_weights = False
+    """True if `make_merger` uses the weights of the sources. Otherwise, all count the same."""
+    accepts_mean = True
+    """True if `add-mean` may replace the calls of `add`, as it does with `secure-sum`."""
 
     __given_optimizer: ServerOptimizer | None = None
     #: the optimiser of this round
@@ -178,9 +180,8 @@ class CollectiveAggregator(Role):
 
     @Service(expand=True)
     def merges_any_form(self, _: RoleInstanceID) -> bool:
-        """Return False if the merger of this round is one of the library's for models."""
-        cls = type(self._merger)
-        return cls is DefaultWeightedMerger or not cls.__module__.startswith("roleml.library.")
+        """Return False if the merger of this round declares that it `merges_only_models`."""
+        return not declared(self._merger, "merges_only_models")
 
     def __entries_of(self, sources: Sequence[RoleInstanceID]) -> Entries:
         """Return the kinds of the model's entries, as the first source tells them that can."""
@@ -197,13 +198,8 @@ class CollectiveAggregator(Role):
 
     def _only_in_aggregate(self) -> str | None:
         """Return the option, or the method of a subclass, that only `aggregate` uses, if there is any."""
-        for cls in type(self).__mro__:  # the nearest class that overrides something
-            body = vars(cls)
-            if "make_merger" in body or any(hasattr(body.get(name), MARK) for name in STEPS):
-                break
-            for name in ("aggregate", "new_merger"):
-                if name in body:
-                    return f"method {name!r}"
+        if method := only_in_aggregate(type(self)):
+            return f"method {method!r}"
         return None if to_standardized_name(self.collect_channel) == TRAIN else "option 'collect_channel'"
 
     @Service(expand=True)
@@ -212,7 +208,7 @@ class CollectiveAggregator(Role):
     ) -> dict[str, float]:
         """Merge the model of a source, and return its `weight`. With the weight 0, it is left out."""
         used = 1.0
-        if type(self).make_merger is not CollectiveAggregator.make_merger:
+        if declared(self, "merges_with_weights"):
             used = self._weights[source] = min(weight, self.max_weight)
         if used:
             merger: Any = as_kv_merger(self._merger)
@@ -227,7 +223,7 @@ class CollectiveAggregator(Role):
         Raises:
             CallerError: this role needs single models, so that `add-mean` cannot replace `add`.
         """
-        own = type(self).add is not CollectiveAggregator.add
+        own = not declared(self, "accepts_mean")
         own |= getattr(self._merger, "weights", self._weights) is not self._weights
         self.require(not own, f"{self.id} has its own 'add' or weights, for updates that 'secure-sum' hides")
         self.require(not (text := objection_to_sum(type(self._merger))), text)
@@ -295,7 +291,8 @@ class CollectiveAggregator(Role):
             RoundMerger.model.put(merger, update)
         elif isinstance(merger, RobustMerger):
             merger.untrained = self.__untrained
-        needs_numbers = self.__coordinated and type(merger) in MEANS
+        is_mean = declared(merger, "is_plain_mean") or isinstance(merger, DefaultWeightedMerger)
+        needs_numbers = self.__coordinated and is_mean  # a single NaN would spoil the result
         if self.updates:
             merger = UnpackingMerger(merger, self.updates, update, self)
             steps = {"updates": self.updates.request(self.__entries_of(sources).untrained(update))}
@@ -350,6 +347,8 @@ class WeightedCollectiveAggregator(CollectiveAggregator):
     The constructor of `merger` gets the weights. A coordinator takes them from the answers of the clients;
     the task `aggregate` requests them first.
     """
+
+    merges_with_weights = True
 
     def __init__(
         self,

@@ -10,12 +10,13 @@ from typing import Any
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
+from roleml.core.role.channels import MARK
 from roleml.core.role.exceptions import ChannelNotFoundError
 from roleml.core.role.types import Message
 from roleml.library.rounds.metrics import USUAL, Mode, mode_of, plain_name
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["ClientVersions", "guess_mode", "mode_warning"]
+__all__ = ["ClientVersions", "guess_mode", "mode_warning", "only_in_aggregate"]
 
 logger = logging.getLogger("roleml.algorithms")
 
@@ -70,6 +71,18 @@ class ClientVersions:
                 roles = report["roles"] if isinstance(report, Mapping) else {}
                 tasks = roles.get(client.instance_name, {}).get("tasks", ())
                 (self._earlier if "train2" in tasks else self._without_train2).add(client)
+
+
+def only_in_aggregate(aggregator: type) -> str | None:
+    """Return the method of an aggregator's subclass that only the task `aggregate` uses, if there is one."""
+    for cls in aggregator.__mro__:  # the nearest class that overrides something
+        body = vars(cls)
+        if "make_merger" in body or any(hasattr(body.get(name), MARK) for name in ("begin", "add", "merge")):
+            break
+        for name in ("aggregate", "new_merger"):
+            if name in body:
+                return name
+    return None
 
 
 def guess_mode(metric: str | None) -> Mode | None:

@@ -86,6 +86,11 @@ class ArrayDictSum:
 class ArrayDictAverager(ValueMerger[Arrays, dict[str, npt.NDArray[Any]]]):
     """The mean of all pushed dicts, or `{}` without any. For key-value pairs, use `make_kv_merger`."""
 
+    merges_only_models = True
+    """True if this very class needs dicts of arrays. Others get whatever a trainer returns."""
+    is_plain_mean = True
+    """True if one mean of all models may replace the single ones, as it does with `secure-sum`."""
+
     new_sum: ClassVar[type[ArrayDictSum]] = ArrayDictSum
 
     def __init__(self) -> None:
@@ -103,6 +108,7 @@ class ArrayDictAverager(ValueMerger[Arrays, dict[str, npt.NDArray[Any]]]):
 class ArrayDictCumulator(CumulativeValueMerger[Arrays]):
     """The element-wise sum of all pushed dicts, or `None` without any."""
 
+    merges_only_models = True
     new_sum: ClassVar[type[ArrayDictSum]] = ArrayDictSum
 
     def __init__(self) -> None:
@@ -133,6 +139,8 @@ class WeightedArrayDictAverager(WeightedMerger[Key, Arrays, dict[str, npt.NDArra
     (arXiv:1602.05629), algorithm 1. `merge` raises `ZeroDivisionError` if the sum of the weights is 0.
     """
 
+    merges_only_models = True
+    is_plain_mean = True
     new_sum: ClassVar[type[ArrayDictSum]] = ArrayDictSum
 
     def __init__(self, weights: Mapping[Key, float]) -> None:

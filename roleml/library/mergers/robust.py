@@ -77,6 +77,8 @@ class CoordinateMedian(RobustMerger):
     Rates", ICML 2018 (arXiv:1803.01498), definition 1.
     """
 
+    merges_only_models = True
+
     def _along(self, stacked: Array) -> Array:
         # not np.median, which returns NaN for a single NaN: any client could cause that
         ordered, n = np.sort(stacked, axis=0), len(stacked)
@@ -90,6 +92,8 @@ class TrimmedMean(RobustMerger):
 
     Yin, Chen, Ramchandran, Bartlett, ICML 2018 (arXiv:1803.01498), definition 2.
     """
+
+    merges_only_models = True
 
     def __init__(self, beta: float = 0.1) -> None:
         """
@@ -114,6 +118,8 @@ class MultiKrum(RobustMerger):
     Gradient Descent", NeurIPS 2017. The score of a model is the sum of its squared distances to the n-f-2
     closest others. Only trained parameters count for the distances.
     """
+
+    merges_only_models = True
 
     def __init__(self, f: int, m: int = 1) -> None:
         """``f`` is the number of clients that may send arbitrary values."""
@@ -169,6 +175,8 @@ class MultiKrum(RobustMerger):
 
 class Krum(MultiKrum):
     """The one model with the smallest distance to its neighbours: `MultiKrum` with m = 1."""
+
+    merges_only_models = True
 
     def __init__(self, f: int) -> None:
         super().__init__(f, 1)

@@ -127,6 +127,10 @@ class RoundMerger(KeyValueMerger[Key, Mapping[str, Any], dict[str, Any]]):
     gets all models, and makes the step itself.
     """
 
+    merges_only_models = True
+    is_only_mean_and_step = True
+    """True if a caller may use `mean` and `optimizer` in place of this merger."""
+
     entries = Added(Entries(), Entries)
     """The kinds of the entries of the models. Those that are not trained are only averaged."""
     model: Added[Mapping[str, Any] | None] = Added(None, Mapping)
@@ -144,11 +148,6 @@ class RoundMerger(KeyValueMerger[Key, Mapping[str, Any], dict[str, Any]]):
     @property
     def allow_append(self) -> bool:
         return bool(self.__merger.allow_append)
-
-    @property
-    def is_only_mean_and_step(self) -> bool:
-        """True if a caller may use `mean` and `optimizer` in place of this merger."""
-        return type(self).push is RoundMerger.push and type(self).merge is RoundMerger.merge
 
     def push(self, key: Key, value: Mapping[str, Any]) -> None:
         """

@@ -53,6 +53,7 @@ class StateDictSum(ArrayDictSum):
 class TorchStateDictAverager(ArrayDictAverager):
     """The mean of all pushed state dicts, or `{}` without any."""
 
+    merges_only_models = True
     new_sum = StateDictSum
 
 
@@ -62,10 +63,12 @@ class WeightedTorchStateDictAverager(WeightedArrayDictAverager[Key]):
     `merge` raises `ZeroDivisionError` if the sum of the weights is 0.
     """
 
+    merges_only_models = True
     new_sum = StateDictSum
 
 
 class TorchStateDictCumulator(ArrayDictCumulator):
     """The element-wise sum of all pushed state dicts, or `None` without any."""
 
+    merges_only_models = True
     new_sum = StateDictSum

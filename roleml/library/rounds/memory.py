@@ -7,13 +7,13 @@ from typing import Any
 
 from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.models.parameters import size_of
-from roleml.library.secure.role import Held
+from roleml.library.secure.role import HeldTerms
 from roleml.library.updates.pipeline import Pipeline
 
 __all__ = ["Memory"]
 
 
-class Memory(Held):
+class Memory(HeldTerms):
     """The algorithm of a trainer's last round, with its state, and the numbers that its update left out.
 
     It also holds the update for a secure sum.

@@ -21,10 +21,10 @@ from roleml.library.secure.vector import BITS, Arrays, checked, fields_of
 if TYPE_CHECKING:
     from roleml.library.secure.client import ClientSide
 
-__all__ = ["KEYS", "Held", "Summand"]
+__all__ = ["KEYS", "Held", "HeldTerms", "Summand"]
 
 
-class Held:
+class HeldTerms:
     """The values and secrets of a role's current sum. They are never in a checkpoint."""
 
     def __init__(self) -> None:
@@ -32,6 +32,10 @@ class Held:
         self.caller: RoleInstanceID | None = None
         self.side: ClientSide | None = None
         self.arrays: Arrays = {}
+
+
+#: the released name
+Held = HeldTerms
 
 
 class Summand(Role):
@@ -115,12 +119,12 @@ class Summand(Role):
         self.logger.error("leaving the secure sum: %s", alarm.text)  # the forger may suppress the answer
         return alarm
 
-    def _held(self) -> Held:
+    def _held(self) -> HeldTerms:
         return self._own_held
 
     @cached_property
-    def _own_held(self) -> Held:
-        return Held()
+    def _own_held(self) -> HeldTerms:
+        return HeldTerms()
 
 
 def _threshold_of_machine() -> int:

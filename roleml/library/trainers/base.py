@@ -15,12 +15,13 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, Service, Task
 from roleml.core.role.elements import Element
 from roleml.core.role.types import Stateful
-from roleml.library.compat import validation_data
+from roleml.library.compat import declared, validation_data
 from roleml.library.data.bases import IterableDataset
 from roleml.library.data.counting import Passes, count_samples
 from roleml.library.data.views import DatasetViewFactory
-from roleml.library.models.bases import Kind, PartsWriteable, Testable, TrainableModel
+from roleml.library.models.bases import Kind, Testable, TrainableModel
 from roleml.library.models.entries import Entries
+from roleml.library.rounds.local_training import load_params, names_of
 from roleml.library.rounds.scores import Tally
 
 __all__ = ["BaseModelMaintainer"]
@@ -31,6 +32,10 @@ class BaseModelMaintainer(Role):
 
     Handlers of subclasses should do the same.
     """
+
+    made_on_demand = True
+    only_sets_params = True
+    """True if `apply_update` does nothing else, so that a round may load the parameters without it."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -163,8 +168,8 @@ class BaseModelMaintainer(Role):
         return metrics, 1 if self._test_passes.samples is None else self._test_passes.samples
 
     def _receive(self, caller: RoleInstanceID, update: Any) -> frozenset[Any]:
-        """Load parameters like `_start_from`, with `apply_update` if a subclass overrides it."""
-        if type(self).apply_update is BaseModelMaintainer.apply_update:
+        """Load parameters like `_start_from`, or with `apply_update` if that does more."""
+        if declared(self, "only_sets_params"):
             return self._start_from(update)
         self.apply_update(caller, {}, {"update": update})  # type: ignore[call-arg]  # as a handler
         return frozenset()
@@ -179,15 +184,8 @@ class BaseModelMaintainer(Role):
             model.set_params(update)
             return frozenset()
         if self._names is None:
-            own = model.params_in_place() if hasattr(type(model), "params_in_place") else model.get_params()
-            self._names = frozenset(own) if isinstance(own, Mapping) else frozenset()
-        if self._names <= update.keys():
-            model.set_params(update)
-        elif isinstance(model, PartsWriteable):
-            model.update_params(update)
-        else:
-            own = model.get_params()  # an old value under a second name would replace the new one
-            model.set_params({**Entries.of(model).sent(own), **update})
+            self._names = names_of(model)
+        load_params(model, update, self._names)
         return self._names & update.keys()
 
     @contextmanager

@@ -23,6 +23,8 @@ __all__ = ["GradientTrainer", "GradientsTrainer"]
 class GradientsTrainer(BaseModelMaintainer):
     """A trainer that computes the gradients of one batch per call, and iterates over `dataset` repeatedly."""
 
+    made_on_demand = True
+
     def __init__(self) -> None:
         super().__init__()
         self._batches: Iterator[Any] = iter(())

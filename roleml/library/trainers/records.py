@@ -10,6 +10,8 @@ from itertools import islice
 from typing import Any
 
 from roleml.core.logs import warn_once
+from roleml.library.compat import declared
+from roleml.library.rounds.local_training import Request
 from roleml.library.trainers.dp_sgd import check_model, train_privately
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.trainers.independence import check_independence
@@ -25,7 +27,8 @@ class RecordTrainer(EpochTrainer):
     `dataset` has the records as `dataset`, and a `batch_size`, like the batches of `data` or a `DataLoader`.
     """
 
-    answers_in_sums = True
+    answers_in_sums = made_on_demand = True
+    reads_gradients = False
 
     def __init__(
         self, epsilon: float, epochs: int, delta: float = 1e-5, norm: float = 1.0, **options: Any
@@ -60,8 +63,9 @@ class RecordTrainer(EpochTrainer):
     def require_public(self) -> None:
         self.require(False, f"{self.id} protects its records, and sends nothing but updates with noise")
 
-    def _take_part(self, *args: Any, **kwargs: Any) -> dict[str, Any]:
-        return {**super()._take_part(*args, **kwargs), "epsilon_of_records": self._spent}
+    def _take_part(self, request: Request) -> dict[str, Any]:
+        answer = super()._take_part(request)
+        return answer if answer["update"] is None else {**answer, "epsilon_of_records": self._spent}
 
     @property
     def _spent(self) -> float:
@@ -79,7 +83,7 @@ class RecordTrainer(EpochTrainer):
             check_independence(model, batches.dataset)
             self.__is_checked = True
             own = getattr(type(model), "train", None)
-            if own is not None and not own.__module__.startswith("roleml."):
+            if own is not None and not declared(model, "trains_as_usual"):
                 warn_once(
                     self.logger,
                     f"{own.__qualname__} is never called: to protect records, RoleML has its own training "

@@ -28,6 +28,7 @@ class Clip(Step):
 
     stage: ClassVar[Stage] = Stage.CLIP
     summable: ClassVar[bool] = True
+    call_of_merged = "optional"
 
     def __init__(self, norm: float, quantile: float | None = None) -> None:
         """
@@ -48,7 +49,7 @@ class Clip(Step):
 
     @property
     def _needs_merged(self) -> bool:
-        return self.quantile is not None or type(self).merged is not Clip.merged
+        return self.quantile is not None or super()._needs_merged
 
     def encode(self, values: Array, transfer: Transfer) -> tuple[Array, Any]:
         norm = length(values)

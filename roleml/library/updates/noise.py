@@ -38,6 +38,7 @@ class Noise(Step):
 
     stage: ClassVar[Stage] = Stage.NOISE
     summable: ClassVar[bool] = True
+    call_of_merged = "optional"
     private: ClassVar[bool] = True
 
     def __init__(

@@ -14,6 +14,7 @@ import numpy as np
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
+from roleml.library.compat import declared
 from roleml.library.models.bases import Kind
 from roleml.library.models.parameters import size_of
 from roleml.library.updates.change import Delta
@@ -294,7 +295,7 @@ class Pipeline:
     def merged(self, params: Any, model: Any, cohort: Cohort) -> Any:
         """Return the parameters merged in a round, after the last changes of the steps."""
         self.merges = True
-        if all(type(step).merged is Step.merged for step in self.steps):
+        if all(declared(step, "call_of_merged") == "unused" for step in self.steps):
             return params
         layout = self.layout_of(model)
         row, others = layout.split(params)

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Literal
 
 import numpy as np
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
+from roleml.library.compat import declared
 from roleml.library.updates.layout import Array, Layout
 
 __all__ = ["Array", "Cohort", "Stage", "Step", "Transfer"]
@@ -96,6 +97,9 @@ class Step:
     summable: ClassVar[bool] = False
     """True if `secure-sum` may follow. The sender then calls `decode` itself, and the receiver does not."""
 
+    call_of_merged: ClassVar[Literal["unused", "optional", "needed"]] = "unused"
+    """`needed` if the step has no effect unless the receiver calls `merged` in each round."""
+
     feedback: bool = False
     """True if the sender adds the numbers that were lost to its next update (error feedback)."""
 
@@ -105,7 +109,7 @@ class Step:
     @property
     def _needs_merged(self) -> bool:
         """True if the step lacks its effect unless the receiver calls `merged`."""
-        return type(self).merged is not Step.merged
+        return bool(declared(self, "call_of_merged") == "needed")
 
     # at the sender
 

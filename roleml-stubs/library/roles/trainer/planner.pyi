@@ -1,1 +1,1 @@
-from roleml.library.trainers.planner import *
+from roleml.library.rounds.planner import *

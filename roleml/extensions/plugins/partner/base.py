@@ -34,6 +34,9 @@ class Partner(PluginAttribute):
     Each method calls the corresponding method of ``Role``, and raises the same errors.
     """
 
+    #: see `Role.made_on_demand`
+    made_on_demand = True
+
     def __init__(self, relationship_name: str = "") -> None:
         self.relationship_name = relationship_name
         self._role: Role | None = None

@@ -16,6 +16,7 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.logs import warn_once
+from roleml.library.compat import declared
 from roleml.library.models.arrays import leaves, named
 from roleml.library.models.bases import Kind
 from roleml.library.models.torch.devices import choose_device, move
@@ -44,6 +45,9 @@ class SimpleTorchModel(FreeableModel, ABC):
 
     All further keyword arguments of the constructor are passed to `build_model`.
     """
+
+    params_are_state_dict = True
+    """True if `get_params` returns the entries of the module's state dict, under their own names."""
 
     def __init__(
         self,
@@ -106,13 +110,13 @@ class SimpleTorchModel(FreeableModel, ABC):
 
     def params_in_place(self) -> Any:
         """Work like `get_params`, but avoid a copy. The result changes with the model."""
-        if type(self).get_params is not SimpleTorchModel.get_params:
+        if not declared(self, "params_are_state_dict"):
             return self.get_params()
         return self._params_of(self.module, keep_vars=True)
 
     def param_kinds(self) -> dict[str, Kind]:
         """Return the kind of each entry of `get_params()`: see `bases.ParametersDescribed`."""
-        if type(self).get_params is not SimpleTorchModel.get_params:  # it may use other names
+        if not declared(self, "params_are_state_dict"):  # it may use other names
             return {name: each.kind for name, each in origins(self, named(self.get_params())).items()}
         kinds = module_kinds(self._module)
         return {name: kinds[name] for name in self._params_of(self._module, keep_vars=True)}

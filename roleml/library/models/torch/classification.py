@@ -48,6 +48,9 @@ class SimpleTorchXYTrainableModel(SimpleTorchModel):
     Hyperparameters that the optimiser has, such as `lr`, apply to this epoch. Others are ignored.
     """
 
+    trains_as_usual = True
+    """True if `train` only steps the optimiser on the loss of each batch, from new gradients."""
+
     def train(self, data: Iterable[Batch], **options: Any) -> dict[str, float]:
         with self.adjusted(**options):
             return default_xy_train(self.module, self.optimizer, self.criterion, data, self.device)

@@ -15,6 +15,9 @@ __all__ = ["FreeableModel", "is_extra"]
 class FreeableModel:
     """A model that can free the memory of its module, of its optimisers, and of averaged copies."""
 
+    can_drop_gradients = True
+    """True if a trainer may call `drop_gradients` after a round."""
+
     _module: nn.Module
     #: the parameters without values, with their size and stride
     _dropped: dict[str, tuple[torch.Tensor, torch.Size, tuple[int, ...]]]

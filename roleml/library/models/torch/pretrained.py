@@ -57,6 +57,8 @@ _loading = threading.Lock()
 class PretrainedModel(SimpleTorchModel):
     """A model that classifies or continues texts, or classifies images. Batches are `(samples, labels)`."""
 
+    trains_as_usual = True
+
     def build_model(  # type: ignore[override]  # the options of this model
         self,
         name: str | None = None,

@@ -47,6 +47,8 @@ SGD_LR = 0.05
 class ModuleModel(SimpleTorchXYModel):
     """A model around any module that maps a batch of samples to a batch of outputs."""
 
+    trains_as_usual = can_drop_gradients = True
+
     #: the result of the trial: see `findings_of`
     __found: Mapping[str, Any] = MappingProxyType({})
     __is_usual = True

@@ -1,0 +1,1 @@
+from roleml.library.rounds.planner import *

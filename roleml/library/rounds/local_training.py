@@ -1,0 +1,329 @@
+"""A client's part of a round: from the request of a server to the client's answer."""
+
+from __future__ import annotations
+
+import copy
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Any, cast
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.base import Role
+from roleml.core.role.exceptions import CallerError
+from roleml.core.role.types import Message
+from roleml.library.algorithms import (
+    ALGORITHMS,
+    Algorithm,
+    LocalTraining,
+    make_algorithm,
+    name_of,
+    saved_state,
+)
+from roleml.library.compat import declared
+from roleml.library.data.counting import Passes, count_samples
+from roleml.library.data.loading import Batches
+from roleml.library.models.bases import PartsWriteable
+from roleml.library.models.entries import Entries
+from roleml.library.rounds.memory import Memory
+from roleml.library.rounds.planner import FixedTrainingPlanner, TrainingPlanner
+from roleml.library.rounds.seeding import seeded_training
+from roleml.library.updates.sender import Sender
+from roleml.shared.importing import as_class
+
+__all__ = ["LocalTrainer", "Request", "load_params", "names_of"]
+
+
+@dataclass(frozen=True)
+class Request:
+    """A server's request to train: the args and payloads of the task `train2`."""
+
+    caller: RoleInstanceID
+    num_epochs: int = 1
+    algorithm: Mapping[str, Any] | None = None
+    """The `spec` of the server's `Algorithm`. None is federated averaging."""
+    updates: Sequence[Mapping[str, Any]] | None = None
+    """The steps for the update, from the server's `Pipeline`."""
+    update: Any = None
+    """The parameters from which the training starts. With None, the model keeps its own."""
+    state: Any = None
+    """The `state` of the server's algorithm."""
+    options: dict[str, Any] = field(default_factory=dict)
+    """All other values, such as `lr`. They are for the planner."""
+
+    @staticmethod
+    def of(caller: RoleInstanceID, message: Message) -> Request:
+        """Read a message of `PartialSum.requests`."""
+        options = {**message.args, **message.payloads}
+        names = options.keys() & {"num_epochs", "algorithm", "updates", "update", "state"}
+        return Request(caller, **{name: options.pop(name) for name in names}, options=options)
+
+
+class LocalTrainer:
+    """The local training of one client, with the state that the client keeps from round to round.
+
+    It has no model and no data, so many clients can use one model in turn. The state of an optimiser belongs
+    to the model: whoever shares a model exchanges that state, or uses an optimiser without one.
+
+    Use it in one thread at a time. A role adapts it with the methods below `hooks`.
+    """
+
+    def __init__(
+        self,
+        role: Role,
+        algorithms: Sequence[type[Algorithm] | str] = (),
+        updates: Sequence[Any] = (),
+        *,
+        client: RoleInstanceID | None = None,
+    ) -> None:
+        """
+        Args:
+            role: the role that trains.
+            algorithms: the algorithms that a server may select, in addition to those of the library.
+            updates: steps that a server must ask for: see `Sender`.
+            client: the client's name, if the role stands for several. Random numbers depend on it.
+        """
+        self._role = role if client is None else cast("Role", _StandIn(role, client))
+        self.algorithms = {**ALGORITHMS, **{name_of(each): each for each in map(as_class, algorithms)}}
+        """The algorithms that a server may select, by name."""
+        self.updates = Sender(self._role, updates)
+        self.epoch = -1
+        """The current or last epoch, counted from 0 over all rounds; -1 before the first."""
+        self.passes = Passes()
+        self._warned_of_size = False
+
+    def answer(self, model: Any, data: Any, request: Request) -> dict[str, Any]:
+        """Train, and return the `update`, the number of samples (`data_size`) and the last `metrics`.
+
+        The answer has a `state` if the algorithm has one for the server. Without samples, there is no
+        training, and the `update` is None.
+
+        Raises:
+            CallerError: the client does not accept the algorithm or the steps of the request.
+        """
+        nothing: dict[str, Any] = {"update": None, "data_size": 0, "metrics": {}}
+        self.accept(request)  # a protected client does not tell that it has no samples
+        if count_samples(data) == 0 and not self.private:
+            return nothing
+        answer = self._trained(model, data, request)
+        return nothing if self.passes.samples == 0 and not self.private else answer
+
+    def update(self, model: Any, data: Any, request: Request) -> Any:
+        """Train like `answer`, also without samples, and return only the update."""
+        self.accept(request)
+        return self._trained(model, data, request)["update"]
+
+    def _trained(self, model: Any, data: Any, request: Request) -> dict[str, Any]:
+        algorithm, sent = self.use(request.algorithm), request.update
+        algorithm.require_hooks(type(model))
+        self.memory().updates = self.updates.pipeline
+        # the steps compare with the server's model, and a model may change the arrays that it gets
+        self.load(model, copy.deepcopy(sent) if self.updates.pipeline else sent, request.caller)
+        local = LocalTraining(self._role.id, model, lambda prefix: self.run(model, data, request, prefix))
+        with _fixed_statistics(model) if self.private else nullcontext():
+            returned: object = algorithm.train(local, request.state)
+        if not isinstance(returned, tuple | list) or len(returned) != 2:
+            raise TypeError(
+                f"{type(algorithm).__qualname__}.train must return the weights and a further answer, as "
+                f"in 'return local.weights(), None'; it returned {type(returned).__name__}"
+            )
+        trained, state = returned
+        self.finish(model)
+        self._require_hidden(state, algorithm.spec["type"])
+        if isinstance(sent, Mapping) and isinstance(trained, Mapping):
+            trained = _completed(trained, sent, model, algorithm)
+        if self.updates.summed:
+            samples = 1 if self.private else self.data_size(data, request.caller)
+            receipt = self.hold(request, trained, samples, local.metrics)
+            return {"update": receipt, "data_size": 1, **({} if self.private else _schema(data))}
+        answer = {"update": self.updates.pack(trained, sent)}
+        if request.algorithm:
+            answer["algorithm"] = request.algorithm["type"]
+        if self.private:
+            return {**answer, "data_size": 1}
+        if self.updates.metrics:
+            self.log(self.updates.metrics)
+        answer |= {
+            "data_size": self.data_size(data, request.caller),
+            "metrics": local.metrics,
+            **_schema(data),
+        }
+        return answer if state is None else {**answer, "state": state}
+
+    def _require_hidden(self, state: Any, name: str) -> None:
+        """Refuse to send a state of an algorithm that would reveal what the steps hide."""
+        if state is not None:
+            text = f"{self._role.id} sends only updates with noise, and the algorithm {name!r} needs more"
+            self._role.require(not self.private, f"{text}; use 'fedavg'")
+            self._role.require(not self.updates.summed, f"'secure-sum' cannot hide the state of {name!r}")
+
+    def run_epochs(
+        self, model: Any, data: Any, planner: TrainingPlanner, num_epochs: int, options: Any, prefix: str
+    ) -> dict[str, Any]:
+        """Train epoch by epoch. Return the metrics of the last one, with a prefix before their names."""
+        metrics: dict[str, Any] = {}
+        plan = iter(planner.make_plan(num_epochs, **options))
+        for done in range(num_epochs):
+            hyperparams = next(plan, None)
+            if hyperparams is None:
+                raise RuntimeError(
+                    f"the plan of {type(planner).__qualname__} ended after {done} of {num_epochs} epochs"
+                )
+            self.epoch += 1
+            began_s = time.perf_counter()
+            with seeded_training(self._role, self.epoch, model, data), self.passes.over(data) as batches:
+                result = model.train(batches, **hyperparams)
+            metrics = {f"{prefix}{name}": value for name, value in result.items()}
+            self.report({} if self.private or self.updates.summed else metrics, time.perf_counter() - began_s)
+            planner.report(result)
+        return metrics
+
+    def use(self, spec: Mapping[str, Any] | None) -> Algorithm:
+        """Return the algorithm for a round. It is the one of the last round, unless `spec` is different."""
+        spec, memory = spec or Algorithm.spec, self.memory()
+        if spec != memory.algorithm.spec:
+            self._role.require(
+                spec["type"] in self.algorithms,
+                f"role {self._role.name!r} may not use the algorithm {spec['type']!r}: allow it in the "
+                f"options of the role, with 'algorithms: [{spec['type']}]'",
+            )
+            memory.algorithm = make_algorithm({**spec, "type": self.algorithms[spec["type"]]})
+        return memory.algorithm
+
+    def count(self, data: Any) -> int | None:
+        """Return the number of samples, or None while it is unknown."""
+        size = count_samples(data)
+        return self.passes.samples if size is None else size
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the client's state for a checkpoint, without the model."""
+        algorithm = self.memory().algorithm
+        return {
+            "current_epoch": self.epoch,
+            "algorithm": {"spec": algorithm.spec, "state": saved_state(algorithm)},
+            "updates": self.updates.state_dict(),
+        }
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        self.epoch = state_dict["current_epoch"]
+        if algorithm := state_dict.get("algorithm"):  # format 1 has neither algorithms nor steps for updates
+            self.use(algorithm["spec"]).load_state_dict(algorithm["state"])
+        if updates := state_dict.get("updates"):
+            self.updates.load_state_dict(updates)
+            self.memory().updates = self.updates.pipeline
+
+    # hooks
+
+    @property
+    def private(self) -> bool:
+        """True if the client sends nothing but updates with noise."""
+        return self.updates.private
+
+    def memory(self) -> Memory:
+        """Return the large part of the client's state."""
+        return self._memory
+
+    @cached_property
+    def _memory(self) -> Memory:
+        return Memory()
+
+    def accept(self, request: Request) -> None:
+        """Use the steps of a request, or raise CallerError."""
+        self.updates.prepare(request.caller, request.updates)
+
+    def load(self, model: Any, params: Any, caller: RoleInstanceID) -> None:
+        """Give the model the parameters of a request, if there are any."""
+        if params is not None:
+            load_params(model, params, names_of(model))
+
+    def run(self, model: Any, data: Any, request: Request, prefix: str) -> dict[str, Any]:
+        """Train for the epochs of a request, when the algorithm asks for it."""
+        return self.run_epochs(
+            model, data, FixedTrainingPlanner(), request.num_epochs, request.options, prefix
+        )
+
+    def report(self, metrics: dict[str, Any], seconds: float) -> None:
+        """Tell of a completed epoch. A protected client has no metrics."""
+        self.log({**metrics, "seconds": seconds})
+
+    def log(self, values: Mapping[str, Any]) -> None:
+        """Record values of the current epoch, or of the update. By default, do nothing."""
+
+    def finish(self, model: Any) -> None:
+        """Free what the training no longer needs. By default, do nothing."""
+
+    def data_size(self, data: Any, caller: RoleInstanceID) -> int:
+        """Return the number of samples for a server, or 1 if it is unknown."""
+        if (size := self.count(data)) is not None:
+            return size
+        if not self._warned_of_size:
+            self._warned_of_size = True
+            self._role.logger.warning(
+                "the number of samples is unknown, so %s counts as one sample in weighted averages; give the "
+                "dataset a length, or override 'get_data_size'",
+                self._role.id,
+            )
+        return 1
+
+    def hold(self, request: Request, trained: Any, samples: float, metrics: Mapping[str, Any]) -> Any:
+        """Keep the update for a secure sum, and return the receipt. This needs a role with its channel."""
+        raise CallerError(f"{self._role.id} cannot take part in 'secure-sum'; use EpochTrainer")
+
+
+class _StandIn:
+    """A role under the name of a client that it stands for."""
+
+    def __init__(self, role: Role, client: RoleInstanceID) -> None:
+        self._role, self.id, self.name = role, client, client.instance_name
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._role, name)
+
+
+def names_of(model: Any) -> frozenset[Any]:
+    """Return the names of a model's parameters, if they have names."""
+    own = model.params_in_place() if hasattr(type(model), "params_in_place") else model.get_params()
+    return frozenset(own) if isinstance(own, Mapping) else frozenset()
+
+
+def load_params(model: Any, params: Any, names: frozenset[Any]) -> None:
+    """Load parameters that a server sent. Those of the model's `names` that are missing keep their values."""
+    if not isinstance(params, Mapping) or names <= params.keys():
+        model.set_params(params)
+    elif isinstance(model, PartsWriteable):
+        model.update_params(params)
+    else:
+        own = model.get_params()  # an old value under a second name would replace the new one
+        model.set_params({**Entries.of(model).sent(own), **params})
+
+
+def _completed(
+    trained: Mapping[str, Any], sent: Mapping[str, Any], model: Any, algorithm: Algorithm
+) -> dict[str, Any]:
+    """Return an algorithm's update with all names that the server has sent.
+
+    An algorithm may send changes, or leave out all but the weights. Statistics are always those of the model.
+    """
+    if not (declared(algorithm, "trains_as_usual") and trained.keys() >= sent.keys()):
+        own = model.get_params()
+        trained = {**own, **trained, **Entries.of(model).statistics(own)}
+    return {name: trained[name] for name in sent}
+
+
+def _schema(data: Any) -> dict[str, str]:
+    """Return the digest of the data's classes and columns, which all clients must have in common."""
+    return {"schema": data.dataset.schema.digest} if isinstance(data, Batches) else {}
+
+
+def _fixed_statistics(model: Any) -> AbstractContextManager[Any]:
+    """Let a protected client train with the statistics of the server, since its own would reveal data."""
+    if hasattr(model, "fixed_statistics"):
+        return cast("AbstractContextManager[Any]", model.fixed_statistics())
+    if "torch" not in sys.modules:
+        return nullcontext()
+    from roleml.library.models.torch.normalisation import fixed_statistics_of
+
+    return fixed_statistics_of(model)
