@@ -18,6 +18,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
+from roleml.core.actor import rng_state
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.errors import ConfigError
 from roleml.core.builders.value_types import without_empty
@@ -375,6 +376,11 @@ class Experiment:
         actors are the same as if each had been deployed to. ``warn`` is called as by `expand`.
         """
         return dict(self.configs(warn))
+
+    def actor_configs(self) -> dict[str, dict[str, Any]]:
+        """Work like :meth:`complete_configs`, but leave the random generators as they are."""
+        with rng_state.seeded(""):
+            return self.complete_configs()
 
     def configs(self, warn: Callable[[str], object]) -> Mapping[str, dict[str, Any]]:
         """Work like :meth:`complete_configs`, but make those of a Conductor only when they are read."""

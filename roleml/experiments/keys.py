@@ -20,9 +20,11 @@ from roleml.core.builders.value_types import (
     Number,
     Record,
     Text,
+    without_empty,
 )
 from roleml.experiments.device_profiles import DEVICES
 from roleml.library.conductor.helpers import repeated
+from roleml.runs.defaults import with_defaults
 from roleml.runs.folder import TRACKERS
 from roleml.shared.suggestions import did_you_mean
 
@@ -38,6 +40,7 @@ __all__ = [
     "configures_actors",
     "shared_keys",
     "value_of",
+    "with_all_defaults",
 ]
 
 DEFAULT_CONDUCTOR = "roleml.library.conductor.base.Conductor"
@@ -126,6 +129,12 @@ def value_of(section: Mapping[str, Any], key: str) -> Any:
 def shared_keys(section: Mapping[str, Any]) -> dict[str, Any]:
     """Return the keys of the actor configuration that a section `experiment` adds to every actor."""
     return {"seed": value_of(section, "seed"), **(value_of(section, "actor") or {})}
+
+
+def with_all_defaults(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings that a run records: with the defaults of `experiment`, and of all objects."""
+    section = vars(ExperimentOptions(**without_empty(config.get("experiment") or {})))
+    return dict(with_defaults({**config, "experiment": section}))
 
 
 def configures_actors(config: Any) -> bool:

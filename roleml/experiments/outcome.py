@@ -15,7 +15,7 @@ from roleml.runs.run import Run
 from roleml.runs.values import plain
 from roleml.shared.printable import printable
 
-__all__ = ["Outcome", "total"]
+__all__ = ["Outcome", "total", "total_in"]
 
 #: The number of warnings that a summary repeats.
 MOST_WARNINGS = 5
@@ -81,6 +81,12 @@ def total(sent: Iterable[tuple[int, int]]) -> Sent:
     for each in sent:
         messages, nbytes = messages + each[0], nbytes + each[1]
     return Sent(messages, nbytes)
+
+
+def total_in(reports: Mapping[str, Any]) -> Sent:
+    """Return the sum of what the actors have sent that have answered `reports_of`."""
+    sent = (report["sent"] for report in reports.values() if isinstance(report, dict))
+    return total((each["messages"], each["nbytes"]) for each in sent)
 
 
 def _shown(value: Any) -> str:

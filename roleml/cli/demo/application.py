@@ -7,12 +7,12 @@ contents.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any, BinaryIO, cast
-
-import numpy as np
+from typing import Any, cast
 
 import roleml.essentials as rml
 from roleml.cli.demo.options import DemoOptions
+from roleml.experiments.saved_model import saved_in
+from roleml.library.recorder.model_file import write_npz
 
 __all__ = ["actor_configs", "save_model"]
 
@@ -67,12 +67,7 @@ def server(options: DemoOptions, folder: Path) -> rml.ActorBootstrapSpec:
                 "class": f"{federated}.coordinator.FLCoordinator",
                 "callers": ["conductor"],
                 "impl": {
-                    "model": {
-                        **model(options),
-                        # written when the role ends, even after an interruption
-                        "serializer": f"{HERE}.application.save_model",
-                        "serializer_destination": str(folder / "model.npz"),
-                    },
+                    "model": saved_in(folder, model(options)),
                     "dataset": digits({"part": "test"}, batch_size=500),
                 },
             },
@@ -134,6 +129,5 @@ def digits(which: dict[str, Any], **reading: Any) -> dict[str, Any]:
     }
 
 
-def save_model(trained: Any, file: BinaryIO) -> None:
-    """Write a model's parameters as named arrays, which `numpy.load` can read."""
-    np.savez(file, **trained.get_params())
+#: configurations of released versions name this serializer
+save_model = write_npz

@@ -7,6 +7,7 @@ import os
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -16,7 +17,7 @@ from roleml.cli.watching import watching
 from roleml.hosting.foreground import tell
 from roleml.hosting.processes import EndedTooEarlyError
 from roleml.monitoring.backlog import RunTasks
-from roleml.runs.folder import CONFIG, new_run_folder
+from roleml.runs.folder import new_run_folder
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
@@ -25,6 +26,9 @@ from roleml.shared.waiting import first_result
 if TYPE_CHECKING:
     from roleml.cli.demo.report import RoundRecord
     from roleml.core.actor.actor import Actor
+    from roleml.experiments.experiment import Experiment
+    from roleml.experiments.outcome import Outcome
+    from roleml.library.recorder.progress import OnProgress
 
 __all__ = ["register", "run"]
 
@@ -52,15 +56,11 @@ def run(arguments: argparse.Namespace) -> int:
         raise CommandError(f"needs {', '.join(missing)}: pip install 'roleml[demo]'")
     # these imports are slow, and `roleml --help` does not need numpy and matplotlib
     from roleml.cli.demo.application import actor_configs
-    from roleml.cli.demo.report import write_config
-    from roleml.cli.demo.roles import Conductor
     from roleml.cli.launch import chosen_broker
     from roleml.core.role.exceptions import RoleInteractionError
-    from roleml.hosting.session import running, running_apart
-    from roleml.library.recorder.recording import Recording
+    from roleml.experiments.experiment import Experiment
+    from roleml.experiments.lifecycle import as_run, begin_run
     from roleml.messaging.exceptions import MsgConnectionError
-    from roleml.runs.defaults import with_defaults
-    from roleml.runs.run import Run
 
     try:
         folder = new_run_folder(options.output)
@@ -69,32 +69,15 @@ def run(arguments: argparse.Namespace) -> int:
             f"cannot create a folder in --output {options.output}: {error.strerror}"
         ) from error
     configs = actor_configs(options, folder)
-    write_config(folder / CONFIG, configs)
-    names = [config["name"] for config in configs]
+    experiment = Experiment(folder.absolute() / "demo.yaml", {"profiles": configs}, seed=options.seed)
+    records: list[RoundRecord] = []
     try:
         broker = chosen_broker(options.broker)
         tasks = RunTasks([(config, broker) for config in configs], say)
         print(f"{counted(options.clients, 'client')}, {counted(options.rounds, 'round')}", flush=True)
-        own = Run.begin(folder, name="demo", settings=with_defaults({"profiles": configs}), seed=options.seed)
-        with StopSignals(), own, tasks, watching(arguments, folder) as on_progress, ExitStack() as stack:
-            recordings = []
-
-            def record(_: Mapping[str, Actor]) -> None:
-                recordings.append(stack.enter_context(Recording(broker, folder, on_progress=on_progress)))
-                recordings[0].follow(names)
-
-            if options.processes:
-                session = running_apart(configs, "conductor", options.broker, say, record)
-            else:
-                session = running(configs, options.broker, record)
-            with session as actors:
-                conductor = cast(Conductor, actors["conductor"].roles["conductor"])
-                try:
-                    records = first_result(conductor.outcome)
-                finally:
-                    conductor.cancel()
-                recordings[0].finish()
-                own.result = {"accuracy": records[-1].accuracy, "loss": records[-1].loss}
+        own = begin_run(experiment, folder)
+        with StopSignals(), own, tasks, watching(arguments, folder) as on_progress:
+            as_run(experiment, own, partial(_execute, options, broker, on_progress, records))
     except Interruption as interruption:
         print(f"\ninterrupted; the results so far are in {folder}{os.sep}", flush=True)
         return interruption.exit_code
@@ -108,6 +91,45 @@ def run(arguments: argparse.Namespace) -> int:
         return 1
     report(options, folder, records)
     return 0
+
+
+def _execute(
+    options: DemoOptions,
+    broker: str,
+    on_progress: OnProgress | None,
+    records: list[RoundRecord],
+    experiment: Experiment,
+    folder: Path | None,
+) -> Outcome:
+    """Run the actors until the last round, and add its records to `records`."""
+    from roleml.cli.demo.roles import Conductor
+    from roleml.experiments.outcome import Outcome, total_in
+    from roleml.hosting.session import running, running_apart
+    from roleml.library.recorder.recording import Recording
+
+    configs = experiment.config["profiles"]
+    names, recordings = experiment.actor_names, []
+    with ExitStack() as stack:
+
+        def record(_: Mapping[str, Actor]) -> None:
+            recordings.append(stack.enter_context(Recording(broker, folder, on_progress=on_progress)))
+            recordings[0].follow(names)
+
+        if options.processes:
+            session = running_apart(configs, "conductor", options.broker, say, record)
+        else:
+            session = running(configs, options.broker, record)
+        with session as actors:
+            conductor = cast(Conductor, actors["conductor"].roles["conductor"])
+            try:
+                records += first_result(conductor.outcome)
+            finally:
+                conductor.cancel()
+            recordings[0].finish()
+            sent = total_in(actors["conductor"].reports_of(names))
+    result = {"accuracy": records[-1].accuracy, "loss": records[-1].loss}
+    seconds, roles = sum(each.seconds for each in records), sum(len(each["roles"]) for each in configs)
+    return Outcome(result, seconds, len(names), roles, sent.nbytes, sent.messages)
 
 
 def say(text: str) -> None:
