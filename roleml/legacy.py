@@ -147,8 +147,12 @@ MOVED: dict[str, str] = {
 RENAMED: dict[str, str] = {
     "roleml.library.short_form.models.constructed": "roleml.library.models.elements.with_restoring",
     "roleml.library.short_form.models.made": "roleml.library.models.elements.build_model",
+    "roleml.library.short_form.saved.described": "roleml.experiments.short_form.compat.described",
+    "roleml.library.short_form.saved.fingerprint_of": "roleml.experiments.short_form.compat.fingerprint_of",
+    "roleml.library.short_form.tables.table_roles": "roleml.experiments.short_form.compat.table_roles",
     "roleml.library.short_form.tables.OF_FILES": "roleml.library.data.options.OF_FILES",
     "roleml.library.short_form.tables.forest_in": "roleml.library.prediction.saved.forest_in",
+    "roleml.runs.compare.table.Table": "roleml.runs.compare.table.ComparisonTable",
 }
 
 Kind = Literal["invoker", "provider", "messaging", "collective"]

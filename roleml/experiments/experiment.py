@@ -34,6 +34,7 @@ from roleml.experiments.keys import (
     shared_keys,
 )
 from roleml.experiments.short_form.changes import changed
+from roleml.experiments.short_form.description import Description
 from roleml.experiments.short_form.options import (
     check_options,
     form_of,
@@ -45,12 +46,13 @@ from roleml.library.conductor.base import Conductor
 from roleml.library.conductor.expansion import expand, outline
 from roleml.library.conductor.helpers import one_by_one
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
-from roleml.runs.defaults import with_shared_seeds
+from roleml.runs.defaults import with_run_seed, with_shared_seeds
 from roleml.runs.settings import SettingError, with_settings
 from roleml.runs.settings import settings as settings_in
 from roleml.shared.importing import importing_from
 
 if TYPE_CHECKING:
+    from roleml.experiments.short_form.expansion import Compiled
     from roleml.shared.yaml_files import Marks
 
 __all__ = ["CONDUCTOR", "SECTION", "Experiment"]
@@ -134,11 +136,20 @@ class Experiment:
         return Experiment(Path(path).absolute(), config, marks)
 
     def _expand(self) -> Mapping[str, Any]:
-        from roleml.experiments.short_form.expansion import complete  # needs NumPy
+        from roleml.experiments.short_form.expansion import compile_plan, planning  # needs NumPy
 
-        config = {**complete(self.short, self.path.parent, self.marks), "experiment": self._section}
-        _check_form(config, self.marks)
-        return config
+        assert self.short is not None
+        with planning(self.short, self.path.parent, self.marks) as plan:
+            expanded = self.expanded_to(compile_plan(plan, self.short))
+        _check_form(expanded.config, self.marks)
+        vars(self)["_description"] = expanded.description
+        return expanded.config
+
+    @property
+    def description(self) -> Description:
+        """The model, the data and the method. For a short form, this reads the data, as `config` does."""
+        config = self.config
+        return vars(self).get("_description") or Description.of_handwritten(config)
 
     def _with(self, **attributes: Any) -> Experiment:
         """Return a copy with other attributes. Unlike `replace`, this neither expands nor checks it."""
@@ -156,9 +167,17 @@ class Experiment:
         """Return an experiment with another complete configuration, whose form is known to be right."""
         return self._with(config=config, _section=config.get("experiment") or {})
 
-    def expanded_to(self, template: Mapping[str, Any]) -> Experiment:
-        """Return an experiment with the template of its short form, and with its own settings."""
-        return self._with(config={**template, "experiment": self._section})
+    def expanded_to(self, compiled: Compiled) -> Experiment:
+        """Return an experiment with its compiled short form, and with its own settings."""
+        config = {**compiled.config, "experiment": self._section}
+        return self._with(config=config, _description=compiled.description)
+
+    def with_run_seed(self) -> Experiment:
+        """Return an experiment whose models and data have the seed of the run: see `with_run_seed`."""
+        if not self.seed:
+            return self
+        config, compiled = with_run_seed(self.config, self.seed), vars(self).get("_description")
+        return self.with_config(config)._with(_description=compiled and compiled.with_seed(self.seed))
 
     def as_validated(self) -> Experiment:
         """Return an experiment that does not need another validation."""

@@ -53,7 +53,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
     """
     # a complete configuration needs no NumPy
     from roleml.experiments.checks.trial import label_warnings, try_model
-    from roleml.experiments.short_form.expansion import expanded, planning
+    from roleml.experiments.short_form.expansion import compile_plan, planning
     from roleml.experiments.short_form.tables import uses_columns
     from roleml.library.algorithms import make_algorithm
 
@@ -64,14 +64,14 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
         short = {**short, name: {**short[name], "seed": experiment.seed}}
     with planning(short, experiment.path.parent, experiment.marks) as plan:
         if not experiment.is_expanded:
-            experiment = experiment.expanded_to(expanded(plan, short))
+            experiment = experiment.expanded_to(compile_plan(plan, short))
         found = _check_roles(experiment, experiment.short)
         model, partial, warnings = None, False, plan.warnings
         if not uses_columns(short):
-            coordinator = experiment.config["roles"]["server"]["coordinator"]
-            model = try_model(plan, coordinator, None if short.get("roles") else plan.data, output)
-            partial = make_algorithm(coordinator.get("options", {}).get("algorithm")).partial is True
-            warnings = [*warnings, *label_warnings(plan, coordinator, model)]
+            described = experiment.description
+            model = try_model(plan, described, None if short.get("roles") else plan.data, output)
+            partial = make_algorithm(described.method.algorithm).partial is True
+            warnings = [*warnings, *label_warnings(plan, described, model)]
     return Validated(experiment.as_validated(), plan, model, partial, found, warnings)
 
 

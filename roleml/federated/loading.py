@@ -9,8 +9,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from roleml.experiments.short_form.compat import described
 from roleml.library.prediction.predictor import Predictor
-from roleml.library.prediction.saved import described, predictor_of
+from roleml.library.prediction.saved import predictor_of
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, PREDICTOR
 from roleml.runs.run import Run

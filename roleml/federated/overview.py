@@ -13,6 +13,7 @@ from typing import Any
 
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
+from roleml.experiments.short_form.description import ModelDescription
 from roleml.experiments.short_form.methods import takes_optimizer
 from roleml.experiments.short_form.models import trial_in
 from roleml.experiments.short_form.scaling import own_training
@@ -46,8 +47,8 @@ class Overview:
     def __init__(self, experiment: Validated | Experiment, output: Path | None = None) -> None:
         valid = experiment if isinstance(experiment, Validated) else validate(experiment, output)
         self.experiment, self.plan, self.model = valid.experiment, valid.plan, valid.model
-        self._coordinator = self.experiment.config["roles"]["server"]["coordinator"]
-        self._options: Mapping[str, Any] = self._coordinator.get("options", {})
+        described = self.experiment.description
+        self._method, self._model = described.method, described.model or ModelDescription({}, None)
         self._valid, self._output, self._resumable = valid, output, "checkpoint" in self.experiment.actor
         self.partial = valid.partial
         """True if the clients keep a part of the model."""
@@ -91,7 +92,7 @@ class Overview:
             return
         if self.plan.is_raw:
             return
-        arguments = self._coordinator["impl"]["model"].get("constructor_args", {})
+        arguments = self._model.element.get("constructor_args", {})
         if scales and self.plan.earlier is None:
             yield (
                 "note",
@@ -128,16 +129,16 @@ class Overview:
             yield _name(options.model), ", ".join(self._of_model())
             yield from self._of_sizes()
             yield from self._of_outputs()
-        selected, metric = self._options.get("clients"), self._options.get("metric")
+        selected, metric = self._method.clients, self._method.metric
         share = "all clients" if selected == 1 else f"{100 * (selected or 0):g}% of the clients"
         who = counted(selected, "client") if isinstance(selected, int) else share
         limit = "up to " if options.patience else ""
         parts = [
-            f"{limit}{self._options.get('rounds')} of {_name(options.algorithm)}",
+            f"{limit}{self._method.rounds} of {_name(options.algorithm)}",
             f"each with {who}" + ("" if options.script else f" for {counted(options.epochs, 'epoch')}"),
         ]
         yield "rounds", ", ".join(parts) + (f"; {metric} chooses the model" if metric else "")
-        if steps := self._options.get("updates"):
+        if steps := self._method.updates:
             yield "updates", ", ".join(map(str, read_steps(steps)))
         if options.of == "records":
             yield "privacy", f"epsilon {options.epsilon:g} for each record of the training part, by DP-SGD"
@@ -156,14 +157,14 @@ class Overview:
 
     def _of_sizes(self) -> Iterator[Line]:
         """Yield the arguments that a user's module gets because of their names."""
-        arguments = value_at(self._coordinator, "impl", "model", "constructor_args", "arguments") or {}
+        arguments = value_at(self._model.element, "constructor_args", "arguments") or {}
         given = {*(self.plan.options.model_args or ()), "lr"}
         if sizes := [f"{name}={size}" for name, size in arguments.items() if name not in given]:
             yield "note", f"the model is made with {', '.join(sizes)}; else set 'model_args'"
 
     def _of_outputs(self) -> Iterator[Line]:
         """Yield the guesses about the outputs of a torch module, unless they are the usual ones."""
-        trial, options = trial_in(self._coordinator["impl"]["model"]), self.plan.options
+        trial, options = trial_in(self._model.element), self.plan.options
         if not trial or options.evaluate or "failure" in trial:
             return
         if trial["match"] is None:
@@ -203,7 +204,7 @@ class Overview:
             yield f"{type(optimizer).__name__} with lr {optimizer.defaults.get('lr')}"
         yield f"batches of {self.plan.assumed.get('batch_size', options.batch_size)}"
         loss = getattr(self.model, "criterion", None)
-        if loss is not None and "failure" not in trial_in(self._coordinator["impl"]["model"]):
+        if loss is not None and "failure" not in trial_in(self._model.element):
             yield getattr(loss, "__name__", type(loss).__name__)
 
     def summary(self, outcome: Outcome, command: str | None = None) -> str:
@@ -229,7 +230,7 @@ class Overview:
         numbers, where = next((each for each in found if each[0]), ("not", "tested"))
         yield "result", f"{numbers} {where}, with {chosen}"
         spread = [name.removesuffix(".best") for name in result if name.endswith(".best")]
-        main = plain_name(self._options.get("metric") or "accuracy")
+        main = plain_name(self._method.metric or "accuracy")
         spread.sort(key=lambda name: ("test_" not in name, plain_name(name) != main, name))
         for name in spread[:1]:
             ends = ", ".join(
@@ -253,13 +254,16 @@ class Overview:
         folder, options = os.path.relpath(outcome.run.folder), self.plan.options
         folder = str(outcome.run.folder) if folder.startswith(os.pardir) else folder
         yield "report", os.path.join(folder, PAGE)
-        saved = str(self._coordinator["impl"]["model"].get("serializer_destination"))
+        saved = str(self._model.file)
         yield "model", (saved := saved.replace("$run", folder))
         if self.partial:
             yield "note", "this model cannot predict, since the clients keep a part of it"
         elif (line := self._prediction(outcome.run.folder, folder, command is None)) is not None:
             yield "predict", line
-        more: dict[str, Any] = {"resume": True, "rounds": 2 * self._options["rounds"]}
+        more: dict[str, Any] = {
+            "resume": True,
+            "rounds": 2 * (self._method.rounds or self.plan.options.rounds),
+        }
         if not self._resumable:
             more = {"start_from": saved, **({"output": f"{folder}-more"} if self._output else {})}
         if not options.epsilon:  # more rounds would exceed the budget

@@ -34,9 +34,8 @@ class _OfTables(Overview):
         return iter(())
 
     def _of_data(self) -> Iterator[Line]:
-        for label, text in super()._of_data():
-            if " lacks the columns " not in text:  # only networks need all of them
-                yield label, text
+        lacking = self.plan.data and self.plan.data.lacking_columns  # only networks need all columns
+        return (line for line in super()._of_data() if line != ("warning", lacking))
 
 
 class _OfStudy(_OfTables):
@@ -47,7 +46,7 @@ class _OfStudy(_OfTables):
         yield from others
 
     def _of_method(self) -> Iterator[Line]:
-        if self._options.get("updates"):
+        if self._method.updates:
             yield "updates", "secure-sum"
 
     def summary(self, outcome: Outcome, command: str | None = None) -> str:
@@ -61,15 +60,16 @@ class _OfStudy(_OfTables):
 
 class _OfTrees(_OfTables):
     def _of_method(self) -> Iterator[Line]:
-        options, usual = self._options, vars(TreeOptions()) | {"max_depth": None, "learning_rate": None}
+        method, usual = self._method, vars(TreeOptions()) | {"max_depth": None, "learning_rate": None}
+        trees = (method.trees or {}).items()
         yield (
             "trees",
-            ", ".join(f"{name} {each}" for name, each in options["trees"].items() if each != usual.get(name)),
+            ", ".join(f"{name} {each}" for name, each in trees if each != usual.get(name)),
         )
-        way = "the clients' own trees" if options.get("algorithm") == "bagging" else "summed histograms"
-        choice = f"; {options.get('metric', 'loss')} chooses the model" if self.plan.has("validation") else ""
-        yield "rounds", f"{'up to ' if 'patience' in options else ''}{options['rounds']}, with {way}{choice}"
-        if options.get("updates"):
+        way = "the clients' own trees" if method.algorithm == "bagging" else "summed histograms"
+        choice = f"; {method.metric or 'loss'} chooses the model" if self.plan.has("validation") else ""
+        yield "rounds", f"{'up to ' if method.patience else ''}{method.rounds}, with {way}{choice}"
+        if method.updates:
             yield "updates", "secure-sum"
 
     def trained(self, folder: Path) -> Any:

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any
 
+from roleml.library.conductor.helpers import unescaped
 from roleml.runs.settings import Setting, replaced, settings
 
 __all__ = ["DATA_CHECKSUM", "data_checksum", "with_moved_paths"]
@@ -23,7 +24,7 @@ _MOST_BYTES = 64_000_000
 
 def data_checksum(config: Any) -> str | None:
     """Return a checksum of the files and folders of all datasets, or None if they have none here."""
-    paths = [each.value for each in settings(config) if _is_data(each)]
+    paths = [unescaped(each.value) for each in settings(config) if _is_data(each)]
     digest, left, found = hashlib.sha256(), _MOST_BYTES, False
     for path in map(Path, sorted(set(paths))):
         for file in _files(path):

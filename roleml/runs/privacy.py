@@ -10,6 +10,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+from roleml.library.conductor.helpers import unescaped
 from roleml.names import SHORT_NAMES
 from roleml.runs.folder import holds_run
 from roleml.runs.run import Run
@@ -113,7 +114,7 @@ def _first_model(run: Run) -> Path | None:
     for model in (value_at(role, "impl", "model") for role in _roles(run)):
         file = value_at(model, "constructor", "options", "file") or value_at(model, "deserializer_source")
         if isinstance(file, str):
-            return Path(os.path.abspath(file))
+            return Path(os.path.abspath(unescaped(file)))
     return None
 
 

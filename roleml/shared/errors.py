@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, ClassVar
 
-__all__ = ["RoleMLError", "add_note", "noted", "pointer"]
+__all__ = ["RoleMLError", "add_note", "noted", "option_error", "option_of", "pointer"]
 
 
 def pointer(codes: Iterable[str]) -> str:
@@ -36,6 +36,19 @@ def noted(note: str) -> Iterator[None]:
     except Exception as error:
         add_note(error, note)
         raise
+
+
+def option_error(option: str, text: str, kind: type[Exception] = ValueError) -> Exception:
+    """Return an error about an option, whose message is `'option' text`. Checks report it at that option."""
+    error = kind(f"{option!r} {text}")
+    vars(error)["option"] = option
+    return error
+
+
+def option_of(error: BaseException) -> str:
+    """Return the option of an `option_error`, or an empty string."""
+    option = getattr(error, "option", "")
+    return option if isinstance(option, str) else ""
 
 
 class RoleMLError(Exception):

@@ -14,6 +14,7 @@ from sklearn.linear_model import SGDRegressor
 
 from roleml.core.builders.errors import ConfigError
 from roleml.core.logs import logged_warnings
+from roleml.experiments.short_form.compat import described
 from roleml.experiments.short_form.expansion import complete, planning
 from roleml.experiments.short_form.methods import method_of, record_options
 from roleml.experiments.short_form.models import model_of
@@ -24,7 +25,6 @@ from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Input, Schema
 from roleml.library.prediction.fingerprint import fingerprint, matches
 from roleml.library.prediction.predictor import Predictor
-from roleml.library.prediction.saved import described
 from roleml.shared.named import as_named
 
 LINEAR, REGRESSOR = "sklearn.linear_model.SGDClassifier", "sklearn.linear_model.SGDRegressor"

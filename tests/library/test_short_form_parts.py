@@ -9,11 +9,12 @@ from typing import Any
 import numpy as np
 import pytest
 
+from roleml.experiments.short_form.compat import described
 from roleml.experiments.short_form.methods import method_of, steps_of
 from roleml.experiments.short_form.models import model_of
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.prediction.predictor import Predictor
-from roleml.library.prediction.saved import FORMAT, MissingCodeError, described, needs_model, predictor_of
+from roleml.library.prediction.saved import FORMAT, MissingCodeError, needs_model, predictor_of
 from roleml.shared.named import UNSAVED
 
 LINEAR = "sklearn.linear_model.SGDClassifier"

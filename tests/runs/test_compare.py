@@ -17,7 +17,7 @@ from roleml.library.recorder.entries import Entry
 from roleml.runs.compare.comparison import Comparison, Group, Value, compare
 from roleml.runs.compare.differences import differences
 from roleml.runs.compare.runs import Curves, find_runs, read_run
-from roleml.runs.compare.table import Table, to_latex, to_text
+from roleml.runs.compare.table import ComparisonTable, to_latex, to_text
 from roleml.runs.run import Run
 from roleml.shared.yaml_files import save_yaml
 
@@ -255,7 +255,7 @@ def test_only_a_device_of_torch_is_the_same_setting(
 
 def test_a_metric_does_not_hide_the_setting_of_its_name(tmp_path: Path) -> None:
     folders = [record(tmp_path / str(lr), {"lr": [lr / 2]}, config(lr)) for lr in (1, 2)]
-    rows = Table(compare([read_run(folder) for folder in folders])).rows()
+    rows = ComparisonTable(compare([read_run(folder) for folder in folders])).rows()
     assert [(row["lr"], row["final lr"]) for row in rows] == [("1", 0.5), ("2", 1.0)]
 
 

@@ -14,7 +14,7 @@ from roleml.runs.compare.comparison import compare
 from roleml.runs.compare.differences import MISSING, differences, labels, relevant, shown, without_seeds
 from roleml.runs.compare.plot import plot
 from roleml.runs.compare.runs import RecordedRun, read_run
-from roleml.runs.compare.table import Table, to_text
+from roleml.runs.compare.table import ComparisonTable, to_text
 from roleml.runs.run import Run
 
 
@@ -112,7 +112,7 @@ def test_a_column_has_four_digits_and_no_value_vanishes(values: list[float], cel
 def test_a_mean_of_fewer_runs_says_their_number() -> None:
     comparison = compare(runs({"x": [1.0], "y": [1.0]}, {"x": [3.0]}, lrs=[1, 1]))
     assert to_text(comparison).splitlines()[1].endswith(" 2.0 ± 1.4  1.000 (n=1)")
-    assert 2.0 in Table(comparison).rows()[0].values()
+    assert 2.0 in ComparisonTable(comparison).rows()[0].values()
 
 
 def test_numbers_that_a_role_has_only_returned_are_metrics(tmp_path: Path) -> None:

@@ -1,4 +1,7 @@
 from roleml.experiments.short_form.tables import *
+from roleml.experiments.short_form.compat import table_roles as _table_roles
+
+table_roles = _table_roles
 from roleml.library.data.options import OF_FILES as _OF_FILES
 
 OF_FILES = _OF_FILES

@@ -97,13 +97,13 @@ def show(
     from roleml.runs.compare.comparison import compare
     from roleml.runs.compare.plot import plot
     from roleml.runs.compare.runs import read_run
-    from roleml.runs.compare.table import Table, to_csv, to_latex
+    from roleml.runs.compare.table import ComparisonTable, to_csv, to_latex
     from roleml.runs.finding import shown_path
 
     comparison = compare([read_run(folder) for folder in folders], arguments.metrics, labels)
     if not comparison.metrics:
         raise CommandError("these runs have no metrics: no role has logged numbers")
-    print(Table(comparison, arguments.last))
+    print(ComparisonTable(comparison, arguments.last))
     if comparison.others:
         names = ", ".join(comparison.others[:10]) + (", ..." if len(comparison.others) > 10 else "")
         print(

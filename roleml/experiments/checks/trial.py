@@ -7,6 +7,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from roleml.experiments.short_form.description import Description, MethodDescription
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.data.data import Data, not_warning
@@ -16,39 +17,37 @@ from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
 from roleml.library.rounds.metrics import plain_name
 from roleml.library.rounds.scores import SCORES
-from roleml.shared.collections.nested import value_at
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["label_warnings", "try_model"]
 
 
-def try_model(
-    plan: Plan, coordinator: Mapping[str, Any], data: Data | None, output: Path | None = None
-) -> Any:
-    """Return a model like that of the coordinator. Raises ValueError if an option does not fit it.
+def try_model(plan: Plan, described: Description, data: Data | None, output: Path | None = None) -> Any:
+    """Return a model like that of the server. Raises ValueError if an option does not fit it.
 
     Args:
         data: samples that show which metrics the model has.
         output: the folder that the user has named for the run.
     """
+    assert described.model is not None
     with not_warning(data.warnings if data else ()):
-        model, options = build_model(coordinator["impl"]["model"]), coordinator.get("options", {})
+        model, method = build_model(described.model.element), described.method
         if plan.options.start_from is not None:
             file = model_file(plan.located(plan.options.start_from))
             if output is not None and file.parent.resolve() == output.resolve():
                 raise ValueError("'start_from' is the run that this one would replace; use another output")
             load_params(model, file)
         if plan.options.model is not None:
-            algorithm = make_algorithm(options.get("algorithm"))
+            algorithm = make_algorithm(method.algorithm)
             Algorithm.entries.put(algorithm, Entries.of(model))
             algorithm.travelling(model.get_params())
-            if options.get("metric") is not None and data is not None and data.size("validation"):
-                _require_metric(plan, options, model.test(list(islice(data.batches("validation"), 1))))
+            if method.metric is not None and data is not None and data.size("validation"):
+                _require_metric(plan, method, model.test(list(islice(data.batches("validation"), 1))))
     return model
 
 
-def _require_metric(plan: Plan, options: Mapping[str, Any], measured: Mapping[str, Any]) -> None:
-    metric, scores = options["metric"], options.get("scores") or ()
+def _require_metric(plan: Plan, method: MethodDescription, measured: Mapping[str, Any]) -> None:
+    metric, scores = str(method.metric), method.scores or ()
     evaluate, known = plan.options.evaluate, [*measured, *SCORES]
     for name in sorted(measured.keys() & scores) if evaluate else ():
         raise ValueError(f"'scores' has {name}, which 'evaluate' returns too; remove one of them")
@@ -62,13 +61,13 @@ def _require_metric(plan: Plan, options: Mapping[str, Any], measured: Mapping[st
     raise ValueError(f"'metric' is {metric}, which is not measured{did_you_mean(name, known)}")
 
 
-def label_warnings(plan: Plan, coordinator: Mapping[str, Any], model: Any) -> Iterator[str]:
+def label_warnings(plan: Plan, described: Description, model: Any) -> Iterator[str]:
     """Warn if labels get new numbers, although a module has an output for each of their own."""
     data = plan.data
     if data is None or plan.schema.task != "classification":
         return
     classes = list(plan.schema.classes)
-    if value_at(coordinator, "impl", "model", "class") != "torch-module":
+    if described.model is None or described.model.element.get("class") != "torch-module":
         return
     if plan.options.script or plan.earlier or "classes" in plan.given or not model.has_scores:
         return

@@ -1,4 +1,4 @@
-"""Expansion of the short form to actors, roles, elements and relationships."""
+"""The compiler of the short form. It returns a complete configuration and its description."""
 
 from __future__ import annotations
 
@@ -7,19 +7,22 @@ import os
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.builders.errors import ConfigError, Problems, places_in_code
 from roleml.core.builders.value_types import without_empty
 from roleml.experiments.short_form.changes import changed
+from roleml.experiments.short_form.description import Description, MethodDescription, ModelDescription
 from roleml.experiments.short_form.fitting import fitted
 from roleml.experiments.short_form.methods import Method, method_of, record_options, steps_of, takes_optimizer
 from roleml.experiments.short_form.models import model_of, trial_in
 from roleml.experiments.short_form.options import STUDY, check_options, form_of, is_short, run_section
 from roleml.experiments.short_form.plan import Plan
-from roleml.experiments.short_form.tables import table_roles, uses_columns
+from roleml.experiments.short_form.tables import compile_tables, uses_columns
 from roleml.library.algorithms import make_algorithm
+from roleml.library.conductor.helpers import Template, escaped
 from roleml.library.data.data import not_warning
 from roleml.library.data.options import listed
 from roleml.library.models.elements import with_restoring
@@ -35,17 +38,50 @@ from roleml.shared.importing import as_definition, importing_from
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import Marks
 
-__all__ = ["complete", "expanded", "planning"]
+__all__ = ["Compiled", "compile_plan", "complete", "planning"]
 
 Config = dict[str, Any]
 
 _WRITE_NPZ = "roleml.library.recorder.model_file.write_npz"
+_WEIGHTS = "roleml.library.scripts.roles.Weights"
+
+
+@dataclass(frozen=True)
+class Compiled:
+    """A configuration in the short form, after its compilation."""
+
+    #: the complete configuration, a template for the Conductor
+    config: Config
+    description: Description
+
+
+def compile_plan(plan: Plan, config: Mapping[str, Any]) -> Compiled:
+    """Compile a short form within its `planning`. Its other keys change single parts of the result."""
+    with not_warning(plan.data.warnings if plan.data else ()):  # the run has them
+        roles, description = compile_tables(plan) if uses_columns(config) else _compile_training(plan)
+        template = {
+            "profiles": [{"name": "client", "count": plan.clients}, {"name": "server"}],
+            "roles": escaped(roles),
+            "relationship_rules": {
+                "server": {"client": "client.*/trainer"},
+                "conductor": {"coordinator": "server"},
+            },
+            "experiment": run_section(plan.given),
+        }
+        changes = {key: each for key, each in config.items() if key != form_of(config).name}
+        result = changed(template, changes)
+        if "roles" in changes:
+            description = Description.of_handwritten(result)
+        metric = description.method.metric
+        if value_at(changes, "roles", "server", "coordinator", "options", "mode") is None:
+            Goal(metric if isinstance(metric, str) else None)  # refuses to guess
+        return Compiled(result, description)
 
 
 def complete(config: Any, folder: Path, marks: Marks | None = None, *, schema: Config | None = None) -> Any:
     """Return the template that a configuration with `federated` stands for, or any other as it is.
 
-    Its other keys change single parts of the result. `folder` and `schema` are those of `Plan`.
+    `folder` and `schema` are those of `Plan`.
 
     Raises:
         ConfigError: an option is invalid, or does not fit the data or the model.
@@ -53,26 +89,7 @@ def complete(config: Any, folder: Path, marks: Marks | None = None, *, schema: C
     if not is_short(config):
         return config
     with planning(config, folder, marks, schema=schema) as plan:
-        return expanded(plan, config)
-
-
-def expanded(plan: Plan, config: Mapping[str, Any]) -> Config:
-    """Return the template for the plan of a short form. Call this within `planning`."""
-    with not_warning(plan.data.warnings if plan.data else ()):  # the run has them
-        template = {
-            "profiles": [{"name": "client", "count": plan.clients}, {"name": "server"}],
-            "roles": table_roles(plan) if uses_columns(config) else _roles(plan),
-            "relationship_rules": {
-                "server": {"client": "client.*/trainer"},
-                "conductor": {"coordinator": "server"},
-            },
-            "experiment": run_section(plan.given),
-        }
-        result = changed(template, {key: each for key, each in config.items() if key != form_of(config).name})
-        if isinstance(chosen := value_at(result, "roles", "server", "coordinator", "options"), Mapping):
-            metric = chosen.get("metric")
-            Goal(metric if isinstance(metric, str) and "mode" not in chosen else None)  # refuses to guess
-        return result
+        return compile_plan(plan, config).config
 
 
 @contextmanager
@@ -110,7 +127,8 @@ def planning(
         problems.raise_if_any()
 
 
-def _roles(plan: Plan) -> Config:
+def _compile_training(plan: Plan) -> tuple[Config, Description]:
+    """Return the roles that train a model or scripts, and their description."""
     options, method = plan.options, method_of(plan)
     if options.script:
         plan.refuse({"epochs", "lr", "optimizer", "fit"}, "with 'script', which trains in its own way")
@@ -124,15 +142,21 @@ def _roles(plan: Plan) -> Config:
         trainer |= {"class": "record-trainer", "options": record_options(plan, method, model)}
     if method.own:
         trainer["options"] = {**trainer.get("options", {}), "algorithms": [method.own]}
-    return {
+    description = Description(
+        _server_model(plan, model or {"class": _WEIGHTS}),
+        None if model is None else plan.reading,
+        _rounds(plan, method, model),
+    )
+    roles = {
         "client.*": {"trainer": trainer},
         "server": {
             "client-selector": "random-selector",
             "configurator": {"class": "configurator", "options": {"num_epochs": options.epochs}},
             "aggregator": method.aggregator,
-            "coordinator": _coordinator(plan, method, model),
+            "coordinator": _coordinator(plan, description),
         },
     }
+    return roles, description
 
 
 def _trainer(plan: Plan, model: Config | None) -> Config:
@@ -145,6 +169,10 @@ def _trainer(plan: Plan, model: Config | None) -> Config:
 def _script(plan: Plan) -> Config:
     options = plan.options
     arguments = {"script": plan.located(options.script), "arguments": options.script_args}
+    if options.script_args:  # a template gives each client another argument
+        arguments["arguments"] = [
+            Template(each) if type(each) is str else each for each in options.script_args
+        ]
     if plan.share:  # real devices have their own file
         if not os.path.isfile(arguments["script"]):
             raise FileNotFoundError(f"'script' is {options.script}, and there is no such file")
@@ -158,7 +186,23 @@ def _script(plan: Plan) -> Config:
     }
 
 
-def _coordinator(plan: Plan, method: Method, model: Config | None) -> Config:
+def _coordinator(plan: Plan, description: Description) -> Config:
+    assert description.model is not None
+    elements = {"model": description.model.element}
+    if description.data is not None and plan.data is not None:
+        parts = {"dataset_validation": "validation", "dataset": "test"}
+        elements |= {
+            name: plan.dataset(part, of_clients=False) for name, part in parts.items() if plan.has(part)
+        }
+    return {
+        "class": "script-coordinator" if plan.options.script else "coordinator",
+        "callers": [],
+        "options": description.method.options(),
+        "impl": elements,
+    }
+
+
+def _rounds(plan: Plan, method: Method, model: Config | None) -> MethodDescription:
     options, steps = plan.options, steps_of(plan)
     if (options.per_round or 1) > (1 if isinstance(options.per_round, float) else plan.clients):
         raise ValueError(
@@ -167,22 +211,12 @@ def _coordinator(plan: Plan, method: Method, model: Config | None) -> Config:
         )
     own = {"rounds": options.rounds, "clients": options.per_round or 1.0, "algorithm": method.algorithm}
     # the released name, which stored runs have and earlier hubs know
-    elements = {"model": _saved(plan, model or {"class": "roleml.library.scripts.roles.Weights"})}
     if model is None:
         plan.refuse({"scores", "loss", "evaluate", "model_args", "device", "scale_target"}, "without 'model'")
         plan.refuse({"metric", "patience"}, "without 'model' and 'data', with which the server tests")
     else:
         own |= _choice(plan, method, Pipeline(steps), model)
-        parts = {"dataset_validation": "validation", "dataset": "test"} if plan.data is not None else {}
-        elements |= {
-            name: plan.dataset(part, of_clients=False) for name, part in parts.items() if plan.has(part)
-        }
-    return {
-        "class": "script-coordinator" if options.script else "coordinator",
-        "callers": [],
-        "options": without_empty({**own, "updates": steps or None}),
-        "impl": elements,
-    }
+    return MethodDescription(**own, updates=steps or None)
 
 
 def _choice(plan: Plan, method: Method, updates: Pipeline, model: Config) -> Config:
@@ -232,10 +266,11 @@ def _choice(plan: Plan, method: Method, updates: Pipeline, model: Config) -> Con
     }
 
 
-def _saved(plan: Plan, model: Config) -> Config:
+def _server_model(plan: Plan, model: Config) -> ModelDescription:
     """Return the server's model, which is saved in the folder of the run."""
     is_torch = hasattr(as_definition(model["class"]), "build_model")
     writer, suffix = ("safetensors", "safetensors") if is_torch else (_WRITE_NPZ, "npz")
     if plan.options.start_from is not None:
         model = with_restoring(model, file=str(model_file(plan.located(plan.options.start_from))))
-    return {**model, "serializer": writer, "serializer_destination": f"$run/model.{suffix}"}
+    file = f"$run/model.{suffix}"
+    return ModelDescription({**model, "serializer": writer, "serializer_destination": file}, file)

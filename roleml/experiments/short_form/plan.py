@@ -13,6 +13,7 @@ from typing import Any
 from roleml.core.builders.value_types import without_empty
 from roleml.experiments.short_form.earlier import EarlierModel
 from roleml.experiments.short_form.options import DATA_KEYS, TRAINING, Training
+from roleml.library.conductor.helpers import Template
 from roleml.library.data.data import Data, read
 from roleml.library.data.options import DIVISION
 from roleml.library.data.schema import Schema
@@ -180,7 +181,7 @@ class Plan:
     @property
     def share(self) -> dict[str, Any]:
         """The argument that tells each simulated client its number."""
-        return {} if self._schema is not None else {"client": f"$c[0-{self.clients - 1}]"}
+        return {} if self._schema is not None else {"client": Template(f"$c[0-{self.clients - 1}]")}
 
     def has(self, part: str) -> bool:
         """Tell whether the data have a `validation` or `test` part."""

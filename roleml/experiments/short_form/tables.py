@@ -9,6 +9,7 @@ from typing import Any
 
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.value_types import Record, without_empty
+from roleml.experiments.short_form.description import Description, MethodDescription, ModelDescription
 from roleml.experiments.short_form.options import FEDERATED, STUDY, form_of
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.analytics.table import Table
@@ -21,12 +22,17 @@ from roleml.library.trees.server import TreeServer
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
-__all__ = ["TREES", "table_roles", "uses_columns"]
+__all__ = ["TREES", "compile_tables", "uses_columns"]
 
 Config = dict[str, Any]
 
 TREES = Record.of(TreeOptions, "trees", "boosted trees")
 
+_FOREST = {
+    "class": "trees",
+    "serializer": "roleml.library.trees.forest.write_xgboost",
+    "serializer_destination": f"$run/{MODEL_FILE}",
+}
 _OF_NETWORKS = {
     *"epochs loss optimizer fit evaluate script script_args per_round start_from device normalize".split(),
     "scale_target",
@@ -50,8 +56,8 @@ def uses_columns(config: Mapping[str, Any]) -> bool:
     return "xgboost" in sys.modules and issubclass(cls, sys.modules["xgboost"].XGBModel)
 
 
-def table_roles(plan: Plan) -> Config:
-    """Return the roles of the clients and the server. Raises ValueError if an option does not fit."""
+def compile_tables(plan: Plan) -> tuple[Config, Description]:
+    """Return the roles of all actors, and their description. Raises ValueError if an option does not fit."""
     if plan.data is not None:
         Table(plan.data)
     updates = plan.options.updates
@@ -59,10 +65,13 @@ def table_roles(plan: Plan) -> Config:
     client, server = _study(plan, steps) if plan.is_study else _trees(plan, steps)
     reading = {key: value for key, value in plan.reading.items() if key != "schema"}
     dataset = {"constructor": "columns", "constructor_args": {**reading, **plan.share}}
-    return {
+    model = None if plan.is_study else ModelDescription(_FOREST, _FOREST["serializer_destination"])
+    server |= {} if model is None else {"impl": {"model": dict(model.element)}}
+    roles = {
         "client.*": {"trainer": {**client, "callers": "server", "impl": {"dataset": dataset}}},
         "server": {"coordinator": {**server, "callers": []}},
     }
+    return roles, Description(model, reading, MethodDescription.of(server["options"]))
 
 
 def _study(plan: Plan, steps: Config) -> tuple[Config, Config]:
@@ -102,12 +111,7 @@ def _trees(plan: Plan, steps: Config) -> tuple[Config, Config]:
     server = TreeServer(**own)
     if plan.data is not None:
         server.check_scores(classes=bool(plan.schema.classes))
-    model = {
-        "class": "trees",
-        "serializer": "roleml.library.trees.forest.write_xgboost",
-        "serializer_destination": f"$run/{MODEL_FILE}",
-    }
-    return {"class": "tree-client"}, {"class": "tree-server", "options": own, "impl": {"model": model}}
+    return {"class": "tree-client"}, {"class": "tree-server", "options": own}
 
 
 def _of_estimator(plan: Plan) -> Config:

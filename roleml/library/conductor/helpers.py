@@ -9,14 +9,26 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-__all__ = ["apply_templates", "detect_templates", "match_actors", "one_by_one", "repeated"]
+__all__ = [
+    "Template",
+    "apply_templates",
+    "detect_templates",
+    "escaped",
+    "match_actors",
+    "one_by_one",
+    "repeated",
+    "unescaped",
+    "varies",
+]
 
 #: Returns the value of a template for the next actor on each call.
 Producer = Callable[[], Any]
 
 _TEMPLATE = re.compile(r"\$([race])\[(.*)]|([$@~^])\[(.*)]", re.DOTALL)
-#: a template for one number within a longer string, such as a path
-_INSIDE = re.compile(r"\$[ce]\[\d[\d, -]*]")
+#: a sign that stands for itself
+_ESCAPE = re.compile(r"\$t\[([$@~^])]")
+#: a template for one number within a longer string, such as a path, or an escaped sign
+_INSIDE = re.compile(rf"\$[ce]\[\d[\d, -]*]|{_ESCAPE.pattern}")
 #: alternative prefixes: ``$[..]`` for ``$c[..]`` and so on
 _ALIASES = {"$": "c", "@": "a", "~": "e", "^": "r"}
 _RANGE = re.compile(r"(\d+)(?:-(\d+))?")
@@ -100,10 +112,48 @@ def apply_templates(item: Any, producers: Mapping[tuple[Any, ...], Producer]) ->
     return result
 
 
+class Template(str):
+    """A string that `escaped` leaves a template."""
+
+    __slots__ = ()
+
+
+def escaped(item: Any) -> Any:
+    """Return a value whose strings expand to themselves, although they may look like templates."""
+
+    def escape(text: str) -> str:
+        if isinstance(text, Template):
+            return str(text)
+        return (
+            re.sub(r"\$|^[@~^]", r"$t[\g<0>]", text) if _INSIDE.search(text) or _is_template(text) else text
+        )
+
+    return _with_strings(item, escape)
+
+
+def unescaped(item: Any) -> Any:
+    """Return the value that `escaped` has got. Templates stay as they are."""
+    return _with_strings(item, lambda text: _ESCAPE.sub(r"\1", text) if _ESCAPE.search(text) else text)
+
+
+def varies(item: Any) -> bool:
+    """Tell whether a value has templates, which give each actor another one."""
+    return bool(detect_templates(_with_strings(item, lambda text: _ESCAPE.sub("_", text))))
+
+
+def _with_strings(item: Any, change: Callable[[str], str]) -> Any:
+    if type(item) is dict:
+        return {key: _with_strings(value, change) for key, value in item.items()}
+    if type(item) in (list, tuple):
+        return type(item)(_with_strings(value, change) for value in item)
+    return change(item) if isinstance(item, str) else item
+
+
 def _string_producer(text: str) -> Producer:
     """Return a function that produces ``sites/1``, ``sites/2`` and so on for ``sites/$c[1-2]``."""
-    numbers = {match.start(): _build_template_value_producer(match[0]) for match in _INSIDE.finditer(text)}
-    return lambda: _INSIDE.sub(lambda match: str(numbers[match.start()]()), text)
+    templates = (match for match in _INSIDE.finditer(text) if not match[1])
+    numbers = {match.start(): _build_template_value_producer(match[0]) for match in templates}
+    return lambda: _INSIDE.sub(lambda match: match[1] or str(numbers[match.start()]()), text)
 
 
 def _is_template(value: Any) -> bool:

@@ -144,6 +144,11 @@ class Data:
             ),
         ]
 
+    @property
+    def lacking_columns(self) -> str | None:
+        """The warning of `describe` for files that lack inputs which other files have."""
+        return self._unfit if isinstance(self.source, TableSource) and self.source.inputs else None
+
     def __deepcopy__(self, _: Any) -> Data:
         return self  # data never change, and configurations are copied for each client
 

@@ -34,10 +34,10 @@ from roleml.shared.suggestions import did_you_mean
 __all__ = [
     "MODEL_FILE",
     "MissingCodeError",
-    "described",
-    "fingerprint_of",
     "forest_in",
+    "model_fingerprint",
     "needs_model",
+    "predictor_description",
     "predictor_of",
 ]
 
@@ -84,31 +84,28 @@ class MissingCodeError(RoleMLError, ValueError):
         )
 
 
-def described(config: Any, *, read: bool = True) -> Config | None:
-    """Describe the server's model and the data of a complete configuration, in the types of JSON.
+def predictor_description(
+    element: Mapping[str, Any], reading: Mapping[str, Any], algorithm: Any = None, *, read: bool = True
+) -> Config | None:
+    """Describe a model and its data, in the types of JSON. Return None if the model has no class.
 
-    Return None unless the configuration has the roles of the short form. Without `read`, it also needs the
-    option `schema`, as on standing devices.
+    Args:
+        element: the configuration of the model.
+        reading: the `source` of the data, and their options.
+        read: False if the data are elsewhere, as on standing devices. Then `reading` needs a `schema`.
     """
-    server = value_at(config, "roles", "server", "coordinator", "impl")
-    element = value_at(server, "model")
-    groups = (value_at(config, "roles") or {}).values()  # on devices, the clients have their names
-    places = (*(value_at(roles, "trainer", "impl") for roles in groups), server)
-    datasets = (value_at(place, "dataset") for place in places)
-    dataset = next((each for each in datasets if value_at(each, "constructor") in ("data", "columns")), None)
-    if dataset is None or not value_at(element, "class") or not value_at(element, "serializer_destination"):
+    if not element.get("class"):
         return None
-    given = {key: each for key, each in dataset["constructor_args"].items() if key not in ("part", "client")}
+    given = dict(reading)
     found = {"format": FORMAT, "model": _described_model(element)}
     if element["class"] == "trees":
         return {**found, "options": _data_options(given)}
-    algorithm = value_at(config, "roles", "server", "coordinator", "options", "algorithm")
     if read or (value_at(algorithm, "type") or algorithm) in tuple(ALGORITHMS):  # no import for a folder
         found["partial"] = make_algorithm(algorithm).partial is True
     if given.get("schema"):
         schema, side = Schema.of(given["schema"]), given.get("size", DataOptions.size)
         of_files = len(schema.shape) == 3 and (bool(given.get("transforms")) or schema.shape[1] == side)
-    elif read and not re.search(r"\$[a-z]+[\[(]", str(given)):  # else each client has other data
+    elif read:
         source = given.pop("source")
         if isinstance(with_objects(source), Data):
             given.pop("seed", None)
@@ -119,7 +116,9 @@ def described(config: Any, *, read: bool = True) -> Config | None:
     return {**found, "options": _data_options(given), "schema": schema.to_dict(), "of_files": of_files}
 
 
-def fingerprint_of(config: Any, description: Mapping[str, Any], folder: Path) -> list[float] | None:
+def model_fingerprint(
+    element: Mapping[str, Any], description: Mapping[str, Any], folder: Path
+) -> list[float] | None:
     """Return the fingerprint of a run's model, if a caller has to build it again.
 
     Raises:
@@ -130,7 +129,7 @@ def fingerprint_of(config: Any, description: Mapping[str, Any], folder: Path) ->
     trial = description["model"]["arguments"].get("trial") or {}
     if trial.get("raw") or trial.get("match", "each") is None:  # there are no scores for made-up samples
         return None
-    model = build_model(value_at(config, "roles", "server", "coordinator", "impl", "model"))
+    model = build_model(element)
     load_params(model, model_file(folder))
     preparation = _preparation(description, {"transforms": None})
     return fingerprint(model, preparation, whole=_takes_whole_numbers(description))
@@ -205,7 +204,7 @@ def predictor_of(
     model_args: Mapping[str, Any] | None = None,
     **options: Any,
 ) -> Predictor:
-    """Make the model that `described` has described, with the weights in a folder.
+    """Make the model of a `predictor_description`, with the weights in a folder.
 
     Raises:
         MissingCodeError: `model`, `model_args` or `transforms` have to be passed.

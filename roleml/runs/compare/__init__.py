@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from roleml.runs.compare.table import Table
+    from roleml.runs.compare.table import ComparisonTable
 
 __all__ = ["compare"]
 
 
-def compare(*runs: Any, metrics: Sequence[str] | None = None, last: int = 1) -> Table:
+def compare(*runs: Any, metrics: Sequence[str] | None = None, last: int = 1) -> ComparisonTable:
     """Return the table of `roleml compare`. Raises CommandError if there is nothing to compare.
 
     Args:
@@ -25,11 +25,11 @@ def compare(*runs: Any, metrics: Sequence[str] | None = None, last: int = 1) -> 
     # `roleml --help` imports this package, and must not load the library
     from roleml.runs.compare.comparison import compare as grouped
     from roleml.runs.compare.runs import find_runs, read_run
-    from roleml.runs.compare.table import Table
+    from roleml.runs.compare.table import ComparisonTable
 
     folders = find_runs(_paths(runs or "runs"))
     names = [metrics] if isinstance(metrics, str) else metrics
-    return Table(grouped([read_run(folder) for folder in folders], names), last)
+    return ComparisonTable(grouped([read_run(folder) for folder in folders], names), last)
 
 
 def _paths(run: Any) -> list[Path]:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from roleml.runs.compare.comparison import Comparison, Group, Value
 from roleml.shared.printable import as_cell, printable
 
-__all__ = ["Table", "aligned", "to_csv", "to_latex", "to_text"]
+__all__ = ["ComparisonTable", "aligned", "to_csv", "to_latex", "to_text"]
 
 _MOST_DECIMALS = 6
 #: Other numbers are written with an exponent.
@@ -33,7 +33,7 @@ _ESCAPES = str.maketrans(
 
 
 @dataclass(frozen=True, repr=False)
-class Table:
+class ComparisonTable:
     """A comparison that is shown as a table."""
 
     comparison: Comparison
