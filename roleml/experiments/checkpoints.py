@@ -14,7 +14,6 @@ from roleml.core.actor.checkpoints import SUFFIX, CheckpointError
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import with_all_defaults
 from roleml.experiments.outcome import Outcome
-from roleml.runs.defaults import with_run_seed
 from roleml.runs.folder import IN_RUN, RUN, holds_run
 from roleml.runs.inputs import DATA_CHECKSUM, data_checksum
 from roleml.runs.lock import LOCK, locked
@@ -57,15 +56,13 @@ class Start:
             experiment = experiment.with_config(replaced(config, ("experiment", "seed"), seed))
         self.experiment = experiment
         self._seeds_objects = not self.resumes if self.saved is None else self.saved.seeds_objects
-        #: the configuration in which objects have the seed of the run
-        self.config = experiment.config
-        if experiment.seed and self._seeds_objects:
-            self.config = with_run_seed(experiment.config, experiment.seed)
+        #: the experiment in which objects have the seed of the run
+        self.seeded = experiment.with_run_seed() if self._seeds_objects else experiment
 
     def describe(self) -> Saved:
         """Return the note for the checkpoints. Raises CommandError if they have other settings."""
-        complete = with_all_defaults(self.config)
-        if (checksum := data_checksum(self.config)) is not None:
+        complete = with_all_defaults(self.seeded.config)
+        if (checksum := data_checksum(self.seeded.config)) is not None:
             complete[DATA_CHECKSUM] = checksum
         now = Saved(plain(self.experiment.config), plain(complete), self.experiment.seed, self._seeds_objects)
         if self.saved is not None and self.folder is not None:

@@ -215,11 +215,11 @@ def _prepared(experiment: Experiment, run: Run | None) -> Experiment:
                 parent = os.path.relpath(run.folder.parent, start.folder)
                 now = replace(now, run=run.id, parent=parent, after=run.details.get("after", ()))
             now.write(start.folder)
-    config = start.config
+    config = start.seeded.config
     if run is not None:
         for path, name in _paths_in_run(config).items():
             config = replaced(config, path, str(run.folder / name))
-    return start.experiment.with_config(config)
+    return start.seeded.with_config(config)
 
 
 def _paths_in_run(config: Any) -> dict[Any, str]:

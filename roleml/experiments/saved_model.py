@@ -16,7 +16,6 @@ from roleml.experiments.experiment import Experiment
 from roleml.runs.folder import PREDICTOR
 from roleml.runs.settings import replaced, settings
 from roleml.runs.values import plain
-from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import importing_from
 from roleml.shared.replacing import replace_text
 
@@ -25,7 +24,6 @@ __all__ = ["describe_model", "save_predictor", "saved_in", "with_model_files"]
 logger = logging.getLogger("roleml.simulation")
 
 _WRITE_NPZ = "roleml.library.recorder.model_file.write_npz"
-_MODEL = ("roles", "server", "coordinator", "impl", "model", "serializer_destination")
 #: the errors of a model that has no `scores`, or refuses made-up samples
 _OF_MODELS = (
     *(ArithmeticError, AssertionError, AttributeError, ImportError, LookupError),
@@ -68,13 +66,14 @@ def describe_model(experiment: Experiment, *, read: bool = True) -> dict[str, An
 
     Without `read`, the data are not read, so they are only described if they have the option `schema`.
     """
-    if value_at(experiment.config, *_MODEL) is None:
+    found = experiment.description
+    if found.model is None or found.model.file is None or found.data is None:
         return None
-    from roleml.library.prediction.saved import described  # needs NumPy
+    from roleml.library.prediction.saved import predictor_description  # needs NumPy
 
     try:
         with importing_from(experiment.sources):
-            return described(experiment.config, read=read)
+            return predictor_description(found.model.element, found.data, found.method.algorithm, read=read)
     except (OSError, ValueError, TypeError, ImportError) as error:  # the run itself is complete
         level = logging.WARNING if experiment.short else logging.INFO  # its actors may have other folders
         logger.log(level, "'roleml predict' cannot use this run, as its data cannot be read here: %s", error)
@@ -87,14 +86,13 @@ def save_predictor(
     """Write the description of a run's model, with its short form and the fingerprint of its weights."""
     if (description := description or describe_model(experiment)) is None:
         return
-    from roleml.library.prediction.saved import fingerprint_of  # needs NumPy
+    from roleml.library.prediction.saved import model_fingerprint  # needs NumPy
 
     content = {**description, "short_form": plain(experiment.short)}
     try:
         with importing_from(experiment.sources):
-            content["fingerprint"] = experiment.short and fingerprint_of(
-                experiment.config, description, folder
-            )
+            model = experiment.description.model if experiment.short else None
+            content["fingerprint"] = model and model_fingerprint(model.element, description, folder)
     except _OF_MODELS as error:
         logger.info("'roleml predict' cannot check that it gets the model of this run: %r", error)
     replace_text(folder / PREDICTOR, json.dumps(content, indent=1, default=plain) + "\n")
