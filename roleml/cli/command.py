@@ -68,13 +68,15 @@ def setting(text: str) -> tuple[str, list[Any]]:
     """Parse an option such as `trainer.lr=0.1,0.2`: the name of a setting, and its values in YAML."""
     import yaml  # not needed by `roleml --help`
 
-    from roleml.shared.yaml_files import Loader
+    from roleml.shared.yaml_files import BrokenFileError, Loader
 
     name, equals, values = text.partition("=")
     if not equals or not name or not values:
         raise argparse.ArgumentTypeError(f"expected NAME=VALUE, such as trainer.lr=0.1, not {text!r}")
     try:
         found = yaml.load(f"[{values}]", Loader)
+    except BrokenFileError as error:
+        raise argparse.ArgumentTypeError(f"in the value of {name}, {error.text}") from error
     except yaml.YAMLError as error:
         raise argparse.ArgumentTypeError(f"the value of {name} is not YAML: {values}") from error
     return name, found

@@ -67,11 +67,13 @@ def _value(text: str) -> Any:
     """Read numbers, true, false, lists and mappings as YAML. Anything else is a name, even `no`."""
     import yaml
 
-    from roleml.shared.yaml_files import Loader
+    from roleml.shared.yaml_files import BrokenFileError, Loader
 
     if not re.fullmatch(r"[\[{].*|true|false|-?[\d.]+(e[-+]?\d+)?", text, re.DOTALL):
         return text
     try:
         return yaml.load(text, Loader)
+    except BrokenFileError as error:
+        raise argparse.ArgumentTypeError(error.text) from error
     except yaml.YAMLError as error:
         raise argparse.ArgumentTypeError(f"{text} is not YAML; write [a, b], or {{name: value}}") from error

@@ -16,6 +16,7 @@ from __future__ import annotations
 import errno
 import io
 import logging
+import math
 import os
 import re
 from collections.abc import Iterable, Iterator, Sequence
@@ -26,6 +27,7 @@ import yaml
 from yaml import MappingNode, Node, ScalarNode, SequenceNode, YAMLError
 
 from roleml.shared.errors import RoleMLError
+from roleml.shared.limits import LIMITS, beyond
 from roleml.shared.named import Named
 from roleml.shared.replacing import replace_text
 from roleml.shared.suggestions import did_you_mean, nearest
@@ -54,6 +56,8 @@ KeyPath = tuple[Any, ...]
 
 _INCLUDE = "!include"
 _MERGE = "tag:yaml.org,2002:merge"
+#: Aliases may add this many values for each written one. A text counts once more for this many characters.
+_FREE_COPIES, _TEXT_LENGTH = 100, 100
 
 # part of PyYAML's description of a problem -> what to do about it
 _REMEDIES = {
@@ -72,6 +76,7 @@ _REMEDIES = {
     "unhashable key": "put a key that contains braces or brackets in quotes",
     "for merging": "write '<<: *anchor', or '<<: !include file.yaml'",
 }
+_TOO_DEEP = ("the values are nested too deeply", "write fewer levels")
 _UNREADABLE = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
 
@@ -194,10 +199,25 @@ class Loader(yaml.SafeLoader):
         name = getattr(stream, "name", None)
         self._file = Path(name) if isinstance(name, str | os.PathLike) else None
         self._including = including if self._file is None else (*including, self._file.absolute())
+        self.__depth, self.__is_included = 0, bool(including)
+        self.__includes = 0
+
+    def compose_node(self, parent: Node | None, index: Any) -> Node | None:
+        _check_nesting(self.__depth, parent)
+        self.__depth += 1
+        node = super().compose_node(parent, index)
+        self.__depth -= 1
+        return node
 
     def get_single_node(self) -> Node | None:
         node = super().get_single_node()
-        return None if node is None else _Inclusion(self).expand(node)
+        if node is None:
+            return None
+        _check_size(node)
+        node = _Inclusion(self).expand(node)
+        if self.__includes:
+            _check_size(node)
+        return node
 
     def include(self, node: Node) -> Node:
         """Return the node that replaces an `!include` node."""
@@ -222,7 +242,11 @@ class Loader(yaml.SafeLoader):
             text = f"{path} cannot be included: {(error.strerror or '').lower()}"
             raise BrokenFileError(text, _mark(node)) from None
         with stream:
-            included = _compose(stream, self._including, self.repeated)
+            _check_nesting(len(self._including), node)
+            included, loader = _compose(stream, self._including, self.repeated)
+        self.__includes += 1 + loader.__includes
+        if self.__is_included:
+            _check("YAML includes", self.__includes, "too many files are included", "include fewer", node)
         if included is None:
             raise BrokenFileError(f"the included file {path} is empty", _mark(node))
         for part in words[1].split(".") if len(words) == 2 else ():
@@ -235,7 +259,7 @@ class _Inclusion:
 
     def __init__(self, loader: Loader) -> None:
         self._loader = loader
-        self._done: dict[int, Node] = {}  # also stops the recursion at anchors that contain themselves
+        self._done: dict[int, Node] = {}
 
     def expand(self, node: Node) -> Node:
         known = self._done.get(id(node))
@@ -284,7 +308,7 @@ def load_yaml(filename: str | os.PathLike[str]) -> Any:
     Raises:
         FileNotFoundError: the file, or an included one, does not exist.
         BrokenFileError, a YAMLError: the file is not valid YAML. Or an include is malformed or circular, or
-            has a key path that does not exist.
+            has a key path that does not exist. Or the file exceeds one of the `LIMITS`.
         TypeError: a merged value is not a mapping.
     """
     return load_yaml_with_marks(filename)[0]
@@ -301,10 +325,11 @@ def load_yaml_with_marks(filename: str | os.PathLike[str], *, log: bool = True) 
     repeated: list[Repeated] = []
     with Path(filename).open("rb") as stream:
         try:
-            root = _compose(stream, (), repeated)
+            root, _ = _compose(stream, (), repeated)
             found = None if root is None else _construct(root)
-        except RecursionError:
-            raise BrokenFileError("nested too deeply", file=str(filename)) from None
+        except RecursionError:  # each of several files may be within the limit
+            text = beyond("YAML nesting", math.inf, *_TOO_DEEP)
+            raise BrokenFileError(str(text), file=str(filename)) from None
     for key in repeated if log else ():
         logger.warning("%s: %s", key.mark, key)
     return found, Marks(_empty_document(str(filename)) if root is None else root, repeated)
@@ -386,18 +411,66 @@ class _JSON(io.BytesIO):
         self.name = stream.name
 
 
-def _compose(stream: IO[bytes], including: tuple[Path, ...], repeated: list[Repeated]) -> Node | None:
+def _compose(
+    stream: IO[bytes], including: tuple[Path, ...], repeated: list[Repeated]
+) -> tuple[Node | None, Loader]:
+    size = os.fstat(stream.fileno()).st_size
+    if text := beyond("YAML size", size, f"the file has {size:,} bytes", "name a configuration file"):
+        raise BrokenFileError(text, file=stream.name)
     content = _JSON(stream) if Path(stream.name).suffix == ".json" else stream
     try:
         loader = Loader(content, including=including, repeated=repeated)
         try:
-            return loader.get_single_node()
+            return loader.get_single_node(), loader
         finally:
             loader.dispose()
     except yaml.reader.ReaderError as error:
         raise _unreadable(stream, error) from None
     except yaml.MarkedYAMLError as error:
         raise _explained(error, stream.name) from None
+
+
+def _check(limit: str, amount: float, found: str, advice: str, node: Node | None) -> None:
+    if text := beyond(limit, amount, found, advice):
+        raise BrokenFileError(text, node and _mark(node))
+
+
+def _check_nesting(levels: int, node: Node | None) -> None:
+    _check("YAML nesting", levels, *_TOO_DEEP, node)
+
+
+def _check_size(root: Node) -> None:
+    """Raise BrokenFileError if a document would be too deep or too large with copies for its aliases."""
+    #: the number of values and of levels of each node; None while its children are measured
+    known: dict[Node, tuple[int, int] | None] = {}
+    written = 0
+
+    def measure(node: Node, above: int) -> tuple[int, int]:
+        nonlocal written
+        if node not in known:
+            known[node], values, levels = None, 1, 0
+            if isinstance(node, ScalarNode):
+                values += len(node.value) // _TEXT_LENGTH
+            written += values
+            for child in _children(node):
+                inner = measure(child, above + 1)
+                values, levels = values + inner[0], max(levels, inner[1] + 1)
+            known[node] = values, levels
+        if (found := known[node]) is None:
+            _check("YAML nesting", math.inf, "this value has an alias of itself", "remove that alias", node)
+        assert found is not None
+        _check_nesting(above + found[1], node)
+        return found
+
+    values, _ = measure(root, 0)
+    added = values - (1 + _FREE_COPIES) * written
+    _check("YAML aliases", added, f"aliases expand the file to {values:,} values", "use fewer of them", root)
+
+
+def _children(node: Node) -> list[Node]:
+    if isinstance(node, MappingNode):
+        return [each for entry in node.value for each in entry]
+    return list(node.value) if isinstance(node, SequenceNode) else []
 
 
 def _construct(root: Node) -> Any:
@@ -429,7 +502,7 @@ def _unreadable(stream: IO[bytes], error: yaml.reader.ReaderError) -> BrokenFile
     PyYAML only has its offset from the beginning of the file, in bytes.
     """
     stream.seek(0)
-    data = stream.read()
+    data = stream.read(LIMITS["YAML size"].most)  # a device may have no end
     try:
         before, found, _ = re.split(f"({_UNREADABLE.pattern})", data.decode(), maxsplit=1)
         text = (

@@ -280,9 +280,9 @@ def test_aliases_share_the_object_of_their_anchor_even_if_it_is_included(write: 
     assert loaded["x"] is loaded["y"]
 
 
-def test_an_anchor_that_contains_itself_is_read(write: Write) -> None:
-    loaded = load_yaml(write(a="x: &x\n  y: *x\n"))
-    assert loaded["x"]["y"] is loaded["x"]
+def test_an_anchor_that_contains_itself_is_refused(write: Write) -> None:
+    with pytest.raises(BrokenFileError, match=r"a\.yaml:1:4: .* alias of itself.*'YAML nesting'"):
+        load_yaml(write(a="x: &x\n  y: *x\n"))
 
 
 # -- marks ------------------------------------------------

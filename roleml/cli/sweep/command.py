@@ -14,6 +14,7 @@ from roleml.cli.compare.command import add_output, show
 from roleml.cli.watching import add_tracking
 from roleml.runs.folder import CODE, LOG, RUNS, holds_run
 from roleml.shared.interruptions import Interruption, StopSignals
+from roleml.shared.limits import LIMITS
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
 
@@ -23,6 +24,9 @@ if TYPE_CHECKING:
     from roleml.simulation.sweep.ranking import EarlyEnd
 
 __all__ = ["register", "run"]
+
+#: Planning this many runs takes a noticeable time.
+_MANY_RUNS = 100
 
 DESCRIPTION = """\
 Run an experiment once for each combination of values and each seed, several at a time. Then compare the
@@ -153,7 +157,7 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     from roleml.runs.code import changed_modules
     from roleml.runs.tracking import prepare_trackers
     from roleml.simulation.launching import read_experiment
-    from roleml.simulation.sweep.plan import planned
+    from roleml.simulation.sweep.plan import number_of_runs, planned
 
     experiment = read_experiment(
         options.config, commands=arguments.instructions, track=arguments.track, seed=arguments.seed
@@ -172,8 +176,11 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
         if not experiment.short and (written := experiment.written_seeds()):
             say(f"--seed does not change the seeds that the configuration has: {', '.join(written)}")
     folder, seeds = arguments.output or RUNS / f"sweep-{name}", arguments.seeds or options.seeds
+    chosen = {**options.settings, **given}
+    if _MANY_RUNS <= (count := number_of_runs(chosen, seeds, options.trials)) <= LIMITS["sweep runs"].most:
+        say(f"planning {count:,} runs")
     try:
-        runs = planned(experiment, {**options.settings, **given}, seeds, folder, options.trials)
+        runs = planned(experiment, chosen, seeds, folder, options.trials)
     except (ValueError, TypeError) as error:
         raise CommandError(str(error), of=error) from error
     changed: set[str] = set()

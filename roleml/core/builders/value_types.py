@@ -36,6 +36,7 @@ from roleml.core.builders.errors import (
     may_be_passwords,
 )
 from roleml.names import SHORT_NAMES
+from roleml.shared.limits import beyond
 from roleml.shared.printable import without_passwords
 from roleml.shared.suggestions import did_you_mean
 
@@ -167,9 +168,16 @@ class Flag(_Simple):
 
 @dataclass(frozen=True, eq=False, repr=False)
 class Integer(_Simple):
-    """A whole number, at least ``minimum`` if that is given."""
+    """A whole number, at least ``minimum`` if that is given. ``limit`` is a name in `LIMITS`."""
 
     minimum: int | None = None
+    limit: str | None = None
+
+    def check(self, value: Any, path: KeyPath, problems: Problems) -> None:
+        if not self.accepts(value):
+            super().check(value, path, problems)
+        elif self.limit and (text := beyond(self.limit, value, f"the value is {value:,}", "lower it")):
+            problems.add(path, text, at_value=True)
 
     def accepts(self, value: Any) -> bool:
         is_integer = isinstance(value, int) and not isinstance(value, bool)

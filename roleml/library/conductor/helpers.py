@@ -9,6 +9,8 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from roleml.shared.limits import LIMITS, check_limit
+
 __all__ = [
     "Template",
     "apply_templates",
@@ -40,7 +42,7 @@ def one_by_one(profiles: Iterable[Mapping[str, Any]] | None) -> list[dict[str, A
     for profile in profiles or ():
         rest = {key: value for key, value in profile.items() if key != "count"}
         count = profile.get("count")
-        if isinstance(count, int):
+        if isinstance(count, int) and count <= LIMITS["clients"].most:  # else its check reports it
             found += [{**rest, "name": f"{profile['name']}{i + 1}"} for i in range(count)]
         else:
             found.append(rest)
@@ -186,6 +188,7 @@ def _build_template_value_producer(text: str) -> Producer:
         if kind == "r":
             return _random(*map(_number, parts))
         ranges = [_range(part) for part in parts]
+        _check_count(sum(each.stop - each.start for each in ranges))  # `len` fails for huge ones
     except ValueError as e:
         raise ValueError(f"invalid template {text!r}: {e}") from None
     if kind == "e":
@@ -209,6 +212,10 @@ def _range(text: str) -> range:
     return range(low, high + 1)
 
 
+def _check_count(count: int) -> None:
+    check_limit("clients", count, f"it has {count:,} values", "write fewer")
+
+
 def _number(text: str) -> int:
     try:
         return int(text)
@@ -229,6 +236,7 @@ def _random(*numbers: int) -> Producer:
         raise ValueError("the count must not be 0")
     if count < 0:
         return lambda: random.choice(choices)
+    _check_count(count)
     if count > len(choices):
         raise ValueError(f"cannot choose {count} different values of only {len(choices)}")
     return lambda: random.sample(choices, count)

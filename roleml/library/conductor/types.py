@@ -111,7 +111,10 @@ class ProfileSpec(TypedDict, total=False):
     address: Annotated[str, Field(Text("an address"), "the address of the actor; not needed with a broker")]
     count: Annotated[
         int,
-        Field(Integer(1), "the number of actors: 'client' with a count of 2 becomes 'client1' and 'client2'"),
+        Field(
+            Integer(1, "clients"),
+            "the number of actors: 'client' with a count of 2 becomes 'client1' and 'client2'",
+        ),
     ]
 
 

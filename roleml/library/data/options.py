@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Annotated, Any, Literal, SupportsIndex, get_args
 
+from roleml.shared.limits import check_limit
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = [
@@ -124,6 +125,9 @@ class DataOptions(BatchOptions, ReadOptions):
             value = getattr(self, name)
             if value is not None and (not isinstance(value, SupportsIndex) or int(value) < low):
                 raise ValueError(f"{name!r} is {value!r}; write a whole number of at least {low}")
+        for name, limit in (("clients", "clients"), ("size", "pixels")):
+            value = int(getattr(self, name) or 0)
+            check_limit(limit, value, f"{name!r} is {value:,}", "lower it")
         if isinstance(self.alpha, int | float) and not 0 < self.alpha < math.inf:
             raise ValueError(f"'alpha' is {self.alpha}; write a number above 0, such as 0.1, or remove it")
         test, validation = self.share("test"), self.share("validation")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import itertools
+import math
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -18,12 +19,13 @@ from roleml.runs.lock import locked
 from roleml.runs.options import OPTIONS
 from roleml.runs.run import Run, set_aside
 from roleml.runs.settings import SettingError, replaced, settings
+from roleml.shared.limits import check_limit
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml, save_yaml
 from roleml.simulation import Experiment
 from roleml.simulation.sweep.search import random_combinations
 
-__all__ = ["PlannedRun", "columns_of", "planned"]
+__all__ = ["PlannedRun", "columns_of", "number_of_runs", "planned"]
 
 #: A string that no other value is shown as, and that is unique in file systems that ignore case.
 _WORD = re.compile(r"(?!(true|false|none|inf|nan)$)[a-z][a-z0-9_.-]*")
@@ -95,6 +97,13 @@ class PlannedRun:
         save_yaml(self.folder / CONFIG, self.config)
 
 
+def number_of_runs(values: Mapping[str, Any], seeds: int, trials: int | None) -> int:
+    """Return the largest number of runs that a sweep can have, without planning them."""
+    has_range = any(isinstance(each, Mapping) for each in values.values())
+    points = math.inf if has_range and trials else math.prod(map(len, values.values()))
+    return seeds * int(min(points, trials or points))
+
+
 def planned(
     experiment: Experiment, values: Mapping[str, Any], seeds: int, folder: Path, trials: int | None = None
 ) -> list[PlannedRun]:
@@ -105,11 +114,15 @@ def planned(
     Raises:
         ConfigError, SettingError: a value is not possible, the name of a setting fits none, or one
             setting replaces another.
+        ValueError: there are too many runs.
     """
+    count = number_of_runs(values, seeds, trials)
+    advice = "use fewer values or seeds, or draw some points at random with 'trials'"
+    check_limit("sweep runs", count, f"the sweep has {count:,} runs", advice)
     if trials is None:
         combinations = [dict(zip(values, each, strict=True)) for each in itertools.product(*values.values())]
     else:
-        combinations = random_combinations(values, trials, experiment.seed)
+        combinations = random_combinations(values, count // seeds, experiment.seed)
     different = {identity(each): each for each in combinations}.values()
     experiments = [(each, experiment.changed(settings=each)) for each in different]
     _refuse_equal(experiments)
