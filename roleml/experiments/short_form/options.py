@@ -144,6 +144,8 @@ def _study() -> Record:
     unused = {
         "test",
         "validation",
+        "group",
+        "time_column",
         "schema",
         "text",
         "files",

@@ -96,7 +96,10 @@ def read_columns(source: Any, client: int | str | None = None, seed: int = 0, **
     """Return a table, or one client's rows: see `read`. In a configuration, this is `columns`."""
     if not isinstance(source, Data):  # else they have their seed
         options["seed"] = seed
-    return ClientTable(shared(source, **options), client)
+    data = shared(source, **options)
+    if client is None:
+        data.log_leaks()
+    return ClientTable(data, client)
 
 
 def by_name(descriptions: Mapping[RoleInstanceID, Mapping[str, Any]]) -> Descriptions:

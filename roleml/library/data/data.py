@@ -8,6 +8,7 @@ import os
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import fields, replace
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,9 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.cache import Cache
+from roleml.library.data.copies import checksum
 from roleml.library.data.description import describe
+from roleml.library.data.leaks import leaks
 from roleml.library.data.loading import Batches, Finish, Share
 from roleml.library.data.opening import open_source
 from roleml.library.data.options import BatchOptions, DataOptions, ReadOptions
@@ -47,7 +50,14 @@ class Data:
         given = np.where(targets.usable, source.parts, LEFT_OUT)
         classes = targets.task == "classification"
         self.parts = Parts(
-            targets.strata, options, classes=classes, given=given, owners=source.owners, order=source.clients
+            targets.strata,
+            options,
+            classes=classes,
+            given=given,
+            owners=source.owners,
+            order=source.clients,
+            groups=source.groups,
+            times=source.times,
         )
         #: the names of the clients; empty if the samples are not divided
         self.clients = self.parts.clients
@@ -87,6 +97,8 @@ class Data:
     def batches(self, part: str = "train", client: int | str | None = None) -> Batches:
         """Return samples in batches `(x, y)` of arrays."""
         share = self.share(part, client)
+        if part == "train" and client is None:
+            self.log_leaks()
         number = self.clients.index(client) if isinstance(client, str) else client
         return Batches(share, part, self.options, number, self.options.seed)
 
@@ -131,7 +143,7 @@ class Data:
 
     def describe(self) -> list[tuple[str, str]]:
         """Return labelled lines that say what was understood, guessed and left out."""
-        notes = [*self.source.notes[:10], *self.targets.notes, *self._of_datasets()]
+        notes = [*self.source.notes[:10], *self.targets.notes, *self._of_datasets(), *self.leaks]
         if (own := self.source.batch_size) not in (None, self.options.batch_size):
             notes.append(f"the loader's batch size is not used; for its batches, add 'batch_size: {own}'")
         return [
@@ -148,6 +160,21 @@ class Data:
     def lacking_columns(self) -> str | None:
         """The warning of `describe` for files that lack inputs which other files have."""
         return self._unfit if isinstance(self.source, TableSource) and self.source.inputs else None
+
+    @cached_property
+    def leaks(self) -> list[str]:
+        """The notes on signs that the test score will be too good. They quote no cell."""
+        return leaks(self.source, self.targets, self.parts, self.options)
+
+    def log_leaks(self) -> None:
+        """Warn of the `leaks` if these are the data of one machine, which has no summary to show them."""
+        for note in self.leaks if not self.clients or self.options.schema else ():
+            warn_once(logger, note)
+
+    @property
+    def test_checksum(self) -> str:
+        """A short text that is equal for data with the same samples for testing."""
+        return checksum(self.source, self.indices("test"))
 
     def __deepcopy__(self, _: Any) -> Data:
         return self  # data never change, and configurations are copied for each client

@@ -39,6 +39,10 @@ def describe(name: str, source: Source, schema: Schema, parts: Parts) -> list[tu
         names = f" ({some(parts.clients, 5)})" if parts.natural and parts.clients[0] != "0" else ""
         amount = f"{own[0]:,}" if own[0] == own[-1] else f"{own[0]:,} to {own[-1]:,}"
         lines.append(("clients", f"{len(own):,}{names}, with {amount} {source.noun} each"))
+    if parts.held_out:
+        lines.append(
+            ("held out", f"{len(parts.held_out):,} more ({some(parts.held_out, 5)}), which do not train")
+        )
     if schema.target:
         scale = f", mean {schema.target_mean[0]:,.6g}" if len(schema.target_mean) == 1 else ""
         lines.append(("target", some(schema.target) + scale))

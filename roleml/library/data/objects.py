@@ -16,7 +16,7 @@ from roleml.library.data.items import Layout, fields_of
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.sources import Array, Piece, Source, Store, blocks, name_of, some
 from roleml.library.data.tables.formats import as_cell
-from roleml.library.data.tables.source import TARGETS
+from roleml.library.data.tables.source import TARGETS, read_tables
 from roleml.library.models.arrays import as_array
 from roleml.shared.suggestions import did_you_mean
 
@@ -32,6 +32,8 @@ class _Samples:
     owners: Any = None
     #: returns samples with their labels, if both have to come from one reading
     pairs: Callable[[Array], tuple[Any, list[Any]]] | None = None
+    groups: Array | None = None
+    times: Array | None = None
 
 
 def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
@@ -139,6 +141,9 @@ def _of_pairs(pieces: Sequence[Piece], found: Sequence[_Samples], options: ReadO
         source.classes = list({name: None for each in filled for name in each.classes or ()}) or None
     if filled[0].owners is not None:
         source.owners = np.array([name_of(owner) for each in filled for owner in each.owners], object)
+    for name in ("groups", "times"):
+        if all(getattr(each, name) is not None for each in filled):
+            setattr(source, name, np.concatenate([getattr(each, name) for each in filled]))
     return source
 
 
@@ -147,6 +152,8 @@ def is_itemised(data: Any, options: ReadOptions) -> bool:
     if options.raw:
         return isinstance(data, list) or hasattr(data, "with_format")
     if not hasattr(data, "with_format") or options.raw is False or options.by or options.text:
+        return False
+    if options.group or options.time_column:
         return False
     return bool(data.format["type"] == "custom")
 
@@ -245,15 +252,26 @@ def _of_dataset(datasets: Datasets, at: int) -> _Samples:
 
 def _of_hugging_face(dataset: Any, column: str, options: ReadOptions) -> _Samples:
     dataset = dataset.with_format(None)
-    names = [name for name in dataset.column_names if name not in (column, options.by)]
+    keys = [*listed(options.by), *listed(options.group), *listed(options.time_column)]
+    names = [name for name in dataset.column_names if name not in (column, *keys)]
     target = listed(options.target) or [name for name in names if name in TARGETS][:1] or names[-1:]
-    for name in {*target, *listed(options.by)} - set(dataset.column_names):
+    for name in {*target, *keys} - set(dataset.column_names):
         raise ValueError(f"the dataset has no column {name!r}{did_you_mean(name, names)}")
     columns = [list(dataset[name]) for name in target]
     labels = np.column_stack(columns) if len(columns) > 1 else next(iter(columns), None)
     classes = getattr(dataset.features[target[0]], "names", None) if len(target) == 1 else None
     owners = dataset[options.by] if options.by else None
-    return _Samples(len(dataset), lambda indices: dataset[indices.tolist()][column], labels, classes, owners)
+    found = _Samples(len(dataset), lambda indices: dataset[indices.tolist()][column], labels, classes, owners)
+    if keys := [*listed(options.group), *listed(options.time_column)]:
+        table = {name: list(dataset[name]) for name in keys}
+        rows = read_tables(
+            [Piece(table)],
+            ReadOptions(
+                target=False, group=options.group, time_column=options.time_column, dates=options.dates
+            ),
+        )
+        found.groups, found.times = rows.groups, rows.times
+    return found
 
 
 def _split(item: Any, options: ReadOptions) -> tuple[Any, Any]:

@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 
+from roleml.library.data.holdout import check_keys
 from roleml.library.data.layout import PART_NAMES, Placed, files_in, placed
 from roleml.library.data.leaf import is_leaf, read_leaf
 from roleml.library.data.objects import image_column, is_itemised, read_objects
@@ -58,6 +59,7 @@ def open_source(source: Any, options: DataOptions) -> Source:
 
         readers["image folders"] = read_folders
     found = readers[kinds.pop()](pieces, options)
+    check_keys(found, options)
     found.warnings += [each for each in warnings if each != _UNUSED_IMAGES or not found.files]
     if isinstance(source, list | tuple) and not options.by:
         found.clients = list(dict.fromkeys(each.client for each in pieces if each.client))
@@ -279,6 +281,7 @@ def _in_folder(root: Path, options: DataOptions, warnings: list[str]) -> list[Pi
         one_each = {file.parent: file for file in images}
         folders = placed([Placed(file, folder.relative_to(root).parts) for folder, file in one_each.items()])
         by_table = options.target or options.files or options.by not in (None, False, "folder")
+        by_table = by_table or (tables and (options.time_column or options.group not in (None, "folder")))
         by_table = by_table or (any(file.stem == "metadata" for file in tables) and options.by is not False)
         if not by_table and len({each.names for each in folders} - {()}) > 1:
             if tables and options.by is None and not options.classes:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Annotated, Any, Literal, SupportsIndex, get_args
@@ -45,6 +46,8 @@ class ReadOptions:
     by: Annotated[Any, "the column that names the client of a row, or 'folder' or 'file'"] = None
     test: Annotated[Any, "the share of the samples that tests the chosen model, or a path"] = 0.2
     validation: Annotated[Any, "the share of the samples that chooses the model, or a path"] = 0.1
+    group: Annotated[str | None, "a column such as the patient; rows with one value stay in one part"] = None
+    time_column: Annotated[str | None, "a column of dates or numbers; the latest rows test the model"] = None
     schema: Annotated[dict[str, Any] | None, "the classes, columns and scales that all clients use"] = None
 
     columns: Annotated[
@@ -136,6 +139,9 @@ class DataOptions(BatchOptions, ReadOptions):
                 f"'test' is {test:g} and 'validation' {validation:g}; write shares between 0 and 1 that "
                 "leave samples for training, such as 0.2 and 0.1"
             )
+        for name in ("group", "time_column"):
+            if (value := getattr(self, name)) is not None and not (isinstance(value, str) and value):
+                raise ValueError(f"{name!r} must be the name of one column; pass a table that has it")
         ends = listed(self.pixel_range)
         if ends and (len(ends) != 2 or ends[0] == ends[1]):
             raise ValueError(f"'pixel_range' is {self.pixel_range}; write black and white, as in [0, 4095]")
@@ -170,10 +176,19 @@ class DataOptions(BatchOptions, ReadOptions):
         names = ("alpha", "classes_per_client", "sizes", "division")
         return ["by"] * bool(self.by) + [name for name in names if getattr(self, name) is not None]
 
+    @property
+    def holds_out_clients(self) -> bool:
+        """True if the groups are the clients."""
+        return self.group is not None and _plain(self.group) in map(_plain, listed(self.by))
+
     def share(self, part: str) -> float:
         """Return the share of the samples for `test` or `validation`: 0 if the part has its own source."""
         value = getattr(self, part)
         return float(value) if isinstance(value, int | float) else 0.0
+
+
+def _plain(name: object) -> str:
+    return re.sub(r"[ _-]+", " ", str(name).casefold())
 
 
 def check_part(part: str, validation: float | None = None) -> None:

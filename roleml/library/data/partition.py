@@ -15,6 +15,7 @@ import numpy as np
 import numpy.typing as npt
 
 __all__ = [
+    "SPLIT_ALONE",
     "check_share",
     "count_labels",
     "describe_labels",
@@ -29,6 +30,9 @@ __all__ = [
 ]
 
 Indices = npt.NDArray[np.int64]
+
+#: smaller clients are split together, or else a client with three samples would train with one
+SPLIT_ALONE = 10
 
 
 def split_evenly(size: int, parts: int, *, seed: int = 0) -> list[Indices]:

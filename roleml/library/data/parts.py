@@ -7,23 +7,22 @@ from collections.abc import Sequence, Sized
 import numpy as np
 
 from roleml.library.data.divisions import Division, Equal, division_of
+from roleml.library.data.holdout import hold_out
 from roleml.library.data.layout import in_natural_order
 from roleml.library.data.options import PARTS, DataOptions, check_part
-from roleml.library.data.partition import generator_of, split_alike, split_evenly, split_for_test
+from roleml.library.data.partition import SPLIT_ALONE, generator_of, split_alike, split_evenly, split_for_test
 from roleml.library.data.sources import Array
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["Parts"]
-
-#: smaller clients are split together, or else a client with three samples would train with one
-_SPLIT_ALONE = 10
 
 
 class Parts:
     """Samples, split into parts and divided among clients.
 
     The parts do not depend on the seed or the division. A natural client splits its own samples, as it
-    would on its own machine.
+    would on its own machine. With groups or times, a client may have no samples left for training. It is
+    then held out: it is not among the `clients`, and one of these measures the model with its samples.
 
     Raises:
         ValueError: the options do not fit the samples.
@@ -38,6 +37,8 @@ class Parts:
         given: Array | None = None,
         owners: Array | None = None,
         order: Sequence[str] = (),
+        groups: Array | None = None,
+        times: Array | None = None,
     ) -> None:
         """
         Args:
@@ -46,6 +47,8 @@ class Parts:
             given: the parts that the data define, as in `Source.parts`.
             owners: the name of each sample's client, or None.
             order: the names of the first clients. The others are sorted.
+            groups: a number for each sample; samples with the same one stay in one part.
+            times: the time of each sample; the latest samples are for testing.
         """
         self._strata, self._options, self._classes = strata, options, classes
         parts = np.zeros(len(strata), np.int8) if given is None else given.copy()
@@ -65,7 +68,15 @@ class Parts:
         owner = np.full(len(parts), -1, np.int32)
         if self.natural and owners is not None:
             owner[:] = [numbers.get(name, -1) for name in owners]
-        self._hold_out(parts, owner, len(names))
+        #: the names of the natural clients that have no samples for training
+        self.held_out: list[str] = []
+        if groups is None and times is None:
+            self._hold_out(parts, owner, len(names))
+        else:
+            hold_out(parts, owner, strata if classes else np.zeros_like(strata), options, groups, times)
+            if self.natural:
+                count = 0 if count == len(names) else count
+                names, owner = self._training_clients(names, owner, parts)
         self._indices: dict[str, Array] = {part: np.flatnonzero(parts == at) for at, part in enumerate(PARTS)}
         #: the names of the clients
         self.clients = names if self.natural and count in (0, len(names)) else list(map(str, range(count)))
@@ -103,7 +114,7 @@ class Parts:
         lacking = [part for part in ("test", "validation") if PARTS.index(part) not in parts]
         train = np.flatnonzero(parts == 0)
         group = owner[train] + 1
-        group[np.bincount(group)[group] < _SPLIT_ALONE] = 0
+        group[np.bincount(group)[group] < SPLIT_ALONE] = 0
         for members in _members(group, clients + 1):
             rest, left = train[members], 1.0
             for part in lacking:
@@ -113,8 +124,20 @@ class Parts:
                     parts[rest[held]] = PARTS.index(part)
                     rest, left = rest[kept], left - share
 
+    def _training_clients(self, names: list[str], owner: Array, parts: Array) -> tuple[list[str], Array]:
+        """Return the clients that have samples for training. They get those of the others in turn."""
+        trains = np.isin(np.arange(len(names)), owner[parts == 0])
+        self.held_out = [name for name, each in zip(names, trains, strict=True) if not each]
+        numbers = np.where(trains, np.cumsum(trains) - 1, (np.cumsum(~trains) - 1) % max(trains.sum(), 1))
+        return [name for name, each in zip(names, trains, strict=True) if each], np.append(numbers, -1)[owner]
+
     def _grouped(self, owner: Array, owners: int) -> Array:
         """Give several natural clients to each client."""
+        if len(self.clients) > owners and self.held_out:
+            raise ValueError(
+                f"'clients' is {len(self.clients)}, but only {owners} of the data's clients train, since the "
+                "others are held out; lower 'clients', or remove it"
+            )
         if len(self.clients) > owners:
             raise ValueError(
                 f"'clients' is {len(self.clients)}, but the data have {owners} clients of their own; remove "

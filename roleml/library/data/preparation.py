@@ -52,6 +52,7 @@ class Preparation:
         options = replace(
             self.options, schema=schema, target=False, by=None, test=0, validation=0, types=None
         )
+        options = replace(options, group=None, time_column=None)
         finish = Finish(self.schema, "test", options)
         samples = list(samples) if isinstance(samples, Iterator) else samples
         if self.of_files:

@@ -78,6 +78,11 @@ class Source:
     take_pairs: Callable[[Array], tuple[Array, Array]] | None = field(default=None, init=False)
     #: the names of the clients, if a list defines their order
     clients: list[str] = field(default_factory=list, init=False)
+    #: for the options `group` and `time_column`: the `group_keys` of the samples, and their times with NaN
+    groups: Array | None = field(default=None, init=False)
+    times: Array | None = field(default=None, init=False)
+    #: the `TableSource` whose rows name the images
+    listing: Any = field(default=None, init=False)
     #: guesses that a user should check
     notes: list[str] = field(default_factory=list)
     #: samples that are left out, and other things that a user must know

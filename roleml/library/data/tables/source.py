@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from roleml.library.data.layout import PART_NAMES
 from roleml.library.data.options import PARTS, ReadOptions, listed
 from roleml.library.data.sources import LEFT_OUT, Array, Piece, Source, key_of, some
 from roleml.library.data.tables.formats import grid_of
+from roleml.library.data.tables.keys import groups_in, repeating_identifiers, times_in
 from roleml.library.data.tables.spellings import hints, rename
 from roleml.library.data.tables.table import Table, common_names
 from roleml.shared.suggestions import did_you_mean
@@ -33,8 +35,14 @@ class TableSource(Source):
 
     table: Table
     inputs: list[str] = field(default_factory=list)
-    #: the columns that name clients and parts
+    #: the columns that name clients, groups and parts, and others that are only read to find the parts
     structure: list[str] = field(default_factory=list)
+
+    @cached_property
+    def places_of_inputs(self) -> Array:
+        """The positions in a row of the table that belong to inputs."""
+        places = (self.table.columns[name].place for name in self.inputs)
+        return np.array([at for place in places for at in range(place.start, place.stop)], int)
 
 
 def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
@@ -64,9 +72,16 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     target = (
         find("schema", schema.get("target")) if options.target is None else find("target", options.target)
     )
+    of_files = options.group in ("file", "folder") and options.group == options.by and not by
+    group, time = find("group", None if of_files else options.group), find("time_column", options.time_column)
+    for option in (
+        option for option, own in (("group", group), ("time_column", time)) if set(own) & set(target)
+    ):
+        raise ValueError(f"{option!r} names the target; choose another column")
     text, files = find("text", options.text), find("files", options.files)
     chosen = find("schema", list(agreed)) or text or files or find("columns", options.columns)
     kinds = {name: "category" for grid in grids for name in grid.categories}
+    kinds |= {name: "category" for name in group if name not in chosen + time}
     for name, kind in (options.types or {}).items():
         if isinstance(kind, str) and kind not in ("number", "date", "category", "text"):
             raise ValueError(f"'types' has {kind!r} for {name!r}; write number, date, category or a list")
@@ -78,19 +93,26 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     ignored = [] if agreed else find("ignore", options.ignore)
     if chosen and (target or options.target is False):
         ignored += [name for name in names if name not in chosen + splits]
-    table = Table(
-        grids, [name for name in names if name not in ignored or name in by + target], kinds, options
-    )
+    unread = set(ignored) - {*by, *target, *group, *time}
+    watched = [] if options.target is False else repeating_identifiers(grids[0], unread)  # for `leaks`
+    kinds |= dict.fromkeys(watched, "category")
+    unused = [*watched, *(name for name in group + time if name in ignored or name not in chosen + time)]
+    unread -= set(watched)
+    table = Table(grids, [name for name in names if name not in unread], kinds, options)
 
     source = TableSource(
         "rows", table.rows.__getitem__, None, *Source.places(pieces, table.sizes), table=table
     )
     source.notes = [*unknown, *(note for grid in grids for note in grid.notes), *table.notes]
     _read_structure(source, by, [name for name in splits if name in table.columns and name not in target])
+    source.groups, source.times = groups_in(table, group), times_in(table, time)
+    source.structure += unused
     free = [name for name, each in table.columns.items() if each.filled and name not in source.structure]
     files = files or ([] if chosen else [name for name in free if _names_images(table, name)][:1])
     if not target and options.target is None and "text" not in (options.task, schema.get("task")):
-        target = _guess_target(source, [name for name in free if name not in chosen + files], bool(text))
+        target = _guess_target(
+            source, [name for name in free if name not in chosen + files + time], bool(text)
+        )
     source.target, source.labels = target, _labels(table, target)
     source.classes = grids[0].categories.get(target[0]) if len(target) == 1 else None
     if files:
@@ -156,7 +178,9 @@ def _guess_inputs(source: TableSource, free: list[str]) -> list[str]:
     if texts and source.target and all(table.columns[name].kind == "category" for name in inputs):
         source.notes.append(f"the only input is the column {texts[0]!r}; else set 'columns'")
         return texts
-    if empty := [name for name, column in table.columns.items() if not column.filled]:
+    if empty := [
+        name for name, column in table.columns.items() if not column.filled and name not in source.structure
+    ]:
         source.notes.append(f"not used, as empty or binary: {some(empty)}")
     if unused := [name for name in names if name not in inputs]:
         source.notes.append(
@@ -202,4 +226,6 @@ def _images(source: TableSource, column: str, pieces: Sequence[Piece], options: 
     tables = [each.content if isinstance(each.content, Path) else Path.cwd() / "table" for each in pieces]
     of_rows = np.array(tables, object).repeat(source.table.sizes).tolist()
     source.notes.append(f"the column {column!r} names the images; else list it in 'ignore'")
-    return named_images(source, source.table.values(column).tolist(), of_rows, options)
+    images = named_images(source, source.table.values(column).tolist(), of_rows, options)
+    images.groups, images.times, images.listing = source.groups, source.times, source
+    return images

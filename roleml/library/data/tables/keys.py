@@ -1,0 +1,67 @@
+"""The columns that decide the part of a row, or that could: groups, times and identifiers."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Sequence
+from itertools import islice
+
+import numpy as np
+
+from roleml.library.data.holdout import group_keys
+from roleml.library.data.sources import Array, name_of
+from roleml.library.data.tables.formats import as_cell
+from roleml.library.data.tables.grid import Grid
+from roleml.library.data.tables.table import Table
+
+__all__ = ["groups_in", "names_entity", "repeating_identifiers", "times_in"]
+
+_ENTITY = re.compile(
+    r"(.* )?(id|uid|uuid|guid|pid|mrn)|id .*|(patient|subject|participant|person|individual|user|customer|"
+    r"client|account|household|student|speaker|author|driver|animal|device|machine|session|case|firm|company)"
+    r"( ?(id|no|nr|num|number|code|key|name))?"
+)
+
+
+def names_entity(name: str) -> bool:
+    """Tell whether the name of a column is that of an identifier, such as `patient` or `StoreID`."""
+    words = re.findall(r"[^\W_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name))
+    return bool(_ENTITY.fullmatch(" ".join(words).lower()))
+
+
+def repeating_identifiers(grid: Grid, names: Collection[str]) -> list[str]:
+    """Return those of some columns that are identifiers by their name, and repeat in the first rows."""
+    places = {name: at for at, name in enumerate(grid.names) if name in names and names_entity(name)}
+    return [
+        name
+        for lines, columns in islice(grid.chunks(), 1 if places else 0)
+        for name, at in places.items()
+        if len(set(map(as_cell, columns[at]))) < len(lines)
+    ]
+
+
+def groups_in(table: Table, names: Sequence[str]) -> Array | None:
+    """Return the `group_keys` of a column, if one is named."""
+    for name in names:
+        values = table.values(name)
+        if values.ndim > 1:
+            raise ValueError(f"'group' is {name!r}, which has lists of numbers; choose another column")
+        if values.dtype != object:
+            numbers, places = np.unique(values, return_inverse=True)
+            return np.asarray(
+                group_keys(None if np.isnan(each) else name_of(each) for each in numbers)[places]
+            )
+        return group_keys(values)
+    return None
+
+
+def times_in(table: Table, names: Sequence[str]) -> Array | None:
+    """Return the numbers or dates of a column, if one is named."""
+    for name in names:
+        if table.columns[name].kind not in ("number", "date"):
+            raise ValueError(
+                f"'time_column' is {name!r}, which is not read as dates or numbers; write dates such as "
+                f"2024-03-31, and add 'types: {{{name}: date}}'"
+            )
+        return np.array(table.values(name))
+    return None
