@@ -226,19 +226,23 @@ def _pretrained(plan: Plan, **source: Any) -> Config:
 def _own(plan: Plan, cls: type) -> Config:
     """Configure a class that has the methods of RoleML's models."""
     name, parameters = plan.options.model, inspect.signature(cls).parameters
-    plan.refuse({*(_OF_TORCH - parameters.keys()), "scale_target"}, f"on {name}, which has no such argument")
+    has_tasks = getattr(cls, "takes_task", False) is True and {"task", "scale"} <= parameters.keys()
+    unused = {*(_OF_TORCH - parameters.keys()), *([] if has_tasks else ["scale_target"])}
+    plan.refuse(unused, f"on {name}, which has no such argument")
     if name in SHORT_NAMES:
         _refuse_texts(plan)
         if name == "lenet5" and len(plan.schema.shape) == 1:
             raise ValueError(
                 "'model' is lenet5, which needs images, such as 'mnist'; for these data, try 'mlp'"
             )
-        if plan.schema.task != "classification":
+        if plan.schema.task != "classification" and not has_tasks:
             raise ValueError(
-                f"'model' is {name}, which predicts one class, and the task is {plan.schema.task}; try "
-                "MLPRegressor or MLPClassifier of sklearn.neural_network"
+                f"'model' is {name}, which predicts one class, and the task is {plan.schema.task}; try 'mlp'"
             )
     arguments = _arguments(plan, cls) | _passed(plan)
+    if has_tasks:
+        own = {} if plan.schema.task == "classification" else {"task": plan.schema.task}
+        arguments = own | _scale(plan, lambda: False, wraps=False) | arguments
     element = {"class": name, "constructor_args": arguments}
     return element if with_objects(arguments) is arguments else with_restoring(element, objects=True)
 

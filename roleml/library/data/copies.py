@@ -22,16 +22,19 @@ _LEAST, _LEAST_SHARE = 3, 0.02
 _ABOVE_CHANCE = 10
 #: the cells that are hashed at once, and those of the largest array that is searched
 _BLOCK_CELLS, _MOST_CELLS = 200_000, 200_000_000
+#: the columns that are compared first
+_FEW = 3
 #: the samples whose content is in a checksum
 _CHECKED = 500
 
 
 def copied_share(source: Source, y: Array, train: Array, held: Array) -> float:
     """Return the share of `held` that equals a sample in `train`, or 0 if it is small or may be chance."""
-    rows = np.concatenate([train, held])
+    rows, least = np.concatenate([train, held]), max(_LEAST, _LEAST_SHARE * len(held))
 
     def count(keys: Array) -> int:
-        return int(np.isin(keys[len(train) :], keys[: len(train)]).sum())
+        known, tested = np.sort(keys[: len(train)]), np.sort(keys[len(train) :])
+        return int((known[np.searchsorted(known, tested) % len(known)] == tested).sum())
 
     if source.files:
         found, by_chance = count(_of_files([source.files[at] for at in rows], len(train))), 0
@@ -41,12 +44,16 @@ def copied_share(source: Source, y: Array, train: Array, held: Array) -> float:
         width = _cells(source, rows[:1]).size
         if not width or (width * len(rows) > _MOST_CELLS and not isinstance(source, TableSource)):
             return 0
-        pieces = list(blocks(rows, max(1, _BLOCK_CELLS // width)))
+        if isinstance(source, TableSource):  # a few columns tell most tables' rows apart
+            few = source.places_of_inputs[:: max(1, width // _FEW)]
+            if count(_mixed(source.table.rows[:, few]).sum(axis=1)[rows]) < least:
+                return 0
+        pieces = blocks(rows, max(1, _BLOCK_CELLS // width))
         keys = np.concatenate([_mixed(_cells(source, each)).sum(axis=1) for each in pieces])
         labels = _mixed(y[rows].reshape(len(rows), -1), 1).sum(axis=1) if y.ndim <= 2 else np.uint64(0)
         found = count(keys + labels)
-        by_chance = count(_shuffled(source, rows, width) + labels) + 0.2 if found >= _LEAST else 0
-    is_many = found >= max(_LEAST, _LEAST_SHARE * len(held), _ABOVE_CHANCE * by_chance)
+        by_chance = count(_shuffled(source, rows, width) + labels) + 0.2 if found >= least else 0
+    is_many = found >= max(least, _ABOVE_CHANCE * by_chance)
     return found / len(held) * is_many
 
 

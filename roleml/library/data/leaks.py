@@ -38,7 +38,7 @@ _BIRTH = re.compile(r"birth|born|\bdob\b")
 
 def leaks(source: Source, targets: Targets, parts: Parts, options: DataOptions) -> list[str]:
     """Return the notes on some data. Data without a test or validation part have none."""
-    train, held = parts.indices("train"), np.union1d(parts.indices("validation"), parts.indices("test"))
+    train, held = parts.indices("train"), np.concatenate([parts.indices("validation"), parts.indices("test")])
     if not len(train) or not len(held) or source.datasets is not None:
         return []
     notes = []
@@ -73,7 +73,7 @@ class _Search:
             self._kinds = dict.fromkeys(self._inputs, "number")
 
     def notes(self) -> Iterator[str]:
-        every, groups = np.union1d(self._train, self._held), self._source.groups
+        every, groups = np.sort(np.concatenate([self._train, self._held])), self._source.groups
         columns = self._suspects(sample := _sample(every))
         if groups is not None:
             sample = _sample(self._independent(every, groups))
