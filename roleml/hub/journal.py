@@ -1,10 +1,14 @@
-"""The last metrics of a device in a run. The broker stores no events, so a new server asks for them."""
+"""A device's record of a run: the checksum of its data, and its last metrics.
+
+The broker stores no events, so a new server asks for the metrics.
+"""
 
 from __future__ import annotations
 
 import logging
 import threading
 from collections import Counter, deque
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -14,10 +18,10 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import Service
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.metrics import METRICS
-from roleml.core.role.types import Message
+from roleml.core.role.types import ErrorHandlingStrategy, Message
 from roleml.library.recorder.entries import Entry
 
-__all__ = ["Journal", "add_journal", "last_entries"]
+__all__ = ["Journal", "add_journal", "data_checksums", "last_entries"]
 
 logger = logging.getLogger("roleml.hub")
 
@@ -33,8 +37,9 @@ class Journal(Role):
     It listens at the actor, which sends no events to the broker while its recorder is offline.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, checksum: str | None = None) -> None:
         super().__init__()
+        self._checksum = checksum
         self._arrived = threading.Condition()
         self._numbers: Counter[str] = Counter()
         self._entries: deque[tuple[int, Entry]] = deque(maxlen=MOST_ENTRIES)
@@ -56,6 +61,11 @@ class Journal(Role):
                 self._entries.append((self._numbers[role], entry))
 
     @Service(expand=True)
+    def data_checksum(self, _: RoleInstanceID) -> str | None:
+        """Return the checksum that the device's data had when this process began."""
+        return self._checksum
+
+    @Service(expand=True)
     def last(self, _: RoleInstanceID, role: str, count: int) -> list[dict[str, Any]]:
         """Return the arguments of the remembered events among the first ``count`` of a role."""
         with self._arrived:
@@ -68,10 +78,17 @@ class Journal(Role):
             ]
 
 
-def add_journal(actor: Actor) -> None:
+def add_journal(actor: Actor, checksum: str | None = None) -> None:
     """Add a `Journal` for the roles of an actor that has not started."""
-    actor.add_role(JOURNAL, journal := Journal())
+    actor.add_role(JOURNAL, journal := Journal(checksum))
     actor.when_emitted(journal.add)
+
+
+def data_checksums(asker: Role, actors: Iterable[str]) -> dict[str, str]:
+    """Ask the journals of these actors for their checksums. Absent devices and earlier versions have none."""
+    journals = [RoleInstanceID(name, JOURNAL) for name in actors]
+    answers = asker.call_group(journals, "data-checksum", on_error=ErrorHandlingStrategy.KEEP)
+    return {journal.actor_name: answer for journal, answer in answers if isinstance(answer, str)}
 
 
 def last_entries(asker: Role, source: RoleInstanceID, count: int) -> list[Entry]:

@@ -12,11 +12,13 @@ from typing import Any
 from roleml.core.builders.errors import Problems, require_mapping
 from roleml.core.builders.value_types import without_empty
 from roleml.experiments.experiment import Experiment
-from roleml.experiments.short_form.options import form_of, is_short
+from roleml.experiments.keys import with_all_defaults
+from roleml.experiments.saved_model import describe_model
+from roleml.experiments.short_form.options import is_short
 from roleml.hub.submission import MOST_BYTES, SCRIPT_FILE, Study, Submission
 from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.helpers import match_actors
-from roleml.runs.defaults import with_defaults, with_run_seed
+from roleml.runs.code import own_code
 from roleml.runs.settings import settings as values_in
 from roleml.runs.values import plain
 from roleml.shared.importing import importing_from
@@ -50,22 +52,19 @@ def read_submission(
     if short := is_short(config):
         from roleml.hub.short_form import for_devices  # needs NumPy
 
-        form = form_of(config)
-        names = {name: name.removeprefix(f"{form.name}.") for name in settings}
-        own = {option: settings.pop(name) for name, option in names.items() if option in form.fields}
-        config |= {form.name: {**config[form.name], **own}} if own else {}
-        config, script = for_devices(config, file.absolute().parent, marks)
-    experiment = Experiment(file.absolute(), config, marks).changed(settings=settings)
+        experiment, script = for_devices(file.absolute(), config, marks, settings)
+    else:
+        experiment = Experiment(file.absolute(), config, marks).changed(settings=settings)
     if experiment.track:
         logger.warning("'track' has no effect on a submitted run; roleml fetch gets its metrics")
     if experiment.seed == -1:  # all machines need the same one
         experiment = experiment.changed(seed=secrets.randbits(31))
     with importing_from(experiment.sources):
         _require_commands(experiment)
-        config = dict(
-            with_run_seed(experiment.config, experiment.seed) if experiment.seed else experiment.config
-        )
-        described = plain(with_defaults(config))
+        experiment = experiment.with_run_seed()
+        config = dict(experiment.config)
+        described = plain(with_all_defaults(config))
+        used = own_code(experiment.sources, {**config, "script": str(script or "")}) if key_file else {}
     texts = [text for each in values_in(config) for text in (each.value, each.names[-1])]
     files = _modules([text for text in texts if isinstance(text, str) and "." in text], experiment.sources)
     if script is not None:
@@ -74,7 +73,19 @@ def read_submission(
             **_modules([*imports_of(str(script))], [str(script.parent)]),
         }
     modules = sorted({Path(name).parts[0].removesuffix(".py") for name in files})
-    study = Study(experiment.name, config, [], described, modules, files if key_file else {})
+    names = {content: name for name, content in files.items()}
+    study = Study(
+        experiment.name,
+        config,
+        [],
+        described,
+        modules,
+        files if key_file else {},
+        short=plain(experiment.short),
+        # a short form has its schema, and the data of any other run are not those of the devices
+        predictor=plain(describe_model(experiment, read=short)),
+        used={name: names[content] for name, content in used.items() if content in names},
+    )
     submission = Submission.of(
         study if short else replace(study, actors=_on_devices(study, experiment)), key_file
     )

@@ -25,6 +25,7 @@ from roleml.core.context import Context
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.hosting.foreground import FAILED, NO_BROKER, describe
 from roleml.hub.activity import Reporter
+from roleml.hub.checksums import site_checksum
 from roleml.hub.journal import add_journal
 from roleml.hub.messages import HUB, parsed
 from roleml.hub.network import Network
@@ -73,6 +74,8 @@ class _Process:
         self._study, self._hosts = self._submission.study, job.assignment.hosts
         self._configs = self._study.configs(self._hosts)
         self._actors: dict[str, Actor] = {}
+        #: the configurations of this machine's actors, with its own paths
+        self._local: dict[str, dict[str, Any]] = {}
         self._awaited: set[str] = set()
         self._workdir, self._only_sums = Path(job.results), False
         self._network = Network(
@@ -101,7 +104,7 @@ class _Process:
         """Serve until a signal."""
         self._build()
         ((name, actor),) = self._actors.items()
-        add_journal(actor)
+        add_journal(actor, site_checksum(self._local, self._job.secret))
         first = {CONDUCTOR, *(self._study.experiment(self._hosts).run_spec().get("deployment_order") or ())}
         try:
             self._wait_for([each for each in self._before(name) if each in first])
@@ -116,8 +119,9 @@ class _Process:
         from roleml.hub.server import Server
 
         with Server(self._study, self._job, self._folder / "code") as server:
+            self._configs |= server.saving_model({name: self._configs[name] for name in self._own()})
             self._build()
-            server.begin(self._actors)
+            server.begin(self._actors, self._local)
             with wrapped_transports(self._network.connect):
                 recording = server.record(self._reporter.on_progress)
             for name, actor in self._actors.items():
@@ -135,16 +139,21 @@ class _Process:
             "checkpoint": self._folder,
             "log_console_level": "WARNING",
         }
-        for name, config in self._configs.items():
-            if self._hosts.get(name, HUB) == settings.name:
-                if settings.script and runs_script(config):  # it may have relative paths
-                    own["workdir"] = Path(settings.script).parent
-                builder = _Builder()
-                builder.only_sums = self._only_sums
-                builder.load_config({**localised(config, settings, self._study, results), **own})
-                with wrapped_transports(self._network.connect):
-                    self._actors[name] = builder.build()
-                self._reporter.actors.append(self._actors[name])
+        for name in self._own():
+            config = self._configs[name]
+            if settings.script and runs_script(config):  # it may have relative paths
+                own["workdir"] = Path(settings.script).parent
+            self._local[name] = localised(config, settings, self._study, results)
+            builder = _Builder()
+            builder.only_sums = self._only_sums
+            builder.load_config({**self._local[name], **own})
+            with wrapped_transports(self._network.connect):
+                self._actors[name] = builder.build()
+            self._reporter.actors.append(self._actors[name])
+
+    def _own(self) -> list[str]:
+        """Return the names of this machine's actors."""
+        return [name for name in self._configs if self._hosts.get(name, HUB) == self._job.settings.name]
 
     def _before(self, name: str) -> list[str]:
         names = list(self._configs)

@@ -11,21 +11,26 @@ from typing import Any
 
 from roleml.core.actor.actor import Actor, require_written, unwritten
 from roleml.core.logs import logged_warnings
+from roleml.core.role.base import Role
 from roleml.experiments.commands import conduct, conductor_of
-from roleml.experiments.experiment import CONDUCTOR
-from roleml.experiments.outcome import Outcome, total
+from roleml.experiments.experiment import CONDUCTOR, Experiment
+from roleml.experiments.lifecycle import end_run, open_run
+from roleml.experiments.outcome import Outcome, total_in
+from roleml.experiments.saved_model import saved_in
 from roleml.experiments.unfinished import check_finished
-from roleml.hub.journal import last_entries
+from roleml.hub.checksums import site_checksum
+from roleml.hub.journal import data_checksums, last_entries
+from roleml.hub.messages import HUB
 from roleml.hub.submission import RECORDER, Study
 from roleml.hub.supervisor import Job
 from roleml.library.federated.coordinator import FLCoordinator
-from roleml.library.recorder.model_file import write_npz
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.recording import Recording
-from roleml.runs.folder import CONFIG, OUTCOME, RUN
+from roleml.runs.folder import RUN
+from roleml.runs.place import AT_HUB, SITE_CHECKSUMS
 from roleml.runs.run import Run
-from roleml.shared.replacing import replace_text, replacing
-from roleml.shared.yaml_files import save_yaml
+from roleml.runs.settings import replaced
+from roleml.shared.collections.nested import value_at
 
 __all__ = ["Server"]
 
@@ -33,6 +38,8 @@ STOP_S = 15.0
 #: The recorder's time for a silent actor. On a busy machine, a shorter one loses the first metrics. A run
 #: that no longer waits for all devices takes the second time.
 RECORDER_S, HURRIED_S = 60.0, 5.0
+#: the key in the details of a run for the sites whose data have changed during it
+_CHANGED = "changed_data"
 
 
 class Server(ExitStack):
@@ -43,28 +50,46 @@ class Server(ExitStack):
         self._study, self._assignment, self._folder = study, job.assignment, Path(job.results)
         self._experiment = study.experiment(job.assignment.hosts, code)
         self._actors: Mapping[str, Actor] = {}
+        self._secret = job.secret
+        self._judged: Experiment
         self._run: Run
         self._outcome: Outcome | None = None
 
-    def begin(self, actors: Mapping[str, Actor]) -> None:
-        """Take over the actors of this process, which are built but not started."""
-        study, assignment, experiment = self._study, self._assignment, self._experiment
-        sources = [str(experiment.path.parent)]
-        if (self._folder / RUN).exists():
-            run = Run.resume(self._folder, sources=sources)
-        else:
-            run = Run.begin(
-                self._folder, name=study.name, settings=study.settings, seed=experiment.seed, sources=sources
-            )
+    def saving_model(self, configs: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the configurations of the hub's actors, in which the first element `model` is saved."""
+        for name, config in configs.items():
+            for role, spec in config["roles"].items():
+                if (model := value_at(spec, "impl", "model")) is not None:
+                    if not value_at(model, "serializer_destination"):
+                        model = saved_in(self._folder, model)
+                    return dict(replaced(configs, (name, "roles", role, "impl", "model"), model))
+        return dict(configs)
+
+    def begin(self, actors: Mapping[str, Actor], configs: Mapping[str, Any]) -> None:
+        """Take over the actors of this process, which are built from `configs` but not started."""
+        study, assignment = self._study, self._assignment
+        # The hub has judged only the roles of its own actors, so the lifecycle gets no other paths or names.
+        roles = {name: config["roles"] for name, config in configs.items()}
+        own = {"roles": roles, "experiment": {"seed": self._experiment.seed}}
+        self._judged = replace(self._experiment, short=study.short).with_config(own)
+        run = open_run(
+            self._judged,
+            self._folder,
+            study.settings,
+            self._experiment.config,
+            continues=(self._folder / RUN).exists(),
+            modules={name: study.files[file] for name, file in study.used.items()} or None,
+        )
         self._run, self._actors = self.enter_context(run), actors
-        run.command = f"roleml submit {experiment.path.name}"
-        run.details["hub"] = {
+        run.name, run.command = study.name, f"roleml submit {self._experiment.path.name}"
+        run.details[AT_HUB] = {
             "number": assignment.number,
             "owner": assignment.owner,
             "devices": assignment.hosts,
         }
+        if (checksum := site_checksum(configs, self._secret)) is not None:
+            self._record_checksums({HUB: checksum})
         run.save()
-        save_yaml(self._folder / CONFIG, experiment.config)
         self.push(self._store_outcome)
         for actor in reversed(list(actors.values())):
             self.callback(actor.stop, STOP_S)
@@ -85,20 +110,20 @@ class Server(ExitStack):
         timeout_s = RECORDER_S if self._assignment.waits else HURRIED_S
         recording.follow(configs, timeout_s)
         recording.catch_up(self._assignment.hosts, partial(last_entries, conductor))
+        self._ask_for_checksums(conductor, recording.actor.reports_of(self._assignment.hosts))
         try:
             outcome = conduct(self._experiment, conductor, roles)
         except KeyboardInterrupt:
-            self._save_model(configs)
             self._cancel_tasks()
             raise
-        self._save_model(configs)
         recording.finish(timeout_s)
         answers = recording.actor.reports_of(configs)
         needed = configs if self._assignment.waits else self._actors  # otherwise, devices may fail
         check_finished({name: each for name, each in answers.items() if name in needed})
-        reports = [each for each in answers.values() if isinstance(each, dict)]
-        sent = total((each["sent"]["messages"], each["sent"]["nbytes"]) for each in reports)
-        warnings = logged_warnings.texts()
+        self._ask_for_checksums(conductor, answers)
+        sent, warnings = total_in(answers), logged_warnings.texts()
+        if changed := self._run.details.get(_CHANGED):
+            warnings.append(f"the data of {', '.join(changed)} have changed during the run")
         if not self._assignment.waits:
             warnings.append("some rounds went on without devices that had failed or were away")
         if missing := sorted(set(self._study.actors) - configs.keys()):
@@ -115,8 +140,21 @@ class Server(ExitStack):
         """Write the outcome, if the commands have ended and the stopped actors have saved their elements."""
         if error is None and self._outcome is not None:
             require_written(text for actor in self._actors.values() for text in unwritten(actor))
-            self._run.result = self._outcome.result
-            replace_text(self._folder / OUTCOME, self._outcome.to_json() + "\n")
+            end_run(self._judged, self._run, self._outcome, self._study.predictor)
+
+    def _ask_for_checksums(self, asker: Role, reports: Mapping[str, Any]) -> None:
+        """Record the checksums of the devices that have answered with a report."""
+        hosts = self._assignment.hosts
+        found = data_checksums(asker, [name for name in hosts if isinstance(reports.get(name), dict)])
+        self._record_checksums({hosts[name]: checksum for name, checksum in found.items()})
+        self._run.save()
+
+    def _record_checksums(self, found: Mapping[str, str]) -> None:
+        """Keep the first checksum of each site, and the names of the sites that have another one later."""
+        details = self._run.details
+        first = details[SITE_CHECKSUMS] = {**found, **details.get(SITE_CHECKSUMS, {})}
+        if changed := {site for site, checksum in found.items() if checksum != first[site]}:
+            details[_CHANGED] = sorted({*changed, *details.get(_CHANGED, ())})
 
     def _cancel_tasks(self) -> None:
         """End the roles that are at work, since they would wait for devices that have stopped."""
@@ -132,14 +170,3 @@ class Server(ExitStack):
             for role in actor.roles.values()
             if isinstance(role, FLCoordinator)
         ]
-
-    def _save_model(self, configs: Mapping[str, Any]) -> None:
-        """Write the first element `model` of this process, unless the configuration saves it itself."""
-        for name, actor in self._actors.items():
-            for role, spec in configs[name]["roles"].items():
-                model = (spec.get("impl") or {}).get("model") if isinstance(spec, Mapping) else None
-                if model is not None:
-                    if not (isinstance(model, Mapping) and model.get("serializer_destination")):
-                        with replacing(self._folder / "model.npz") as draft, draft.open("wb") as file:
-                            write_npz(vars(actor.roles[role])["model"](), file)
-                    return

@@ -7,10 +7,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from roleml.experiments.short_form.expansion import complete, planning
+from roleml.experiments.experiment import Experiment
+from roleml.experiments.short_form.expansion import compile_plan, planning
 from roleml.experiments.short_form.fitting import with_labels
 from roleml.experiments.short_form.options import form_of
 from roleml.experiments.short_form.tables import uses_columns
+from roleml.experiments.validation import validate_for_devices
 from roleml.hub.submission import CLIENTS, DATA, SCRIPT
 from roleml.shared.usage import CommandError
 
@@ -21,9 +23,9 @@ __all__ = ["for_devices"]
 
 
 def for_devices(
-    document: Mapping[str, Any], folder: Path, marks: Marks | None
-) -> tuple[dict[str, Any], Path | None]:
-    """Return the complete configuration with placeholders for data and script, and the script if it is here.
+    file: Path, document: Mapping[str, Any], marks: Marks | None, settings: Mapping[str, Any]
+) -> tuple[Experiment, Path | None]:
+    """Return the validated experiment with placeholders for data and script, and the script if it is here.
 
     The submitter's data only give the schema: the classes, columns and scales that all devices then use.
     Statistics and trees need no schema, and so no data here.
@@ -31,6 +33,11 @@ def for_devices(
     Raises:
         CommandError, ConfigError: an option is wrong, or only works on this machine.
     """
+    form, folder, rest = form_of(document), file.parent, dict(settings)
+    names = {name: name.removeprefix(f"{form.name}.") for name in settings}
+    if own := {option: rest.pop(name) for name, option in names.items() if option in form.fields}:
+        document = {**document, form.name: {**document[form.name], **own}}
+    written, sample = Experiment(file, document, marks), None
     with planning(document, folder, marks, tries=False) as plan:  # the data may be only on the devices
         options, section, fleet = plan.options, dict(plan.given), dict(document.get("fleet") or {})
         plan.refuse({"start_from"}, "on standing devices, which do not have that folder")
@@ -38,7 +45,7 @@ def for_devices(
         try:
             if needs_schema and not options.schema:
                 plan = with_labels(plan)
-                section |= plan.assumed
+                section, sample = section | plan.assumed, plan.data
             schema = options.schema or (plan.schema.to_dict() if needs_schema else {})
         except FileNotFoundError as error:
             raise FileNotFoundError(
@@ -56,13 +63,16 @@ def for_devices(
         section["script"] = SCRIPT
     if isinstance(options.per_round, int):
         section["clients"] = fleet["at_least"] = max(options.per_round, fleet.get("at_least") or 1)
-    name = form_of(document).name
-    config = complete({**document, name: section, "fleet": fleet}, folder, marks, schema=schema)
+    on_devices = {**document, form.name: section, "fleet": fleet}
+    with planning(on_devices, folder, marks, schema=schema) as plan:
+        experiment = written.expanded_to(compile_plan(plan, on_devices))
+    config = experiment.config
     if single := [name for name in config["roles"] if name != CLIENTS and name.startswith("client")]:
         raise CommandError(
             f"'roles' changes {single[0]}, but the clients are now the devices; write {CLIENTS}"
         )
-    return config, Path(script) if script and os.path.isfile(script) else None
+    experiment = validate_for_devices(experiment.changed(settings=rest), sample)
+    return experiment, Path(script) if script and os.path.isfile(script) else None
 
 
 def _name(source: Any) -> str:

@@ -69,6 +69,11 @@ class Study:
     modules: list[str] = field(default_factory=list)
     files: dict[str, bytes] = field(default_factory=dict)
     nonce: str = field(default_factory=lambda: secrets.token_hex(8))
+    #: the short form that `config` stands for, and the description of the model for `predictor.json`
+    short: dict[str, Any] | None = None
+    predictor: dict[str, Any] | None = None
+    #: the code that the run uses, as a simulation would record it: each module with its name in `files`
+    used: dict[str, str] = field(default_factory=dict)
 
     @cached_property
     def fleet(self) -> FleetOptions:
@@ -127,7 +132,7 @@ class Submission:
         if sum(each.get("count") or 1 for each in profiles) > MOST_ACTORS:
             raise ValueError(f"a submitted run may have at most {MOST_ACTORS} actors")
         if (
-            any(Path(name).is_absolute() or ".." in Path(name).parts for name in study.files)
+            any(Path(name).is_absolute() or ".." in Path(name).parts for name in (*study.files, *study.used))
             or "/" in study.name
         ):
             raise ValueError("a file of the run is outside of its folder")

@@ -19,6 +19,7 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from roleml.hosting.foreground import NO_BROKER
+from roleml.hub.checksums import machine_secret
 from roleml.hub.messages import HUB, Activity, Assignment, parsed
 from roleml.hub.settings import DeviceSettings
 from roleml.messaging.exceptions import MsgConnectionError
@@ -54,6 +55,8 @@ class Job:
     settings: DeviceSettings
     #: the folder for its files, which remains after the run
     results: str
+    #: the machine's secret for checksums of its data: see `site_checksum`
+    secret: str = ""
 
 
 @dataclass
@@ -182,7 +185,8 @@ class Supervisor:
             folder.mkdir(parents=True, exist_ok=True)
             results.mkdir(parents=True, exist_ok=True)
             (folder / SUBMISSION).write_bytes(packed)
-            (folder / JOB).write_text(json.dumps(asdict(Job(run, settings, str(results)))), encoding="utf-8")
+            job = Job(run, settings, str(results), machine_secret(self._folder))
+            (folder / JOB).write_text(json.dumps(asdict(job)), encoding="utf-8")
             part.child = self._children.run(
                 f"run {run.number}",
                 [sys.executable, "-m", "roleml.hub.process", str(folder)],

@@ -10,6 +10,7 @@ from roleml.runs.compare.differences import MISSING, differences
 from roleml.runs.compare.runs import read_run
 from roleml.runs.compare.table import aligned
 from roleml.runs.finding import shown_path
+from roleml.runs.place import with_places
 from roleml.runs.run import Run
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
@@ -49,7 +50,8 @@ def _origin(run: Run) -> dict[str, object]:
 def _differences(runs: Sequence[Run]) -> list[str]:
     """Return for each run the settings that differ. If there are many, only its unusual ones."""
     known = {i: run for i, run in enumerate(runs) if run.settings is not None}
-    found = differences(list(comparable({run.folder: run.settings for run in known.values()}).values()))
+    configs = comparable({run.folder: run.settings for run in known.values()})
+    found = differences(with_places(list(known.values()), list(configs.values())))
     found = as_written(list(known.values()), found)
     found |= differences([_origin(run) for run in known.values()])
     many = len(found) > MOST_SETTINGS

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from roleml.runs.inputs import DATA_CHECKSUM
+from roleml.runs.place import with_places
 from roleml.runs.run import Run
 
 __all__ = ["OPTIONS", "compared_options"]
@@ -32,4 +33,4 @@ def compared_options(runs: Sequence[Run | None]) -> list[dict[str, Any]] | None:
         experiment = (run.settings or {}).get("experiment") or {}
         options |= {DATA_CHECKSUM: checksum} if other_content else {}
         options |= {name: experiment[name] for name in ("devices", "commands") if experiment.get(name)}
-    return found
+    return with_places(described, found)

@@ -1,4 +1,4 @@
-"""Functions that write the files of a run: configuration and metrics. `plot.py` draws the curves."""
+"""Functions that write the metrics of a run. `plot.py` draws the curves."""
 
 from __future__ import annotations
 
@@ -6,12 +6,10 @@ import csv
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from roleml.shared.replacing import replacing
-from roleml.shared.yaml_files import save_yaml
 
-__all__ = ["RoundRecord", "write_config", "write_csv"]
+__all__ = ["RoundRecord", "write_csv"]
 
 
 @dataclass(frozen=True)
@@ -23,11 +21,6 @@ class RoundRecord:
     loss: float
     participants: tuple[str, ...]
     seconds: float
-
-
-def write_config(path: Path, configs: Sequence[Any]) -> None:
-    """Write the actors' configurations under `profiles`, as in a file for several actors."""
-    save_yaml(str(path), {"profiles": list(configs)})
 
 
 def write_csv(path: Path, records: Sequence[RoundRecord]) -> None:

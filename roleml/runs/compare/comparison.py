@@ -15,6 +15,7 @@ from roleml.runs.compare.differences import differences, identity, relevant, wit
 from roleml.runs.compare.runs import RecordedRun, is_test, is_validation
 from roleml.runs.folder import CONFIG, RUN
 from roleml.runs.options import compared_options
+from roleml.runs.place import AT_HUB, place_of, sites_with_other_data, with_places
 from roleml.runs.privacy import MODEL_EPSILON
 from roleml.runs.run import Run
 from roleml.shared.suggestions import did_you_mean
@@ -240,8 +241,11 @@ def _with_common_names(runs: Sequence[RecordedRun]) -> tuple[list[RecordedRun], 
 def _warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:
     """Yield a line if the deviation of a group is not that of its seeds."""
     described = [each.run for each in group.runs if each.run is not None]
-    if len({identity(run.details.get("hub", {}).get("devices")) for run in described}) > 1:
+    if len({identity(run.details.get(AT_HUB, {}).get("devices")) for run in described}) > 1:
         yield f"the runs {', '.join(run.id for run in described)} are in one mean, but had different devices"
+    if sites := sites_with_other_data(described):
+        named = ", ".join(run.id for run in described)
+        yield f"the runs {named} are in one mean, but had different data at {', '.join(sites)}"
     by_seed: dict[str, list[str]] = {}
     for each in group.runs:
         if each.run is not None and each.run.seed is not None:
@@ -266,7 +270,8 @@ def _counting(runs: Sequence[RecordedRun], labels: Mapping[Path, Any]) -> tuple[
         key = str(run.folder)
         if run.run is not None and run.run.seed is not None:
             curves = [run.curves[name] for name in run.main]
-            key = identity([relevant(run.config), labels.get(run.folder), _code(run), run.run.seed, curves])
+            origin = [_code(run), run.run.seed, place_of(run.run)]
+            key = identity([relevant(run.config), labels.get(run.folder), *origin, curves])
         if run.fault is not None:
             left_out.append(f"{run.folder} ({run.fault})")
         elif counting.setdefault(key, run) is not run:
@@ -280,7 +285,8 @@ def _configs(runs: Sequence[RecordedRun]) -> dict[Path, Any]:
     for run in runs:
         if isinstance(config := configs[run.folder], Mapping) and run.run is not None:
             configs[run.folder] = {**config, "after": run.run.details.get("after")}
-    return configs
+    placed = with_places([run.run for run in runs], [configs[run.folder] for run in runs])
+    return {run.folder: config for run, config in zip(runs, placed, strict=True)}
 
 
 def comparable(configs: Mapping[Path, Any]) -> dict[Path, Any]:
