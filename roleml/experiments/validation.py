@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -27,7 +27,7 @@ __all__ = ["Validated", "require_valid", "validate", "validate_for_devices"]
 logger = logging.getLogger("roleml.federated")
 
 #: A cohort of this size is large enough for every merger and step. No check has more devices than the second.
-_LARGE_COHORT, _MOST_DEVICES = 100, 10_000
+_LARGE_COHORT, _MOST_DEVICES = 100, 1000
 
 
 @dataclass(frozen=True)
@@ -85,11 +85,10 @@ def validate_for_devices(experiment: Experiment, sample: Data | None) -> Experim
     """Validate a short form that was compiled for standing devices. Raises as `validate`.
 
     The number of devices is not known yet, so an option is only refused if more devices would not help.
-    `sample` has the submitter's data, if there are any. A pretrained model is not downloaded for a trial.
+    `sample` has the submitter's data, if there are any.
     """
-    from roleml.experiments.checks.trial import try_model
+    from roleml.experiments.checks.trial import try_model_for_others
     from roleml.experiments.short_form.expansion import planning
-    from roleml.experiments.short_form.tables import uses_columns
 
     short, described = experiment.short, experiment.description
     try:
@@ -99,14 +98,9 @@ def validate_for_devices(experiment: Experiment, sample: Data | None) -> Experim
         many = min(math.ceil(_LARGE_COHORT / share), _MOST_DEVICES) if share > 0 else _LARGE_COHORT
         config = replaced(experiment.config, ("profiles", 0, "count"), many)
         _check_roles(experiment.with_config(config), short)
-    if short is not None and not uses_columns(short) and described.model is not None:
-        element = described.model.element
-        arguments = dict(element.get("constructor_args") or {})
-        arguments.pop("device", None)  # only the devices need to have it
-        here = replace(described.model, element={**element, "constructor_args": arguments})
+    if short is not None:
         with planning(short, experiment.path.parent, experiment.marks, tries=False) as plan:
-            if element.get("class") != "pretrained":
-                try_model(plan, replace(described, model=here), None if short.get("roles") else sample)
+            try_model_for_others(plan, described, None if short.get("roles") else sample)
     return experiment.as_validated()
 
 

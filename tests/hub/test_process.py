@@ -49,7 +49,6 @@ class Machine:
         self.folder, self.results, self.now = folder, folder / "results", 0.0
         self.parts, self.configs = MagicMock(), dict[str, Any]()
         self.coordinator = Mock(FLCoordinator, wait_for_lost=None)
-        vars(self.coordinator)["model"] = lambda: "the model"
         #: the time from which each actor of another machine has started
         self.up_s: dict[str, float] = {}
         self.parts.conduct.return_value = Outcome({"loss": 0.5}, 1.0, 0, 0, 0, 0)
@@ -102,7 +101,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     }
     for name, value in stand_ins.items():
         monkeypatch.setattr(process, name, value)
-    for name in ("conduct", "conductor_of", "write_npz"):
+    for name in ("conduct", "conductor_of"):
         monkeypatch.setattr(server, name, getattr(parts, name))
     monkeypatch.setattr(server, "Recording", lambda *_, **__: parts.recording)
     monkeypatch.setattr(server, "logged_warnings", Mock(texts=list))
@@ -194,11 +193,9 @@ def test_the_server_waits_for_all_devices_and_writes_the_folder_of_the_run(machi
     machine.up_s = {"c2": 60}
     assert machine.run("hub") == call(0, state="finished")
     assert 60 <= machine.now <= 65
-    assert machine.history(
-        "follow", "catch_up", "conduct", "write_npz", "finish", "server.start", "server.stop"
-    ) == [
+    assert machine.history("follow", "catch_up", "conduct", "finish", "server.start", "server.stop") == [
         *("server.start", "recording.follow", "recording.catch_up", "conduct"),
-        *("write_npz", "recording.finish", "server.stop"),
+        *("recording.finish", "server.stop"),
     ]
     run, outcome = Run.read(machine.results), json.loads((machine.results / "outcome.json").read_text())
     assert (run.state, run.result, run.command) == ("complete", {"loss": 0.5}, "roleml submit study.yaml")
@@ -206,6 +203,8 @@ def test_the_server_waits_for_all_devices_and_writes_the_folder_of_the_run(machi
     assert [outcome[key] for key in ("actors", "messages_sent", "bytes_sent", "warnings")] == [4, 4, 20, []]
     assert (machine.parts.conduct.call_args.args[2], machine.coordinator.wait_for_lost) == (3, None)
     assert (machine.results / "config.yaml").exists()
+    model = machine.configs["server"]["roles"]["r"]["impl"]["model"]
+    assert (model["class"], model["serializer_destination"]) == ("mlp", str(machine.results / "model.npz"))
 
 
 def test_a_server_that_cannot_write_its_model_has_failed(
@@ -232,11 +231,8 @@ def test_a_server_that_goes_on_without_devices_says_so(machine: Machine) -> None
 def test_a_stopped_server_saves_its_model_and_its_successor_continues_the_run(machine: Machine) -> None:
     machine.parts.conduct.side_effect = [Interruption(signal.SIGTERM), machine.parts.conduct.return_value]
     assert machine.run("hub") == call(143)
-    assert machine.history("write_npz", "discard_role") == ["write_npz", "server.discard_role"]
-    assert (machine.parts.write_npz.call_args.args[0], machine.parts.server.discard_role.call_args) == (
-        "the model",
-        call("r"),
-    )
+    assert machine.history("discard_role", "server.stop") == ["server.discard_role", "server.stop"]
+    assert machine.parts.server.discard_role.call_args == call("r")
     stopped = Run.read(machine.results)
     machine.configs.clear()
     machine.run("hub")

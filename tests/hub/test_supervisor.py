@@ -16,6 +16,7 @@ import pytest
 
 from roleml.hosting.foreground import NO_BROKER
 from roleml.hub import supervisor as module
+from roleml.hub.checksums import machine_secret
 from roleml.hub.messages import HUB, Activity, Assignment, parsed
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.supervisor import BROKER, DECLARED, END, JOB, SUBMISSION, Job, Supervisor
@@ -109,7 +110,9 @@ def test_a_process_gets_its_job_in_files_and_the_password_only_in_its_environmen
     machine.after(5)
     (process,), results = machine.started, machine.folder / "runs" / "1"
     job = parsed(Job, json.loads((process.folder / JOB).read_text()))
-    assert job == Job(ONE, replace(machine.settings, broker=None), str(results))
+    assert job == Job(
+        ONE, replace(machine.settings, broker=None), str(results), machine_secret(machine.folder)
+    )
     assert ((process.folder / SUBMISSION).read_bytes(), results.is_dir()) == (b"one", True)
     names = [BROKER, "ROLEML_BROKER", "ROLEML_KEYS", "OMP_NUM_THREADS", "MKL_NUM_THREADS"]
     assert list(map(process.environment.get, names)) == [URL, None, str(Path.cwd() / "keys"), "3", "3"]

@@ -41,8 +41,8 @@ def check_file(path: str | os.PathLike[str]) -> Findings:
 def read(path: str | os.PathLike[str]) -> Check:
     """Read and check an actor's configuration, a list of actors under ``profiles``, or a run configuration.
 
-    The modules that the file names are imported, but nothing is built or connected. Classes are searched for
-    in the configured `src`, in the folder of the file, and on Python's path.
+    The modules that the file names are imported, and the model of a short form is tried. No actor is built.
+    Classes are searched for in the configured `src`, in the folder of the file, and on Python's path.
 
     Raises:
         FileNotFoundError, YAMLError: see `roleml.shared.yaml_files.load_yaml`.
@@ -65,13 +65,18 @@ def _read(config: Mapping[str, Any], marks: Marks, folder: Path) -> Check:
         options.refuse_misplaced(config, marks)
         if not options.is_short(config):
             return check_config(config, marks, folder)
-        from roleml.experiments.short_form.expansion import complete  # needs NumPy
+        from roleml.experiments.checks.trial import try_model_for_others  # needs NumPy
+        from roleml.experiments.short_form.expansion import compile_plan, planning
 
-        return check_config(complete(config, folder, marks), marks, folder, short=config)
+        with planning(config, folder, marks) as plan:
+            compiled = compile_plan(plan, config)
+            check = check_config(compiled.config, marks, folder, short=config)
+            if not check.findings.errors:
+                try_model_for_others(plan, compiled.description, None if config.get("roles") else plan.data)
     except ConfigError as error:
         check = RunCheck(config, marks)
         check.findings.errors.extend(error.problems)
-        return check
+    return check
 
 
 def check_config(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -19,7 +20,7 @@ from roleml.library.rounds.metrics import plain_name
 from roleml.library.rounds.scores import SCORES
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["label_warnings", "try_model"]
+__all__ = ["label_warnings", "try_model", "try_model_for_others"]
 
 
 def try_model(plan: Plan, described: Description, data: Data | None, output: Path | None = None) -> Any:
@@ -44,6 +45,16 @@ def try_model(plan: Plan, described: Description, data: Data | None, output: Pat
             if method.metric is not None and data is not None and data.size("validation"):
                 _require_metric(plan, method, model.test(list(islice(data.batches("validation"), 1))))
     return model
+
+
+def try_model_for_others(plan: Plan, described: Description, data: Data | None) -> None:
+    """Try a model that other machines may run: on the processor, and without downloading a pretrained one."""
+    if (model := described.model) is None or model.element.get("class") in ("pretrained", "trees"):
+        return
+    arguments = dict(model.element.get("constructor_args") or {})
+    arguments.pop("device", None)
+    here = replace(model, element={**model.element, "constructor_args": arguments})
+    try_model(plan, replace(described, model=here), data)
 
 
 def _require_metric(plan: Plan, method: MethodDescription, measured: Mapping[str, Any]) -> None:

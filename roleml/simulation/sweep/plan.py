@@ -11,7 +11,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.recorded_options import short_options
+from roleml.experiments.validation import require_valid
 from roleml.runs.compare.differences import differences, identity, labels, relevant, shown
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, file_name, holds_run
 from roleml.runs.inputs import DATA_CHECKSUM, data_checksum, with_moved_paths
@@ -22,7 +24,6 @@ from roleml.runs.settings import SettingError, replaced, settings
 from roleml.shared.limits import check_limit
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml, save_yaml
-from roleml.simulation import Experiment
 from roleml.simulation.sweep.search import random_combinations
 
 __all__ = ["PlannedRun", "columns_of", "number_of_runs", "planned"]
@@ -124,7 +125,7 @@ def planned(
     else:
         combinations = random_combinations(values, count // seeds, experiment.seed)
     different = {identity(each): each for each in combinations}.values()
-    experiments = [(each, experiment.changed(settings=each)) for each in different]
+    experiments = [(each, require_valid(experiment.changed(settings=each))) for each in different]
     _refuse_equal(experiments)
     runs = []
     # earlier versions had other names for some folders
