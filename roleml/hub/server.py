@@ -24,6 +24,7 @@ from roleml.hub.messages import HUB
 from roleml.hub.submission import RECORDER, Study
 from roleml.hub.supervisor import Job
 from roleml.library.federated.coordinator import FLCoordinator
+from roleml.library.recorder.logs import LOGS
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.recording import Recording
 from roleml.runs.folder import RUN
@@ -90,6 +91,7 @@ class Server(ExitStack):
         if (checksum := site_checksum(configs, self._secret)) is not None:
             self._record_checksums({HUB: checksum})
         run.save()
+        (self._folder / LOGS).touch()  # devices send only warnings, and there may be none
         self.push(self._store_outcome)
         for actor in reversed(list(actors.values())):
             self.callback(actor.stop, STOP_S)

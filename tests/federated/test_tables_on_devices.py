@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import json
+import shutil
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from roleml import federated
+from roleml.cli.main import main
 from roleml.hub.messages import Assignment
 from roleml.hub.packing import read_submission
 from roleml.hub.policy import refusal
 from roleml.hub.settings import DeviceSettings
 from roleml.library.trees.forest import Forest
+from roleml.runs.compare.comparison import compare
+from roleml.runs.compare.runs import read_run
+from roleml.runs.run import Run
 from tests.broker.broker import Broker
 from tests.hub.world import world_on, write
 from tests.programs import ROOT
@@ -56,5 +61,13 @@ def test_devices_give_the_figures_and_the_trees_of_the_simulation(
     for name, wanted in federated.statistics(CLINICS, min_count=1, quiet=True).columns.items():
         assert columns[name]["all"] == wanted["all"]
         assert columns[name]["clients"] == {"north": wanted["clients"]["north"]}
-    simulated = federated.train(data=CLINICS, quiet=True, **TREES).model
-    assert Forest.load(trained / "model.json").to_json() == simulated.to_json()
+    assert Forest.load(trained / "model.json").to_json() == (
+        federated.train(data=CLINICS, quiet=True, **TREES).model.to_json()
+    )
+    shutil.copytree(CLINICS, "patients")
+    assert main(["simulate", "federated.yaml", "-q", "-o", "local"]) == 0
+    local, fetched = ({each.name for each in folder.glob("[!.]*")} for folder in (Path("local"), trained))
+    assert fetched == local >= {"predictor.json", "model.json", "outcome.json"}
+    assert compare([read_run(Path("local")), read_run(trained)]).settings == ["place"]
+    checksums = [Run.read(folder).details["data_checksums"] for folder in (study, trained)]
+    assert (checksums[0], len(set(checksums[0].values()))) == (checksums[1], len(shares))

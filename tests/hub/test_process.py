@@ -207,6 +207,21 @@ def test_the_server_waits_for_all_devices_and_writes_the_folder_of_the_run(machi
     assert (model["class"], model["serializer_destination"]) == ("mlp", str(machine.results / "model.npz"))
 
 
+def test_the_first_checksum_of_a_site_is_kept_and_a_later_one_is_reported(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answers = [{"c1": "aa", "c2": "bb"}, {"c1": "aa", "c2": "cc"}, {"c1": "aa"}]
+    monkeypatch.setattr(server, "data_checksums", Mock(side_effect=answers))
+    machine.parts.conduct.side_effect = [Interruption(signal.SIGTERM), machine.parts.conduct.return_value]
+    machine.run("hub")
+    machine.configs.clear()
+    machine.run("hub")
+    assert Run.read(machine.results).details["data_checksums"] == {"north": "aa", "south": "bb"}
+    assert json.loads((machine.results / "outcome.json").read_text())["warnings"] == [
+        "the data of south have changed during the run"
+    ]
+
+
 def test_a_server_that_cannot_write_its_model_has_failed(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:

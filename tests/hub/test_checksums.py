@@ -1,0 +1,18 @@
+"""The checksums of the data of sites."""
+
+from __future__ import annotations
+
+from roleml.hub.checksums import machine_secret, site_checksum
+from roleml.runs.inputs import data_checksum
+
+
+def test_a_checksum_follows_the_data_and_cannot_be_computed_without_the_secret(tmp_path):
+    (file := tmp_path / "t.csv").write_text("a\n1\n")
+    configs = {"north": {"roles": {"r": {"impl": {"dataset": {"constructor_args": {"source": str(file)}}}}}}}
+    (other := tmp_path / "south").mkdir()
+    first = site_checksum(configs, machine_secret(tmp_path))
+    assert first == site_checksum(configs, machine_secret(tmp_path))
+    assert first not in (None, data_checksum(configs), site_checksum(configs, machine_secret(other)))
+    file.write_text("a\n2\n")
+    assert site_checksum(configs, machine_secret(tmp_path)) not in (None, first)
+    assert (site_checksum(configs, ""), site_checksum({"north": {"roles": {}}}, "secret")) == (None, None)
