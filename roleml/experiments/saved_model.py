@@ -89,6 +89,8 @@ def save_predictor(
     from roleml.library.prediction.saved import model_fingerprint  # needs NumPy
 
     content = {**description, "short_form": plain(experiment.short)}
+    if checksum := experiment.description.test_checksum:
+        content["test_checksum"] = checksum
     try:
         with importing_from(experiment.sources):
             model = experiment.description.model if experiment.short else None

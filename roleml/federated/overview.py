@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from roleml.core.actor import rng_state
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.description import ModelDescription
@@ -19,13 +20,15 @@ from roleml.experiments.short_form.models import trial_in
 from roleml.experiments.short_form.scaling import own_training
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
-from roleml.library.data.data import not_warning
+from roleml.library.data.baseline import baseline_of, rare_classes
+from roleml.library.data.data import Data, not_warning
 from roleml.library.models.arrays import leaves
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
 from roleml.library.models.parameters import size_of
 from roleml.library.prediction.saved import needs_model
 from roleml.library.rounds.metrics import CLIENTS, plain_name
+from roleml.library.rounds.scores import Tally
 from roleml.library.updates.pipeline import read_steps
 from roleml.runs.folder import PAGE, PREDICTOR, RUNS
 from roleml.runs.privacy import MODEL_EPSILON, guarantee_in
@@ -59,6 +62,7 @@ class Overview:
         self.understood = as_table(self._lines)
         """The data, the clients, the model and the rounds, as a text."""
         self._told: list[str] = []
+        self.__per_class: dict[Path, Any] = {}
 
     def told(self) -> AbstractContextManager[None]:
         """Return a context for the run, in which the printed warnings of `understood` are not repeated."""
@@ -226,9 +230,15 @@ class Overview:
             if self.plan.options.script
             else "on the clients' test parts",
         }
-        found = ((_numbers(result, prefix), where) for prefix, where in parts.items())
-        numbers, where = next((each for each in found if each[0]), ("not", "tested"))
+        found = ((_numbers(result, prefix), where, prefix) for prefix, where in parts.items())
+        numbers, where, prefix = next((each for each in found if each[0]), ("not", "tested", None))
         yield "result", f"{numbers} {where}, with {chosen}"
+        data = None if value_at(self.experiment.short, "roles") else self.plan.data  # they may have others
+        if data is not None and prefix is not None and not (prefix == CLIENTS and self.plan.options.script):
+            part = "validation" if prefix.endswith("val_") else "test"
+            if baseline := baseline_of(data, part):
+                yield "baseline", f"{_numbers(baseline.scores, '')} by always predicting {baseline.answer}"
+            yield from self._of_rare_classes(data, part, outcome, result.get(f"{prefix}per_class"))
         spread = [name.removesuffix(".best") for name in result if name.endswith(".best")]
         main = plain_name(self._method.metric or "accuracy")
         spread.sort(key=lambda name: ("test_" not in name, plain_name(name) != main, name))
@@ -237,12 +247,52 @@ class Overview:
                 f"{end} {_number(result[f'{name}.{end}'])}" for end in ("best", "median", "worst")
             )
             where = "in their last answers" if self.plan.options.script else "on their own data"
+            if data is not None and data.parts.held_out:
+                where = "on the samples that each has tested, with those of the held-out clients"
             yield "clients", f"{plain_name(name)} {where}: {ends}"
         if "epsilon" in result:
             whole = MODEL_EPSILON in result and outcome.run and guarantee_in(outcome.run)
             rest = f" in this run; {whole}" if whole else ""
             yield "privacy", f"epsilon {result['epsilon']:.3g} is spent{rest}"
         yield from self._cost(outcome)
+
+    def _of_rare_classes(self, data: Data, part: str, outcome: Outcome, measured: Any) -> Iterator[Line]:
+        """Yield the scores of the rarest classes. Test the model unless the run has `measured` them."""
+        assert outcome.run is not None
+        rare, folder = list(rare_classes(data).items())[:3], outcome.run.folder
+        if rare and measured is None and folder not in self.__per_class:
+            self.__per_class[folder] = self._per_class(data, part, folder)
+        scores, classes = (
+            measured or self.__per_class.get(folder),
+            self._classes(data, folder) if rare else [],
+        )
+        for name, share in rare:
+            text = f"{name!r} is {100 * share:.2g}% of the {data.source.noun} for training"
+            if not scores or name not in classes:
+                yield "rare class", f"{text}; for its recall, add 'scores: [per_class]'"
+            elif count := scores["samples"][at := classes.index(name)]:
+                own = {score: float(scores[score][at]) for score in ("recall", "precision", "f1")}
+                yield "rare class", f"{text}: {_numbers(own, '')}, with {count:,} of them in the {part} part"
+            else:
+                yield "rare class", f"{text}, and the {part} part has none of them"
+
+    def _classes(self, data: Data, folder: Path) -> list[str]:
+        """Return the classes in the order of the model's outputs."""
+        return data.schema.classes
+
+    def _per_class(self, data: Data, part: str, folder: Path) -> Any:
+        """Return the score `per_class` of the saved model, or None if its predictions do not give it."""
+        if self.partial or str(self._method.metric).startswith(CLIENTS) or self.plan.options.model is None:
+            return None  # the result is that of the clients' own models
+        if not getattr(self.model, "has_scores", True):
+            return None
+        with importing_from([self.plan.folder]), not_warning(data.warnings), rng_state.seeded("test"):
+            try:
+                return (
+                    Tally(["per_class"]).count(self.trained(folder), data.batches(part)).scores()["per_class"]
+                )
+            except ValueError:  # such as a model of the user's without probabilities
+                return None
 
     def _cost(self, outcome: Outcome) -> Iterator[Line]:
         yield "cost", f"{size(outcome.bytes_sent)} sent, {outcome.seconds:.1f} s"

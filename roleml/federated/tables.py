@@ -13,8 +13,11 @@ from roleml.experiments.short_form.options import STUDY, form_of
 from roleml.experiments.short_form.tables import uses_columns
 from roleml.experiments.validation import Validated
 from roleml.federated.overview import Line, Overview, as_table
+from roleml.library.analytics.table import ClientTable
+from roleml.library.data.data import Data
 from roleml.library.prediction.saved import MODEL_FILE, forest_in
 from roleml.library.trees.options import TreeOptions
+from roleml.library.trees.scoring import score_sums, scores_of
 from roleml.runs.statistics.result import Statistics
 
 __all__ = ["overview_of"]
@@ -74,6 +77,15 @@ class _OfTrees(_OfTables):
 
     def trained(self, folder: Path) -> Any:
         return forest_in(folder / MODEL_FILE, self.plan.given)
+
+    def _classes(self, data: Data, folder: Path) -> list[str]:
+        return list(self.trained(folder).problem.classes)
+
+    def _per_class(self, data: Data, part: str, folder: Path) -> Any:
+        forest, columns = self.trained(folder), ClientTable(data).columns(part)
+        problem, names = forest.problem, ["per_class"]
+        margins = forest.margins(problem.x(columns), len(forest.trees))
+        return scores_of(problem, score_sums(problem, margins, problem.y(columns), names), names)["per_class"]
 
     def _next_steps(self, outcome: Outcome, command: str | None) -> Iterator[Line]:
         assert outcome.run is not None

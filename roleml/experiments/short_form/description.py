@@ -60,6 +60,8 @@ class Description:
     #: the `source` of all clients' data, and the options to read them
     data: Mapping[str, Any] | None
     method: MethodDescription
+    #: tells a run that continues the model whether it has the same test part
+    test_checksum: str | None = None
 
     @staticmethod
     def of_handwritten(config: Any) -> Description:

@@ -32,6 +32,7 @@ class EarlierModel:
         """The means and deviations by which its outputs are converted to the target's unit, or None."""
         self.warnings: list[str] = []
         """The differences that `reading` has found, and that the run cannot avoid."""
+        self.test_checksum: str | None = description.get("test_checksum")
         self._options: Mapping[str, Any] = description["options"]
 
     @staticmethod

@@ -25,6 +25,7 @@ from roleml.library.algorithms import make_algorithm
 from roleml.library.conductor.helpers import Template, escaped
 from roleml.library.data.data import not_warning
 from roleml.library.data.options import listed
+from roleml.library.data.sources import some
 from roleml.library.models.elements import with_restoring
 from roleml.library.models.files import model_file
 from roleml.library.rounds.metrics import CLIENTS, plain_name
@@ -146,6 +147,7 @@ def _compile_training(plan: Plan) -> tuple[Config, Description]:
         _server_model(plan, model or {"class": _WEIGHTS}),
         None if model is None else plan.reading,
         _rounds(plan, method, model),
+        None if model is None else plan.test_checksum,
     )
     roles = {
         "client.*": {"trainer": trainer},
@@ -227,6 +229,11 @@ def _choice(plan: Plan, method: Method, updates: Pipeline, model: Config) -> Con
     )
     # only the clients have a personal model
     at_clients = plan.data is None or algorithm.partial is True or algorithm.spec["type"] == "ditto"
+    if at_clients and plan.data is not None and plan.data.parts.held_out:
+        raise ValueError(
+            "'algorithm' tests the personal model of each client, and the clients that are held out have "
+            f"none ({some(plan.data.parts.held_out, 5)}); use fedavg, or change 'group' or 'time_column'"
+        )
     trial = trial_in(model)
     has_accuracy = plan.schema.task == "classification" and (options.evaluate or trial.get("accuracy", True))
     metric: str | None = options.metric or ("accuracy" if has_accuracy else "loss")

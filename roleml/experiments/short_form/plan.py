@@ -27,6 +27,8 @@ __all__ = ["Plan"]
 CLIENTS = 10
 #: the size of the images that most pretrained models have seen, in pixels
 PRETRAINED_SIZE = 224
+#: the `test_checksum` of a model whose runs had different test parts
+_MIXED = "mixed"
 
 
 class Plan:
@@ -59,6 +61,11 @@ class Plan:
             raise ValueError("'data' is missing; name a folder or a file, or try 'digits'")
         if self.options.data is None:
             self.refuse(set(DATA_KEYS) - {"clients"}, "without 'data'")
+        if schema is not None and self.options.holds_out_clients:
+            raise ValueError(
+                "'group' is the column of 'by', which holds out whole clients, and each device both trains "
+                "and tests; name a column that has several values on each device, and remove 'by'"
+            )
 
     def assuming(self, **options: Any) -> Plan:
         """Return this plan with further options for the data. Those that the user has written win."""
@@ -138,9 +145,25 @@ class Plan:
         if self.options.start_from is None or self.data is None:
             return []
         if self.earlier is not None:
-            return self.earlier.warnings
+            doubt = (
+                "these data or their parts differ from those of 'start_from', so its model may have been "
+                "trained on the test part; for an honest score, use a 'test' that no run has trained on"
+            )
+            return [*self.earlier.warnings, *[doubt] * (self.has("test") and self.test_checksum == _MIXED)]
         text = "the file of 'start_from' has only weights, so its columns, classes and scales are not checked"
         return [f"{text}; name the folder of its run, if there is one"]
+
+    @cached_property
+    def test_checksum(self) -> str | None:
+        """The checksum of the test part, if that has been the same in all runs of the model."""
+        if self.data is None:
+            return None
+        own, earlier = self.data.test_checksum, self.earlier
+        if earlier is None or earlier.test_checksum == own:
+            return own
+        has_same_scales = self.reading.get("schema") == self.given.get("schema")
+        is_same = has_same_scales and earlier.schema.samples == self.data.size("train")
+        return own if earlier.test_checksum is None and is_same else _MIXED  # earlier versions saved none
 
     def _for_model(self) -> dict[str, Any]:
         """Return the defaults for the data that depend on the model."""
