@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
 from contextlib import ExitStack
 from dataclasses import replace
@@ -10,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.core.actor.actor import Actor, require_written, unwritten
+from roleml.core.actor.log_forwarding import BATCH_EVERY_S
 from roleml.core.logs import logged_warnings
 from roleml.core.role.base import Role
 from roleml.experiments.commands import conduct, conductor_of
@@ -39,6 +41,8 @@ STOP_S = 15.0
 #: The recorder's time for a silent actor. On a busy machine, a shorter one loses the first metrics. A run
 #: that no longer waits for all devices takes the second time.
 RECORDER_S, HURRIED_S = 60.0, 5.0
+#: The time for the last lines of the logs, which actors send in batches.
+LAST_LOGS_S = 1.2 * BATCH_EVERY_S
 #: the key in the details of a run for the sites whose data have changed during it
 _CHANGED = "changed_data"
 
@@ -91,7 +95,7 @@ class Server(ExitStack):
         if (checksum := site_checksum(configs, self._secret)) is not None:
             self._record_checksums({HUB: checksum})
         run.save()
-        (self._folder / LOGS).touch()  # devices send only warnings, and there may be none
+        (self._folder / LOGS).touch()  # even if no line of a log arrives
         self.push(self._store_outcome)
         for actor in reversed(list(actors.values())):
             self.callback(actor.stop, STOP_S)
@@ -118,6 +122,7 @@ class Server(ExitStack):
         except KeyboardInterrupt:
             self._cancel_tasks()
             raise
+        time.sleep(LAST_LOGS_S)
         recording.finish(timeout_s)
         answers = recording.actor.reports_of(configs)
         needed = configs if self._assignment.waits else self._actors  # otherwise, devices may fail

@@ -104,6 +104,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     for name in ("conduct", "conductor_of"):
         monkeypatch.setattr(server, name, getattr(parts, name))
     monkeypatch.setattr(server, "Recording", lambda *_, **__: parts.recording)
+    monkeypatch.setattr(server, "LAST_LOGS_S", 0)
     monkeypatch.setattr(server, "logged_warnings", Mock(texts=list))
     monkeypatch.setattr(sys, "path", sys.path[:])
     return machine
