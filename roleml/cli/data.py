@@ -11,6 +11,7 @@ from roleml.cli.flags import add_flags, given_data, given_flags
 from roleml.shared.extras import missing_extra
 from roleml.shared.output import fitted
 from roleml.shared.printable import printable
+from roleml.shared.system_errors import is_disk_full
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
@@ -59,6 +60,8 @@ def run(arguments: argparse.Namespace) -> int:
             print(json.dumps(Schema.merged(data.schema.to_dict() for data in found).to_dict(), indent=1))
             return 0
     except (OSError, ValueError, TypeError, ImportError) as error:
+        if is_disk_full(error):
+            raise
         raise CommandError(missing_extra(error) or str(error), of=error) from error
     encoding = sys.stdout.encoding or "utf-8"
     marks = "·▁▂▃▄▅▆▇█" if "utf" in encoding.lower() else " .:+#"

@@ -20,7 +20,7 @@ class Limit(NamedTuple):
 LIMITS = {
     "clients": Limit(2_000_000, "clients of a run, actors of a profile, and values of a template"),
     "pixels": Limit(8_192, "pixels of the width and height to which images are scaled"),
-    "cells": Limit(4_000_000_000, "cells of a table: its rows times its columns"),
+    "cells": Limit(2_000_000_000, "cells of a table: its rows times its columns"),
     "columns": Limit(1_000_000, "columns of a table"),
     "categories": Limit(100_000, "categories of an input column, and classes of a target"),
     "line length": Limit(50_000_000, "characters in one line of a CSV, text or JSON lines file"),

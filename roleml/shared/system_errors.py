@@ -7,7 +7,7 @@ import os
 import tempfile
 from pathlib import Path
 
-__all__ = ["explain", "require_writable"]
+__all__ = ["explain", "is_disk_full", "require_writable"]
 
 _ADVICE: dict[int | None, str] = {
     errno.EMFILE: "raise the limit with 'ulimit -n', or run fewer actors",
@@ -34,6 +34,11 @@ def explain(error: OSError) -> str:
     if error.filename is not None:
         text, advice = f"cannot use {error.filename}: {text}", _ADVICE_FOR_PATHS
     return f"{text}; {advice[error.errno]}" if error.errno in advice else text
+
+
+def is_disk_full(error: BaseException) -> bool:
+    """Tell whether an error is that of a full disk or quota. `explain` says all that a user needs of it."""
+    return isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
 def require_writable(folder: Path) -> None:

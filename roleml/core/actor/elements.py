@@ -24,7 +24,7 @@ from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Stateful
 from roleml.shared.exclusive import Turns
 from roleml.shared.suggestions import did_you_mean
-from roleml.shared.system_errors import explain
+from roleml.shared.system_errors import explain, is_disk_full
 from roleml.shared.types import type_name
 
 if TYPE_CHECKING:
@@ -417,8 +417,12 @@ class Elements:
         try:
             action()
         except Exception as error:  # the other elements must be finalized too
-            logger.exception("element %s could not be %s", instance.name, what)
-            return explain(error) if isinstance(error, OSError) else f"{type(error).__name__}: {error}"
+            reason = explain(error) if isinstance(error, OSError) else f"{type(error).__name__}: {error}"
+            if is_disk_full(error):
+                logger.error("element %s could not be %s: %s", instance.name, what, reason)
+            else:
+                logger.exception("element %s could not be %s", instance.name, what)
+            return reason
         return None
 
 

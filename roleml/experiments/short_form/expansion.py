@@ -35,6 +35,7 @@ from roleml.library.updates.pipeline import Pipeline
 from roleml.shared.collections.nested import value_at
 from roleml.shared.extras import missing_extra
 from roleml.shared.importing import as_definition, importing_from
+from roleml.shared.system_errors import is_disk_full
 
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import Marks
@@ -115,6 +116,8 @@ def planning(
     except ConfigError:
         raise
     except (ValueError, TypeError, OSError, ImportError, AttributeError, NameError, SyntaxError) as error:
+        if is_disk_full(error):  # no option is wrong
+            raise
         named = re.match(r"'(\w+)'", text := str(error))
         own = [place for place, _ in places_in_code(error) if "site-packages" not in place]
         if isinstance(error, ModuleNotFoundError) and error.name in ("peft", "transformers"):

@@ -7,6 +7,7 @@ import re
 import tempfile
 import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -108,12 +109,19 @@ class Store:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._file.close()
+        with suppress(OSError):  # after a failed write, the buffer fails again; its content is not needed
+            self._file.close()
 
     def add(self, block: bytes) -> tuple[int, int]:
         """Append bytes, and return where they begin and end."""
         begin = self._file.tell()
-        return begin, begin + self._file.write(block)
+        try:
+            size = self._file.write(block)
+            self._file.flush()
+        except OSError as error:
+            error.filename = f"{tempfile.gettempdir()} (TMPDIR, the folder for large tables)"
+            raise
+        return begin, begin + size
 
     def array(self, dtype: npt.DTypeLike) -> Array:
         """Return all values. The array stays valid after the store is closed."""

@@ -11,6 +11,7 @@ import numpy as np
 from roleml.library.data.options import PARTS, ReadOptions, listed
 from roleml.library.data.sources import LEFT_OUT, Array, Source, as_typed, name_of, some
 from roleml.library.models.fields import IGNORED
+from roleml.shared.limits import check_limit
 
 __all__ = ["Targets", "positions"]
 
@@ -248,6 +249,8 @@ class Targets:
 
     def _numbers_of(self, names: list[str]) -> Array:
         self.classes = self.classes or names
+        found_text = f"{self._where} has {len(self.classes):,} classes"
+        check_limit("categories", len(self.classes), found_text, "choose another 'target' or 'task'")
         found = positions(names, self.classes)
         if (found < 0).any():
             raise ValueError(

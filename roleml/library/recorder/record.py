@@ -22,7 +22,7 @@ from roleml.library.recorder.logs import LogFile, LogLine
 from roleml.library.recorder.progress import OnProgress, Tracker
 from roleml.library.recorder.writers import DEFAULT_FORMATS, Writers
 from roleml.shared.replacing import replace_text
-from roleml.shared.system_errors import explain, require_writable
+from roleml.shared.system_errors import explain, is_disk_full, require_writable
 
 __all__ = ["ACTORS", "NOT_WHOLE", "Record", "gaps_of", "reports_in"]
 
@@ -142,7 +142,8 @@ class Record:
                 if self.folder is not None:
                     self._writers.write(entry, self.folder, self._formats)
         except (OSError, TypeError, ValueError, ModuleNotFoundError) as error:
-            self.add_gap(f"metrics of {entry.source.instance_name} could not be written: {error}")
+            if not self._told_full_disk(error):
+                self.add_gap(f"metrics of {entry.source.instance_name} could not be written: {error}")
         if self._on_entry is not None:
             self._on_entry(entry)
 
@@ -154,7 +155,8 @@ class Record:
             if self.folder is not None and not self._closed:
                 self._log.write(self.folder, [line])
         except OSError as error:
-            warn_once(logger, f"the logs of the actors are not recorded: {explain(error)}")
+            if not self._told_full_disk(error):
+                warn_once(logger, f"the logs of the actors are not recorded: {explain(error)}")
 
     def add_reports(self, reports: Mapping[str, Any]) -> None:
         """Replace the reports of these actors."""
@@ -162,7 +164,8 @@ class Record:
         try:
             self._write()
         except OSError as error:  # `finish` raises it, if it lasts
-            warn_once(logger, f"the reports of the actors are not recorded: {explain(error)}")
+            if not self._told_full_disk(error):
+                warn_once(logger, f"the reports of the actors are not recorded: {explain(error)}")
 
     def add_gap(self, text: str) -> None:
         """Say in the log and in the folder that something is missing."""
@@ -176,7 +179,15 @@ class Record:
             with (self.folder / GAPS).open("a", encoding="utf-8", errors="backslashreplace") as file:
                 file.write(text + "\n")
         except OSError as error:
-            warn_once(logger, f"the gaps of the record are not saved: {explain(error)}")
+            if not self._told_full_disk(error):
+                warn_once(logger, f"the gaps of the record are not saved: {explain(error)}")
+
+    def _told_full_disk(self, error: Exception) -> bool:
+        """Report a full disk once for all files, and return False for any other error."""
+        if not (isinstance(error, OSError) and is_disk_full(error)):
+            return False
+        self.add_gap(explain(OSError(error.errno, error.strerror, str(self.folder))))
+        return True
 
     def stop_watching(self) -> None:
         """End the thread of :meth:`begin`."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import io
 import json
 from pathlib import Path
@@ -40,6 +41,18 @@ def test_a_closed_record_takes_nothing_more(tmp_path: Path) -> None:
     (progress,) = shown.call_args.args
     assert (progress.done, progress.finished, progress.warnings) == (1, True, ("careful",))
     assert reports_in(record.folder) == {"a": 1, "b": 2}
+
+
+def test_a_full_disk_is_one_warning_with_the_folder(tmp_path: Path, monkeypatch: Any, caplog: Any) -> None:
+    full = Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
+    with Record(tmp_path) as record, monkeypatch.context() as patch:
+        for owner, name in ((module.Writers, "write"), (module.LogFile, "write"), (Record, "_write")):
+            patch.setattr(owner, name, full)
+        record.add(ENTRY)
+        record.add_log(WARNING)
+        record.add_reports({"a": 1})
+    (text,) = caplog.messages
+    assert f"cannot use {tmp_path}: No space left on device; free some space" in text
 
 
 def test_each_gap_is_one_line_and_a_failed_display_is_left_alone(tmp_path: Path) -> None:

@@ -19,8 +19,9 @@ from typing import Any
 
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.tables.blocks import read_block
-from roleml.library.data.tables.grid import Block, Body, Grid, grid_of_rows
+from roleml.library.data.tables.grid import Block, Body, Grid, check_size, grid_of_rows
 from roleml.library.data.tables.values import is_value
+from roleml.shared.limits import LIMITS, check_limit
 
 __all__ = ["TextFile", "read_delimited"]
 
@@ -36,8 +37,6 @@ _BINARY = re.compile(
     rb"PK\x03\x04|\xd0\xcf\x11\xe0|PAR1\x15|ARROW1\0|\x89|\xff\xd8|\x93N|\x1f\x8b|BZh\d1AY|\xfd7z"
     rb"|\(\xb5/\xfd|SQLite format|%PDF-"
 )
-#: the characters of a cell; the default of `csv` is too low for long texts
-_LONGEST_CELL = 1 << 24
 #: the characters that are read at once, and the number of parts in which an irregular block is tried again
 _BLOCK, _PARTS = 1 << 21, 16
 #: in Western text, other bytes than ASCII stand alone or in pairs, and no symbol is inside a word
@@ -69,12 +68,23 @@ class TextFile:
         try:
             with self._open() as file, io.TextIOWrapper(file, self.encoding, newline="") as text:
                 while block := text.read(size):
-                    block += text.readline()
+                    block += self._rest_of_line(text, block)
                     if "\ufeff" in block:
                         block = re.sub("(?<![^\r\n])\ufeff+", "", block)
                     yield block.replace("\0", "").removesuffix("\x1a")  # DOS ends files so
         except (UnicodeError, LookupError) as error:
             raise ValueError(f"{self.path} cannot be read as {self.encoding}; set 'encoding'") from error
+
+    def _rest_of_line(self, text: io.TextIOWrapper, block: str) -> str:
+        if ".json" in self.path.suffixes and block.lstrip("\ufeff \r\n").startswith(("[", "{")):
+            return text.readline()  # a whole document may be one line
+        begun = len(block) - 1 - max(block.rfind("\n"), block.rfind("\r"))
+        rest = text.readline(LIMITS["line length"].most + 2)
+        length = begun + len(rest.rstrip("\r\n"))
+        check_limit(
+            "line length", length, f"{self.path} has a line that is too long", "write a row on each line"
+        )
+        return rest
 
     def lines_with(self, sign: str) -> Iterator[str]:
         """Yield the lines with an ASCII character. This is quick if there are none."""
@@ -103,8 +113,12 @@ class TextFile:
             if 4 * block.count(0) > len(block):
                 return "utf-16-le" if block[1::2].count(0) > block[::2].count(0) else "utf-16-be"
             decoder = codecs.getincrementaldecoder("utf-8")()
+            in_line = 0
             try:
                 while decoder.decode(block, final=not block) or block:
+                    in_line = 0 if b"\n" in block or b"\r" in block else in_line + len(block)
+                    if in_line > LIMITS["line length"].most:  # `blocks` refuses it
+                        break
                     block = file.read(1 << 20)
             except UnicodeDecodeError as error:
                 if _NOT_WESTERN.search(block):
@@ -122,12 +136,15 @@ def read_delimited(path: Path, options: ReadOptions) -> Grid:
     file = TextFile(path, options.encoding)
     with closing(file.lines()) as lines:
         top = list(islice(lines, 100))
+    _check_size(path, top, options.delimiter)
+    if len(top) == 1 and len(top[0]) > _BLOCK and options.header is None:
+        raise ValueError(f"{path} is one line of {len(top[0]):,} characters; write a row on each line")
     stated = re.fullmatch(r'"?sep=(.)"?[\r\n]*', top[0]) if top else None
     delimiter = options.delimiter or (stated[1] if stated else _find_delimiter(top))
     delimiter = "\t" if delimiter in ("tab", "\\t") else delimiter
     if len(delimiter) != 1:
         raise ValueError(f"'delimiter' is {delimiter!r}; write one character, or 'tab'")
-    csv.field_size_limit(max(csv.field_size_limit(), _LONGEST_CELL))
+    csv.field_size_limit(max(csv.field_size_limit(), LIMITS["line length"].most))  # for long texts
     literal = delimiter == "\t" and any(map(_QUOTATION.search, file.lines_with('"')))
     escaped = not literal and _has_escapes(file, delimiter)
     size = max(_BLOCK, sum(map(len, top)))  # a block of a wide table still has many rows
@@ -136,6 +153,17 @@ def read_delimited(path: Path, options: ReadOptions) -> Grid:
     grid.delimiter = delimiter
     grid.notes += file.notes
     return grid
+
+
+def _check_size(path: Path, top: Sequence[str], delimiter: str | None) -> None:
+    """Raise ValueError if the first lines show that a table is beyond a limit. They are not parsed yet."""
+    signs = delimiter if delimiter and len(delimiter) == 1 else "\t;,|"
+    longest = re.sub('"[^"]*"', "", max(top, key=len, default=""))
+    columns = 1 + max(map(longest.count, signs))
+    check_size(str(path), 0, columns)
+    rows = path.stat().st_size * len(top[1:]) // max(sum(map(len, top[1:])), 1) if len(top) > 99 else 0
+    if rows * columns > 4 * LIMITS["cells"].most:  # later lines may be longer; else the rows are counted
+        check_size(str(path), rows, columns, "about ")
 
 
 @dataclass

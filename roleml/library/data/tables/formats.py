@@ -20,7 +20,15 @@ import numpy as np
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.sources import Array, extra, key_of, name_of, some
 from roleml.library.data.tables.delimited import TextFile, read_delimited
-from roleml.library.data.tables.grid import Chunk, Grid, Rows, chunk_rows, grid_of_rows, unique_names
+from roleml.library.data.tables.grid import (
+    Chunk,
+    Grid,
+    Rows,
+    check_size,
+    chunk_rows,
+    grid_of_rows,
+    unique_names,
+)
 from roleml.library.data.tables.records import Records, flat, json_records
 from roleml.library.data.tables.values import Typed
 from roleml.shared.suggestions import did_you_mean
@@ -191,6 +199,7 @@ def _frame(frame: Any, options: ReadOptions) -> Grid:
     sizes = {len(frame[name]) for name in names} if plain else {len(frame)}
     if len(sizes) != 1:
         raise ValueError(f"the columns {some(names)} have different lengths: {some(sorted(sizes))}")
+    check_size("the table", max(sizes), len(names))
     features = frame.features if hasattr(type(frame), "features") else {}  # of Hugging Face
     labels = {name: each.names for name, each in features.items() if hasattr(each, "names")}
     if hasattr(type(frame), "schema") and not labels:  # of Arrow
@@ -211,7 +220,12 @@ def _frame(frame: Any, options: ReadOptions) -> Grid:
 
 
 def _records(name: str, records: Callable[[], Records]) -> Grid:
-    names = list({key: None for _, record in records() for key in flat(record)})
+    keys: dict[str, None] = {}
+    for rows, (_, record) in enumerate(records(), 1):
+        keys |= dict.fromkeys(flat(record))
+        if rows % 1000 == 1:
+            check_size(name, rows, len(keys), "at least ")
+    names = list(keys)
 
     def chunks() -> Iterator[Chunk]:
         reading = records()
@@ -270,6 +284,7 @@ def _parquet(path: Path, options: ReadOptions) -> Grid:
 
     with _reading_parquet(path) as file:
         names = flattened(file.schema_arrow.empty_table()).column_names
+        check_size(str(path), file.metadata.num_rows, len(names))
         labels = _class_labels(file.schema_arrow, options)
     # a partitioned table has some columns only in the names of its folders, such as site=north
     folders = takewhile(lambda folder: "=" in folder.name, path.parents)

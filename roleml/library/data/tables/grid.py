@@ -16,8 +16,19 @@ from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.sources import Array, key_of, tidy
 from roleml.library.data.tables.cells import Cells, Words
 from roleml.library.data.tables.values import UNKNOWN, is_value, number_of
+from roleml.shared.limits import check_limit
 
-__all__ = ["Block", "Body", "Chunk", "Grid", "Rows", "chunk_rows", "grid_of_rows", "unique_names"]
+__all__ = [
+    "Block",
+    "Body",
+    "Chunk",
+    "Grid",
+    "Rows",
+    "check_size",
+    "chunk_rows",
+    "grid_of_rows",
+    "unique_names",
+]
 
 #: the number of a line, and its cells
 Row = tuple[int, list[str]]
@@ -90,6 +101,15 @@ class Body(NamedTuple):
 def chunk_rows(width: int) -> int:
     """Return the number of rows that are read at once."""
     return max(100, 50_000 // max(width, 1))
+
+
+def check_size(name: str, rows: int, columns: int, bound: str = "") -> None:
+    """Raise ValueError if a table is beyond a limit. `bound` says how well its rows are known."""
+    check_limit(
+        "columns", columns, f"{name} has {columns:,} columns", "check its line ends, or remove columns"
+    )
+    found = f"{name} has {bound}{rows:,} rows of {columns:,} columns"
+    check_limit("cells", rows * columns, found, "use fewer rows or columns")
 
 
 def unique_names(cells: Iterable[object]) -> list[str]:

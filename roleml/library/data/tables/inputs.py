@@ -12,6 +12,7 @@ from roleml.library.data.sources import Array, blocks, key_of, name_of, some
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.tables.table import Table
 from roleml.library.data.targets import positions
+from roleml.shared.limits import check_limit
 
 __all__ = ["Encoder", "inputs_of"]
 
@@ -28,6 +29,9 @@ def inputs_of(source: TableSource, train: Array, options: ReadOptions) -> list[I
         if column.kind in ("number", "date"):
             found.append(Input(name, column.kind, count=counts[at], mean=means[at], std=deviations[at]))
         elif column.kind == "category":
+            count = len(set(column.categories))
+            advice = f"write 'ignore: [{name}]', or 'group: {name}' if it is an identifier"
+            check_limit("categories", count, f"the column {name!r} has {count:,} categories", advice)
             found.append(Input(name, "category", given.get(key_of(name)) or sorted(set(column.categories))))
         else:
             found.append(Input(name, column.kind, length=column.place.stop - at))

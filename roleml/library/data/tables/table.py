@@ -15,7 +15,7 @@ from roleml.library.data.options import ReadOptions
 from roleml.library.data.sources import Array, Store, as_typed, is_code, key_of, tidy
 from roleml.library.data.tables.cells import Cells, Words, parsed
 from roleml.library.data.tables.formats import as_cell
-from roleml.library.data.tables.grid import Chunk, Grid
+from roleml.library.data.tables.grid import Chunk, Grid, check_size
 from roleml.library.data.tables.progress import Progress
 from roleml.library.data.tables.survey import Style, Survey, kind_of
 from roleml.library.data.tables.values import MISSING
@@ -187,6 +187,7 @@ class _Surveyed:
         self.size, self._places, self.progress = 0, [], Progress(grid.name)
         with Store() as store:
             for lines, columns in grid.chunks():
+                check_size(grid.name, self.size + len(lines), len(places), "at least ")
                 own = [
                     parsed(columns[places[name]], survey.gaps, numbers=name not in as_words)
                     for name, survey in self.surveys.items()
