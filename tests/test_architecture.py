@@ -150,6 +150,12 @@ def test_packages_import_only_from_lower_layers() -> None:
     assert not wrong, "\n".join(wrong)
 
 
+def test_the_hub_imports_nothing_of_the_simulation() -> None:
+    files = (ROOT / "roleml" / "hub").rglob("*.py")
+    imported = {target for path in files for _, target in imported_modules(path, for_types=True)}
+    assert {layer(name) for name in imported}.isdisjoint(map(LAYERS.index, ("simulation", "federated")))
+
+
 def test_packages_of_the_core_import_only_from_lower_layers() -> None:
     wrong = []
     for path in source_files():

@@ -83,7 +83,8 @@ class Experiment:
     """The configuration with a section `federated`, if `config` is its complete form."""
 
     if TYPE_CHECKING:  # at run time, these are not fields
-        _section: Mapping[str, Any] = field(init=False)
+        #: the section `experiment`, until `config` is made
+        _short_section: Mapping[str, Any] = field(init=False)
         _pending: bool = field(init=False)
 
     def __init__(
@@ -106,7 +107,7 @@ class Experiment:
             "devices": devices,
             "actor": actor,
         }
-        if is_short(config):
+        if pending := is_short(config):
             check_options(config, marks)
             short, usual = config, {"experiment": run_section(config[form_of(config).name])}
             section = changed(usual, {"experiment": config.get("experiment")})["experiment"]
@@ -117,7 +118,7 @@ class Experiment:
             _check_form(config, marks)
             vars(self)["config"], section = config, config.get("experiment") or {}
         check_section(section, marks)
-        vars(self).update(path=path, marks=marks, short=short, _section=section, _pending=short is not None)
+        vars(self).update(path=path, marks=marks, short=short, _short_section=section, _pending=pending)
 
     def __repr__(self) -> str:
         return f"Experiment(path={self.path!r}, config={vars(self).get('config', self.short)!r})"
@@ -160,12 +161,12 @@ class Experiment:
     def _with_section(self, section: Mapping[str, Any]) -> Experiment:
         check_section(section, self.marks)
         if not self.is_expanded:
-            return self._with(_section=section)
+            return self._with(_short_section=section)
         return self.with_config({**self.config, "experiment": section})
 
     def with_config(self, config: Mapping[str, Any]) -> Experiment:
         """Return an experiment with another complete configuration, whose form is known to be right."""
-        return self._with(config=config, _section=config.get("experiment") or {})
+        return self._with(config=config)
 
     def expanded_to(self, compiled: Compiled) -> Experiment:
         """Return an experiment with its compiled short form, and with its own settings."""
@@ -192,6 +193,10 @@ class Experiment:
     def needs_validation(self) -> bool:
         """True if the configuration comes from a short form, and was not validated after its last change."""
         return self._pending
+
+    @property
+    def _section(self) -> Mapping[str, Any]:
+        return (self.config.get("experiment") or {}) if self.is_expanded else self._short_section
 
     @property
     def _options(self) -> ExperimentOptions:

@@ -122,11 +122,12 @@ def _execute(
         with session as actors:
             conductor = cast(Conductor, actors["conductor"].roles["conductor"])
             try:
-                records += first_result(conductor.outcome)
+                found = first_result(conductor.outcome)
             finally:
                 conductor.cancel()
             recordings[0].finish()
             sent = total_in(actors["conductor"].reports_of(names))
+    records += found
     result = {"accuracy": records[-1].accuracy, "loss": records[-1].loss}
     seconds, roles = sum(each.seconds for each in records), sum(len(each["roles"]) for each in configs)
     return Outcome(result, seconds, len(names), roles, sent.nbytes, sent.messages)
