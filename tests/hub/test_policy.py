@@ -190,7 +190,7 @@ def test_only_a_signed_run_has_modules_and_only_those_that_it_needs(tmp_path: Pa
         {"files": {"../a.py": b""}},
         {"config": {"federated": {}}},
         {"actors": 3},
-        {"config": {"profiles": [{"name": "client", "count": 10**9}]}},
+        {"config": {"profiles": [{"name": "client", "count": 10**6}]}},
     ],
 )
 def test_an_invalid_submission_is_not_unpacked(change: Any) -> None:
