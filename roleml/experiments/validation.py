@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.builders.errors import ConfigError
+from roleml.core.logs import warn_once
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.options import form_of
 from roleml.runs.settings import replaced
@@ -101,6 +102,7 @@ def validate_for_devices(experiment: Experiment, sample: Data | None) -> Experim
     if short is not None:
         with planning(short, experiment.path.parent, experiment.marks, tries=False) as plan:
             try_model_for_others(plan, described, None if short.get("roles") else sample)
+    _log_leaks(sample)
     return experiment.as_validated()
 
 
@@ -113,7 +115,14 @@ def require_valid(experiment: Experiment, output: Path | None = None) -> Experim
         return experiment.as_validated()
     valid = validate(experiment, output)
     valid.log_warnings()
+    _log_leaks(valid.plan.data)
     return valid.experiment
+
+
+def _log_leaks(data: Data | None) -> None:
+    """Log the notes on leaks, which an entrance without a summary would not show."""
+    for note in data.leaks if data else ():
+        warn_once(logger, note)
 
 
 def _check_roles(experiment: Experiment, short: Mapping[str, Any] | None) -> list[str]:
