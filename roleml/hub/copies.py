@@ -27,6 +27,8 @@ _STATES: dict[str, State] = {"stopped": "interrupted", "failed": "failed"}
 
 #: the suffixes of the files that a report is made of
 REPORTED = (".json", ".jsonl", ".yaml")
+#: the devices' warnings about their data, such as the notes on leaks, that stand below a result
+_MOST_OF_DATA = 10
 
 
 class Copy:
@@ -103,4 +105,6 @@ def result_lines(folder: Path) -> list[str]:
             if isinstance(value, int | float) and not is_detail(name, values)
         ]:
             lines.append(f"{caption.partition(':')[0]}: {', '.join(numbers)}")
-    return [*([result.title] if lines else []), *lines, *(f"warning: {each}" for each in run.warnings)]
+    of_data = (line.text for line in run.logs if line.is_warning and line.logger == "roleml.data")
+    warnings = dict.fromkeys([*run.warnings, *list(dict.fromkeys(of_data))[:_MOST_OF_DATA]])
+    return [*([result.title] if lines else []), *lines, *(f"warning: {each}" for each in warnings)]

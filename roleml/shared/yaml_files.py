@@ -432,7 +432,7 @@ def _compose(
 
 def _check(limit: str, amount: float, found: str, advice: str, node: Node | None) -> None:
     if text := beyond(limit, amount, found, advice):
-        raise BrokenFileError(text, node and _mark(node))
+        raise BrokenFileError(text, None if node is None else _mark(node))
 
 
 def _check_nesting(levels: int, node: Node | None) -> None:

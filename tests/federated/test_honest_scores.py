@@ -15,6 +15,9 @@ from roleml import federated
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.experiments.short_form.expansion import complete
+from roleml.experiments.validation import require_valid
+from roleml.federated.training import experiment_of
+from roleml.hub.copies import result_lines
 from tests.library.data.test_leaks import DAYS, ROWS, VISITS
 
 PATIENTS = VISITS.rename(columns={"key": "patient"}).reset_index(drop=True)
@@ -72,6 +75,18 @@ def test_devices_get_both_options_but_cannot_be_held_out():
     assert given == {"source": "t.csv", "group": "patient", "time_column": "day"}
     with pytest.raises(ConfigError, match="each device both trains and tests"):
         complete({"federated": section | {"group": "site"}}, Path(), schema={})
+
+
+def test_the_result_of_a_submitted_run_has_each_note_of_its_devices_once():
+    folder = train("mlp", ROWS, rounds=1).folder
+    line = {"time": 1.0, "level": "WARNING", "logger": "roleml.data", "text": "a note"}
+    (folder / "logs.jsonl").write_text("".join(json.dumps({**line, "actor": name}) + "\n" for name in "ab"))
+    assert result_lines(folder).count("warning: a note") == 1
+
+
+def test_an_entrance_without_a_summary_logs_the_notes(caplog):
+    require_valid(experiment_of(model="trees", data=PATIENTS.rename(columns={"patient": "pupil_id"})))
+    assert "'group: pupil_id'" in caplog.text
 
 
 def test_a_study_has_no_parts_to_split():

@@ -241,6 +241,8 @@ def _own(plan: Plan, cls: type) -> Config:
             )
     arguments = _arguments(plan, cls) | _passed(plan)
     if has_tasks:
+        if plan.data is not None and plan.data.targets.y.ndim > 2:
+            raise ValueError(f"'model' is {name}, which cannot predict masks or images; use a torch module")
         own = {} if plan.schema.task == "classification" else {"task": plan.schema.task}
         arguments = own | _scale(plan, lambda: False, wraps=False) | arguments
     element = {"class": name, "constructor_args": arguments}

@@ -47,7 +47,7 @@ def rare_classes(data: Data) -> dict[str, float]:
     if data.schema.task != "classification":
         return {}
     counts = _counts(data, data.targets.y[data.indices("train")])
-    shares, usual = counts / max(counts.sum(), 1), 1 / max(np.count_nonzero(counts), 1)
+    shares, usual = counts / max(counts.sum(), 1), 1 / max(int(np.count_nonzero(counts)), 1)
     order = np.argsort(shares, kind="stable")
     return {data.schema.classes[at]: float(shares[at]) for at in order if 0 < shares[at] < _RARE * usual}
 

@@ -36,6 +36,7 @@ def copied_share(source: Source, y: Array, train: Array, held: Array) -> float:
         known, tested = np.sort(keys[: len(train)]), np.sort(keys[len(train) :])
         return int((known[np.searchsorted(known, tested) % len(known)] == tested).sum())
 
+    by_chance: float
     if source.files:
         found, by_chance = count(_of_files([source.files[at] for at in rows], len(train))), 0
     elif source.noun == "texts":
@@ -91,7 +92,7 @@ def _cells(source: Source, rows: Array) -> Array:
 def _mixed(cells: Array, seed: int = 0) -> Array:
     """Return a hash of each number and its column."""
     bits = np.where(np.isnan(cells), np.inf, cells + 0.0).astype(np.float64, copy=False).view(np.uint64)
-    bits += np.arange(1 + seed, 2 * bits.shape[-1] + 1, 2, np.uint64) * np.uint64(0x9E3779B97F4A7C15)
+    bits += np.arange(1 + seed, 2 * bits.shape[-1] + 1, 2, dtype=np.uint64) * np.uint64(0x9E3779B97F4A7C15)
     for factor in (0xBF58476D1CE4E5B9, 0x94D049BB133111EB):  # as in SplitMix64
         bits ^= bits >> np.uint64(31)
         bits *= np.uint64(factor)

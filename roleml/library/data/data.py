@@ -26,7 +26,7 @@ from roleml.library.data.options import BatchOptions, DataOptions, ReadOptions
 from roleml.library.data.parts import Parts
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Schema, moments
-from roleml.library.data.sources import LEFT_OUT, Array, Source, blocks, some
+from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, blocks, some
 from roleml.library.data.tables.inputs import inputs_of
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
@@ -87,8 +87,9 @@ class Data:
         if not self.size(part) and (part == "train" or not self.options.share(part)):
             hint = "" if part == "train" else f"; add '{part}: 0.1' to the options of all parts"
             raise ValueError(f"{self.name} has no {self.source.noun} in the part {part!r}{hint}")
+        is_device = bool(self.options.schema) and not self.clients  # its log goes to others
         for warning in (*self.warnings, *self._of_transforms()):
-            warn_once(logger, warning)
+            warn_once(logger, warning.unquoted if is_device and isinstance(warning, Quoting) else warning)
         indices, finish = self.indices(part, client), Finish(self.schema, part, self.options)
         share = Share(self._take, indices, self.targets.y[indices], self.schema, finish)
         share.data, share.datasets = self, self.source.datasets

@@ -41,7 +41,7 @@ def leaks(source: Source, targets: Targets, parts: Parts, options: DataOptions) 
     train, held = parts.indices("train"), np.concatenate([parts.indices("validation"), parts.indices("test")])
     if not len(train) or not len(held) or source.datasets is not None:
         return []
-    notes = []
+    notes: list[str] = []
     if source.labels is not None and targets.y.ndim <= 2:
         notes += _Search(source, targets, train, held, options).notes()
     if share := copied_share(source, targets.y, train, held):
@@ -144,7 +144,9 @@ class _Search:
         if self._rows is None:
             return self._source.take(rows).astype(float)
         table = self._rows.table
-        return np.asarray(table.rows[np.ix_(rows, [table.columns[name].at for name in names])], float)
+        return np.asarray(
+            table.rows[np.ix_(rows, np.array([table.columns[name].at for name in names], int))], float
+        )
 
     def _identifier(self, columns: dict[str, Array], sample: Array) -> str | None:
         """Return the column that most likely names things with rows in several parts, such as patients."""
@@ -191,8 +193,8 @@ class _Search:
         return is_date and len(np.unique(values[~np.isnan(values)])) > 2
 
     def _telling(self, train: Array) -> list[str]:
-        """Return the inputs from which a target follows. The only input is expected to."""
-        if len(self._inputs) < 2:
+        """Return the inputs that decide a target. An only input is expected to, as are an autoencoder's."""
+        if len(self._inputs) < 2 or (self._rows is None and self._y.shape[1] == len(self._inputs)):
             return []
         size = min(max(_CELLS // len(self._inputs), _LEAST_ROWS), _MOST_ROWS)
         is_ordered = np.array([self._kinds[name] != "category" for name in self._inputs])
@@ -246,7 +248,7 @@ def _is_property(values: Array, same: Array, is_number: bool) -> bool:
     if same.sum() * chance < _BY_CHANCE or np.count_nonzero(steps[same]) > _LEFT * same.sum() * chance:
         return False
     turns = np.count_nonzero(np.diff(np.sign(steps[~same & (steps != 0)])))
-    return not is_number or turns > 0.25 * chance * np.count_nonzero(~same)
+    return not is_number or bool(turns > 0.25 * chance * np.count_nonzero(~same))
 
 
 def _rank_correlation(y: Array, order: Array, present: Array) -> Array:

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 
 from roleml.library.data.options import ReadOptions
-from roleml.library.data.sources import LEFT_OUT, Array, Source, some
+from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, some
 
 try:
     from PIL import ExifTags, Image, ImageOps
@@ -66,11 +66,11 @@ class ImageFiles:
         if len(damaged) == len(self._files):
             raise ValueError(f"none of the images can be read: {some(damaged, 3)}")
         if damaged:
-            source.warnings.append(
-                f"{len(damaged):,} of {len(self._files):,} images are left out: {some(damaged, 20)}"
-            )
+            text = f"{len(damaged):,} of {len(self._files):,} images are left out"
+            source.warnings.append(Quoting.of(text, some(damaged, 20)))
         if stacks:
-            source.warnings.append(f"only the first page is read of {some(stacks, 3)}")
+            source.warnings.append(warning := Quoting(f"only the first page is read of {some(stacks, 3)}"))
+            warning.unquoted = "only the first page is read of some images"
         if 0 < brightest < 0.07:
             source.warnings.append(
                 "the images with more than 8 bits are nearly black; if they use 12 of 16 bits, write "

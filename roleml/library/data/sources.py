@@ -21,6 +21,7 @@ __all__ = [
     "LEFT_OUT",
     "Array",
     "Piece",
+    "Quoting",
     "Source",
     "Store",
     "as_typed",
@@ -48,6 +49,18 @@ class Piece(NamedTuple):
     content: Any
     client: str | None = None
     part: str | None = None
+
+
+class Quoting(str):
+    """A warning that ends with cells or names of files. The log of a device only gets it `unquoted`."""
+
+    unquoted: str
+
+    @staticmethod
+    def of(text: str, quoted: str) -> Quoting:
+        warning = Quoting(f"{text}: {quoted}")
+        warning.unquoted = f"{text}; 'roleml data' names them on that machine"
+        return warning
 
 
 @dataclass

@@ -167,6 +167,14 @@ def test_a_device_logs_its_notes_and_quotes_no_cell(constructor, caplog):
     assert not re.search(r"\d|\b(ill|well|north|south|west)\b", " ".join(caplog.messages))
 
 
+def test_a_device_does_not_log_its_unknown_categories(caplog):
+    data = read(ROWS.replace("west", "Secretville"), schema=read(ROWS).schema.to_dict())
+    data.batches()
+    assert "'town' of the table has unknown categories" in caplog.text
+    assert "Secretville" not in caplog.text
+    assert "Secretville" in dict(data.describe())["warning"]
+
+
 def test_simulated_clients_leave_the_notes_to_the_summary(caplog):
     batches(VISITS, client=0, clients=2)
     assert caplog.messages == []

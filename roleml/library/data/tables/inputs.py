@@ -8,7 +8,7 @@ import numpy as np
 
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.schema import Input, moments
-from roleml.library.data.sources import Array, blocks, key_of, name_of, some
+from roleml.library.data.sources import Array, Quoting, blocks, key_of, name_of, some
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.tables.table import Table
 from roleml.library.data.targets import positions
@@ -59,9 +59,9 @@ class Encoder:
                     (column.at, np.append(np.where(places < 0, -1, places + self._width), -1))
                 )
                 if unknown := {word for word, at in zip(column.categories, places, strict=True) if at < 0}:
+                    found = f"the column {each.name!r} of {table.grids[0].name} has unknown categories"
                     self.warnings.append(
-                        f"the column {each.name!r} of {table.grids[0].name} has unknown categories, which "
-                        f"count as missing: {some(sorted(unknown))}"
+                        Quoting.of(f"{found}, which count as missing", some(sorted(unknown)))
                     )
             elif column.place.stop - column.at != each.width:
                 raise ValueError(f"the column {each.name!r} needs {each.width} numbers in each row")
