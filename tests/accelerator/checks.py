@@ -18,6 +18,7 @@ from roleml import federated
 from roleml.core.actor import rng_state
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.models.torch.classification import SimpleTorchXYModel
+from roleml.library.rounds.late_answers import LateAnswers
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.shared.executors import waiting
 from roleml.simulation import Experiment, run
@@ -70,7 +71,7 @@ def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterato
 
 def delay_one_client(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
     """Let the first answer of one client arrive at the end of the second round. Return the event of that."""
-    released, take_part, take_late = threading.Event(), EpochTrainer._take_part, FLCoordinator._take_late
+    released, take_part, take_late = threading.Event(), EpochTrainer._take_part, LateAnswers.add_to
 
     def slow(self: EpochTrainer, *args: Any) -> Any:
         if str(self.id).startswith("client1/"):
@@ -78,17 +79,18 @@ def delay_one_client(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
                 assert released.wait(DEADLINE_S)
         return take_part(self, *args)
 
-    def patient(self: FLCoordinator, this: Any) -> None:
+    def patient(self: LateAnswers, total: Any) -> None:
+        this = total.round
         is_end = this.number == 1 and len(this.answers) == CLIENTS - 1
         if is_end:
             released.set()
             with waiting():
-                wait_until(lambda: not self._late._arrived.empty())
-        take_late(self, this)
+                wait_until(lambda: not self.open._arrived.empty())
+        take_late(self, total)
         assert len(this.late_answers) == is_end
 
     monkeypatch.setattr(EpochTrainer, "_take_part", slow)
-    monkeypatch.setattr(FLCoordinator, "_take_late", patient)
+    monkeypatch.setattr(LateAnswers, "add_to", patient)
     return released
 
 

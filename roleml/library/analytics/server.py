@@ -19,8 +19,8 @@ from roleml.core.role.metrics import Metrics
 from roleml.core.role.types import Message
 from roleml.library.analytics.integers import Array, unpack
 from roleml.library.models.parameters import size_of
-from roleml.library.rounds.answers import Answers
-from roleml.library.rounds.presence import CLIENT, Clients
+from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.presence import CLIENT
 from roleml.library.rounds.secure_sums import SecureSums
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.updates.pipeline import Pipeline, read_steps
@@ -67,9 +67,9 @@ class TableServer(Role):
         step = Pipeline(updates).secure
         for name in {name for each in read_steps(updates) for name in each.options} & {"bits", "limit"}:
             warn_once(self.logger, f"{name!r} of 'secure-sum' has no effect on sums over tables; remove it")
-        self.secure = step and SecureSums(self, threshold=step.threshold, timeout_s=step.timeout_s)
+        self.clients = ClientPool(self)
+        self.secure = step and SecureSums(self, step.threshold, step.timeout_s, pool=self.clients)
         self.deadline_s, self.at_least, self.min_clients = deadline_s, at_least, min_clients
-        self.clients = Clients(self)
         #: the clients that are asked
         self.members: list[RoleInstanceID] = []
         #: grows whenever a member may have missed a message
@@ -81,7 +81,6 @@ class TableServer(Role):
         self._threshold = step.threshold if step else 1
         self._failures: Counter[RoleInstanceID] = Counter()
         self._reasons: dict[RoleInstanceID, str] = {}
-        self._answers = Answers(self, "answer")
         self._running = threading.Lock()
 
     @MemberHandler(CLIENT)
@@ -90,9 +89,6 @@ class TableServer(Role):
         if change in ("joined", "back"):
             self._failures.pop(client, None)
         self.clients.record(client, change)
-        self._answers.record(client, change)
-        if self.secure:
-            self.secure.record(client, change)
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -159,17 +155,14 @@ class TableServer(Role):
         """
         values, reasons = {}, dict.fromkeys(self.members, "it has not answered before the deadline")
         self.nbytes += len(self.members) * size_of(payloads)
-        with Answers(self, task, waits=self.waits) as self._answers:
-            self._answers.ask(dict.fromkeys(self.members, Message({}, payloads)))
-            for client in self.clients.away().intersection(self.members):
-                self._answers.lose(client)
-            for answer in self._answers.until(Deadline(self.deadline_s)):
-                try:
-                    values[answer.client] = read(answer.result())
-                    self.nbytes += size_of(answer.value)
-                    del reasons[answer.client]
-                except (ValueError, RoleInteractionError) as error:
-                    reasons[answer.client] = str(error)
+        messages = dict.fromkeys(self.members, Message({}, payloads))
+        for answer in self.clients.ask(task, messages, timeout_s=self.deadline_s, waits=self.waits):
+            try:
+                values[answer.client] = read(answer.result())
+                self.nbytes += size_of(answer.value)
+                del reasons[answer.client]
+            except (ValueError, RoleInteractionError) as error:
+                reasons[answer.client] = str(error)
         if reasons and not (some and len(values) >= self._needed()):
             raise self._without(reasons)
         for client, reason in reasons.items():

@@ -5,48 +5,41 @@ from __future__ import annotations
 import copy
 import threading
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Literal
 
 from roleml.core.context import RoleInstanceID
-from roleml.core.logs import warn_once
 from roleml.core.role.base import Role, RoleHost
 from roleml.core.role.channels import Event, MemberChange, MemberHandler, Service, Task
 from roleml.core.role.elements import Element
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.metrics import Metrics
-from roleml.core.role.types import Message
-from roleml.library.algorithms import Algorithm, make_algorithm, saved_state
+from roleml.library.algorithms import make_algorithm, saved_state
 from roleml.library.compat import validation_data
 from roleml.library.data.bases import IterableDataset
-from roleml.library.federated.compat import guess_mode
-from roleml.library.federated.merging import Merging
-from roleml.library.federated.neighbours import Neighbours
+from roleml.library.federated.compat import Neighbours, guess_mode
+from roleml.library.federated.sampling import select_clients
 from roleml.library.federated.schedules import Schedule, ScheduledNumber
-from roleml.library.federated.summed import SummedMerging
 from roleml.library.models.bases import TestableModel
-from roleml.library.models.parameters import not_finite, size_of
-from roleml.library.rounds.answers import Answer, Answers, messages_for
+from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.deadline import RoundDeadline
-from roleml.library.rounds.evaluation import Measuring
-from roleml.library.rounds.metrics import (
-    CLIENTS,
-    DETAILS,
-    Mode,
-    failed_loss,
-)
-from roleml.library.rounds.presence import CLIENT, Clients
+from roleml.library.rounds.evaluation import Evaluation
+from roleml.library.rounds.late_answers import LateAnswers
+from roleml.library.rounds.metrics import CLIENTS, DETAILS, Mode
+from roleml.library.rounds.partial_sum import PartialSum
+from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.presence import CLIENT
+from roleml.library.rounds.quorum import Quorum
 from roleml.library.rounds.round import Round, sizes
 from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
 from roleml.shared.added import Added
-from roleml.shared.deadline import Deadline
 
 __all__ = ["FLCoordinator"]
 
-#: the names of the clients' tasks
-TRAIN, EVALUATE, EVALUATE_FOR_SUM = "train2", "evaluate", "evaluate-for-sum"
+#: the task of the clients
+TRAIN = "train2"
 
 
 class FLCoordinator(Role):
@@ -73,6 +66,7 @@ class FLCoordinator(Role):
     metrics = Metrics()
 
     test_at_clients = Added(False, bool)
+    __is_initialised = False
 
     def __init__(
         self,
@@ -160,19 +154,9 @@ class FLCoordinator(Role):
         self.updates = Pipeline(updates)
         if self.updates.secure and metric is not None and metric.endswith(DETAILS):
             raise ValueError(f"'metric' is {metric}, which 'secure-sum' hides; use the mean of the clients")
-        revealing = {"evaluate_every": evaluate_every, "test_at_clients": test_at_clients}
-        for name, value in {"late_weight": late_weight, **revealing}.items():
+        for name, value in (("evaluate_every", evaluate_every), ("test_at_clients", test_at_clients)):
             if value and self.updates.private:
                 raise ValueError(f"{name!r} would reveal more of a client than the noise hides; remove it")
-        if self.updates.private and (self.algorithm.reports is True or self.algorithm.partial is True):
-            text = (
-                "sends more than the noise hides"
-                if self.algorithm.reports is True
-                else "needs tests at the clients"
-            )
-            raise ValueError(
-                f"'algorithm' is {self.algorithm.spec['type']}, which {text}; remove the noise, or use fedavg"
-            )
         self.evaluate_every = evaluate_every
         if test_at_clients:
             FLCoordinator.test_at_clients.put(self, True)
@@ -187,17 +171,22 @@ class FLCoordinator(Role):
         #: the arguments of the last run; None if an earlier version began it
         self.__arguments: list[Any] | None = None
         self._running = threading.Lock()
-        self.__measuring = Measuring(scores)
-        self._clients = Clients(self)
-        self.__neighbours = Neighbours(self)
-        merging = SummedMerging if self.updates.secure else Merging
-        self._merging = merging(self, self.__neighbours, self.algorithm, self.updates, late_weight)
-        #: the answers of this round, of the previous one, and of the last tests at the clients
-        self._answers, self._late = Answers(self, TRAIN), Answers(self, TRAIN)
-        self._evaluations = Answers(self, EVALUATE)
+        self.__is_initialised = True
+        self.__roles = Neighbours(self)
+        self._clients = ClientPool(self, adapt=self.__roles.with_tied)
+        self._merging = Aggregation(
+            self,
+            self._clients,
+            algorithm=self.algorithm,
+            updates=self.updates,
+            late_answers=bool(late_weight),
+        )
+        self.__evaluation = Evaluation(self._merging, scores)
+        #: the calls of the current or last round
+        self._answers = self._clients.calls(TRAIN)
 
     def attach(self, name: str, base: RoleHost) -> None:
-        if "_FLCoordinator__neighbours" not in vars(self):  # a subclass may omit super().__init__()
+        if not self.__is_initialised:  # a subclass may omit super().__init__()
             own = dict(vars(self))
             FLCoordinator.__init__(self)
             vars(self).update(own)
@@ -230,10 +219,6 @@ class FLCoordinator(Role):
     def on_client(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Leave out clients that are offline, until they are back."""
         self._clients.record(client, change)
-        for answers in (self._answers, self._late, self._evaluations):
-            answers.record(client, change)
-        if self._merging.sums:
-            self._merging.sums.record(client, change)
 
     @Task(expand=True, checkpoint=True)
     def run(
@@ -284,170 +269,64 @@ class FLCoordinator(Role):
         self.__arguments = arguments
 
     def _run(self, rounds: int, clients: Schedule) -> dict[str, Any] | None:
-        progress, self._interrupted = self._interrupted, None
-        if progress is None:
-            progress = self._progress = Progress()
-            self.save_checkpoint()
-        else:
-            self.logger.info("continuing with round %d", progress.rounds_done + 1)
-        self.__neighbours.ask()
-        self._merging.describe(self.model())
-        if self.dataset.implemented and self.algorithm.partial is True and not self.evaluate_every:
-            self.logger.warning(
-                "the server does not test the model: with the algorithm %s, the clients keep a part of it. "
-                "Test it there, with 'evaluate_every'",
-                self.algorithm.spec["type"],
-            )
-        if self.min_clients is not None or not self._waits:
-            self._clients.wait_for(self.min_clients, self.logger)
-        self.metrics.log(progress.rounds_done, steps=rounds, participants=[])
-        reason = None
+        progress, reason = self.__begin_run(rounds), None
         while progress.rounds_done < rounds and (reason := self.goal.reached(progress)) is None:
             this, reason = self._new_round(progress.rounds_done, clients, rounds)
             if reason is not None:
                 self.require(progress.rounds_done, f"{self.id} cannot begin a run: {reason}")
                 break
-            self._round(this, f"{progress.run}/{progress.rounds_done}")
-            self.__measuring.compare_schemas(this.answers, self.logger)
-            if progress.add_epsilons([*this.answers.values(), *this.late_answers.values()]):
-                this.cohort.metrics.setdefault("epsilon", progress.epsilon)
-            self._test(this)
-            progress.add(
-                this.seconds, this.nbytes, this.measured if self.algorithm.partial is True else this.result
+            # with a key, a restarted server gets the answers that the clients have stored
+            key = (
+                f"{progress.run}/{this.number}" if self.keeps_checkpoints and self._merging.replayable else ""
             )
-            progress.clients_validate |= self.__measuring.clients_validate
-            if self.goal.metric is not None:
-                self.goal.record(progress, this.measured, self.model().get_params())
+            began_s = time.perf_counter()
+            with self.__roles.or_aggregate(this, self._merging, key):
+                self._round(this, key)
+            this.seconds = time.perf_counter() - began_s
+            self.__evaluation.read_answers(this, progress)
+            self._test(this)
+            self.__count(this, progress)
             self._tell(this)
             self.save_checkpoint()
-        if self.keeps_checkpoints:  # with the last model, if the best one replaces it
-            params = progress.best and copy.deepcopy(self.model().get_params())
-            self.__finished = {"rounds": rounds, "progress": progress.to_state(), "params": params}
-        result = self.__choose(progress)
-        if tested := self.__test_chosen(progress):
-            step = progress.rounds_done if progress.best is None else progress.best.round + 1
-            self.metrics.log(progress.rounds_done, **tested, chosen_step=step)
-            result = {**(result or {}), **tested, "round": step - 1}
-        self.fl_completed.emit(
-            args={"rounds": progress.rounds_done, "reason": reason or "all rounds are done"}
-        )
-        self.logger.info("FL is done!!!! %s", reason or "")
-        return result
-
-    def __choose(self, progress: Progress) -> dict[str, Any] | None:
-        """Go back to the best model, if there is one. Return the metrics of the chosen round."""
-        if progress.best is None:
-            if self.goal.metric is not None:
-                self.logger.warning(
-                    "%s had no value in any round, so the result is the last model", self.goal.metric
-                )
-            return progress.result
-        self.model().set_params(progress.best.params)
-        # all rounds have cost privacy, also those after the best one
-        last = progress.result or {}
-        spent = {"epsilon": last["epsilon"]} if self.updates.private and "epsilon" in last else {}
-        spent = {"epsilon": progress.epsilon, **spent} if progress.epsilon else spent
-        return {**progress.best.metrics, **spent, "round": progress.best.round}
+        return self.__end_run(progress, rounds, reason)
 
     def _round(self, this: Round, key: str) -> None:
         """Let clients train the model, and make the next model from their updates."""
-        began_s = time.perf_counter()
-        # a stored receipt is of no use: the secrets of a sum do not outlive a process
-        key = key if self.keeps_checkpoints and not self.updates.secure else ""
-        self._late, self._answers = self._answers, Answers(self, TRAIN, key=key, waits=self._waits)
-        self._merging.begin(this)
-        with self._late:  # on exit, cancels the calls of the previous round that still have no answer
-            while True:
-                selected = self._select(this)
-                if not this.asked and (reason := self.__neighbours.why_aggregate(selected)):
-                    self.__aggregate(this, selected, reason, key)
-                    this.seconds = time.perf_counter() - began_s
-                    return
-                self._ask(selected, this)
-                more = bool(selected) and this.asked.issuperset(selected)  # a configurator may want fewer
-                needed = this.enough - len(this.answers)
-                for answer in self._answers.until(Deadline(self.deadline.seconds), needed):
-                    self._take(answer, this)
-                    if len(this.answers) >= this.enough:
-                        break
-                ends = len(this.answers) >= this.cohort.at_least or not (more or self._answers.missing)
-                if ends and self._merging.complete(this):
-                    break
-            self._take_late(this)
-        if this.failed and not (this.answers or this.late_answers):
-            raise self._failure(this) from this.first_error
-        clients = _without(self._clients.all(), self._merging.empty)
-        Algorithm.clients.put(
-            self.algorithm, clients if self._waits else _without(clients, self._clients.away())
-        )
-        self.model().set_params(self._merging.next_model(this, len(clients)))
-        for client, seconds in self._answers.missing.items():
-            this.late.add(client)
-            self.deadline.record(seconds)
-        if not self.late_weight:
-            self._answers.cancel()
-        this.seconds = time.perf_counter() - began_s
+        total = self._merging.sum_for(this, aggregator=self.__roles)
+        with self.__quorum(total, key).waiting() as quorum:
+            while not quorum.reached:
+                clients = select_clients(self.__roles, quorum, waits=self._waits)
+                options = self.__roles.options_for(clients, this)
+                for answer in quorum.ask(clients, total.requests(options)):
+                    total.add(answer)
+        known = self._merging.expect(self._clients.all(), self.__left_out())
+        self.model().set_params(total.next_model(known))
 
-    def __aggregate(self, this: Round, clients: Collection[RoleInstanceID], reason: str, key: str) -> None:
-        """Make the next model with the aggregator's task `aggregate`, which calls the clients itself."""
-        other = {
-            "algorithm": type(self.algorithm) is not Algorithm,
-            "updates": bool(self.updates),
-            "enough": self.enough < (1 if isinstance(self.enough, float) else len(clients)),
-            "deadline_s": self.deadline.limited,
-            "late_weight": bool(self.late_weight),
-        }
-        names = ", ".join(repr(name) for name, used in other.items() if used)
-        self.require(
-            not names, f"{self.id} cannot use its option {names}, because {reason}; remove one of them"
-        )
-        options = self.__neighbours.configure(clients, this.number)
-        this.asked.update(options)
-        # if all have the size 0, their trainers may not count samples
-        if (empty := self.__neighbours.without_samples(options)) < options.keys():
-            options = {client: own for client, own in options.items() if client not in empty}
-            for client in sorted(empty):
-                self._merging.leave_out(client, this)
-        this.answers.update({client: {} for client in options})
-        params = self.model().get_params()  # trainers of one's own may need all names of tied weights
-        this.nbytes += len(options) * size_of(params)
-        merged = self.__neighbours.aggregate(options, params, key)
-        if merged is not None:  # else nobody has samples
-            if not_finite(merged) - not_finite(params):
-                raise RuntimeError(
-                    f"the merged model of round {this.shown} has values that are not finite numbers, so the "
-                    "training of a client has diverged; use a smaller learning rate"
-                )
-            self.model().set_params(self._merging.after(this, merged, {}, len(self._clients.all())))
+    def __quorum(self, total: PartialSum, key: str) -> Quorum:
+        late = LateAnswers(self._answers, self.late_weight, self.deadline)
+        self._answers = self._clients.calls(TRAIN, key=key, waits=self._waits)
+        return Quorum(total, self._clients, self._answers, late, self.deadline)
 
     def _new_round(self, number: int, clients: Schedule, rounds: int) -> tuple[Round, str | None]:
         """Prepare a round. Also return the reason if a step for updates ends the run before it."""
-        wanted, known, selected = clients(number), len(self._clients.all()), None
-        if self.sampling == "poisson" or self.updates.private:
-            needed = ("without", "probability") if self.sampling == "poisson" else ("without",)
-            lacks = next((name for name in needed if not self.__neighbours.selects_by(name)), None)
-            self.require(
-                lacks is None,
-                f"{self.id} has 'sampling: poisson', or noise in 'updates'. It needs a selector that selects "
-                f"clients as it is told; that of this actor lacks the argument {lacks!r}",
-            )
-        elif self.__neighbours.decides_number:
-            default = clients is self.clients and wanted == 1
-            without = self._answers.missing.keys() | (set() if self._waits else self._clients.away())
-            selected, wanted = self.__neighbours.select_first(None if default else wanted, known, without)
-            known = max(known, len(selected))
+        busy = self._answers.missing.keys() | self.__left_out()
+        selected, wanted, known = self.__roles.preselect(
+            clients(number), len(self._clients.all()), busy, by_default=clients is self.clients
+        )
         try:
             cohort, enough = self.plan(wanted, known, rounds)
             reason = self.updates.end(cohort)
         except ValueError as error:
             raise CallerError(f"round {number + 1} cannot begin: {error}") from error
-        params = self._merging.entries.sent(self.model().get_params())
+        params = self.model().get_params()
         if self.late_weight:  # needed for late answers, which arrive when the model has already changed
             params = copy.deepcopy(params)
-        return Round(number, params, self._merging.sent(params), cohort, enough, selected), reason
+        this = self._merging.new_round(params, number, cohort, enough)
+        this.selected = selected
+        return this, reason
 
     def plan(self, clients: Any, known: int, rounds: int) -> tuple[Cohort, int]:
-        """Return whom a round asks, and the number of answers that is enough.
+        """Return the cohort of a round, and its quorum.
 
         Raises:
             ValueError: there are not enough clients.
@@ -461,99 +340,85 @@ class FLCoordinator(Role):
             )
         return Cohort(self, known, wanted, at_least, rounds, clients if poisson else None), enough
 
-    def _select(self, this: Round) -> list[RoleInstanceID]:
-        """Select clients for a round. Later calls select replacements for clients without an answer.
-
-        If no client is available, wait for one.
-        """
-        deadline = Deadline()
-        while True:
-            arrivals = self._clients.arrivals
-            self._take_late(this)
-            done = {*this.answers, *this.empty, *this.failed}
-            busy = self._answers.missing | self._late.missing
-            without = {*done, *busy, *(() if self._waits else self._clients.away())}
-            if self.updates.secure and len(self._clients.all() - without - this.lost) >= this.cohort.wanted:
-                without |= this.lost  # a sum that begins again prefers others, even to those that are back
-            probability = this.cohort.probability
-            options: dict[str, Any] = {"without": sorted(without)}
-            if probability is None:
-                options["count"] = int(this.cohort.wanted) - len(this.answers)
-            else:
-                options["probability"] = probability
-            selected, this.selected = this.selected or self.__neighbours.select(options), None
-            clients = [client for client in selected if client not in without]
-            nobody_drawn = probability is not None and without < self._clients.all()
-            if clients or self._answers.missing or nobody_drawn:
-                return clients
-            if selected and done.issuperset(selected):
-                return []  # the selector insists on these
-            if done >= self._clients.all() | set(selected):
-                if len(this.answers) + len(this.empty) >= this.cohort.at_least:
-                    return []  # the others have no samples
-                raise self._failure(this) from this.first_error
-            deadline.report(self.logger, "round %d is waiting for clients to return", this.shown)
-            self._clients.wait(arrivals)
-
-    def _failure(self, this: Round) -> Exception:
-        first, reason = next(iter(this.failed.items()))
-        return RuntimeError(
-            f"round {this.shown} needs {max(this.cohort.at_least, 1)} answers and has {len(this.answers)}: "
-            f"{len(this.failed)} of {len(self._clients.all())} clients failed, the first of them {first}: "
-            f"{reason}"
-        )
-
-    def _ask(self, clients: Collection[RoleInstanceID], this: Round) -> None:
-        """Send the model to clients, with the options of the configurator and the algorithm for each."""
-        if not clients:
-            return
-        options = self.__neighbours.configure(clients, this.number)
-        clients = [client for client in clients if client in options]
-        state = self.algorithm.state()
-        payloads = {"update": this.sent} if state is None else {"update": this.sent, "state": state}
-        common = {**self.algorithm.options(), **self._merging.request(this)}
-        messages = messages_for({client: {**options[client], **common} for client in clients}, payloads)
-        this.nbytes += len(messages.keys() - self._answers.absent) * size_of(payloads)
-        self._call(self._answers, messages)
-        this.asked.update(clients)
-
-    def _take_late(self, this: Round) -> None:
-        """Merge the answers to the previous round that have arrived since."""
-        for answer in self._late.until(Deadline(0)):
-            self._take(answer, this, late=True)
-        self._late.cancel_absent()  # this round may select them
-
-    def _take(self, answer: Answer, this: Round, *, late: bool = False) -> None:
-        if self._merging.take(answer, this, late=late):
-            self.deadline.record(answer.seconds)
-
     def _test(self, this: Round) -> None:
         """Test the model on the server's data, and every `evaluate_every` rounds also at the clients."""
         validation = validation_data(self)
         part, dataset = (None, self.dataset) if validation is None else ("validation", validation)
         if dataset.implemented:
-            tested = (
-                {} if self.algorithm.partial is True else self.__measuring.here(self.model(), dataset(), part)
-            )
-            this.result = tested | this.cohort.metrics
+            this.result = self.__evaluation.at_server(self.model(), dataset(), part) | this.cohort.metrics
             self.logger.info("round %d test result is: %s", this.shown, this.result)
-            if (name := failed_loss(this.result)) is not None:
-                warn_once(self.logger, f"the model of {self.id} has diverged: its {name} is not finite")
         elif this.cohort.metrics:
             this.result = dict(this.cohort.metrics)
         for_result = self.algorithm.partial is True and this.number + 1 == this.cohort.rounds
         if self.evaluate_every and (for_result or (this.number + 1) % self.evaluate_every == 0):
             this.evaluation = self._evaluate()
 
+    def _evaluate(self, part: str | None = None) -> dict[str, Any]:
+        busy, timeout_s = self._answers.missing, self.deadline.seconds
+        return self.__evaluation.at_clients(
+            self.model(), part, goal=self.goal, without=busy, timeout_s=timeout_s
+        )
+
+    def __count(self, this: Round, progress: Progress) -> None:
+        """Add a round to the progress, and keep its model if it is the best so far."""
+        progress.add(
+            this.seconds, this.nbytes, this.measured if self.algorithm.partial is True else this.result
+        )
+        progress.clients_validate |= self.__evaluation.clients_validate
+        if self.goal.metric is not None:
+            self.goal.record(progress, this.measured, self.model().get_params())
+
+    def _tell(self, this: Round) -> None:
+        self.round_completed.emit(args=this.to_args())
+        self.metrics.log(this.number + 1, **this.to_metrics())
+
+    def __begin_run(self, rounds: int) -> Progress:
+        progress, self._interrupted = self._interrupted, None
+        if progress is None:
+            progress = self._progress = Progress()
+            self.save_checkpoint()
+        else:
+            self.logger.info("continuing with round %d", progress.rounds_done + 1)
+        self.__roles.ask()
+        self._merging.algorithm = self.algorithm  # a subclass may have replaced it
+        self._merging.describe(self.model())
+        if self.dataset.implemented and self.algorithm.partial is True and not self.evaluate_every:
+            self.logger.warning(
+                "the server does not test the model: with the algorithm %s, the clients keep a part of it. "
+                "Test it there, with 'evaluate_every'",
+                self.algorithm.spec["type"],
+            )
+        if self.min_clients is not None or not self._waits:
+            self._clients.wait_for(self.min_clients, self.logger)
+        self.metrics.log(progress.rounds_done, steps=rounds, participants=[])
+        return progress
+
+    def __end_run(self, progress: Progress, rounds: int, reason: str | None) -> dict[str, Any] | None:
+        """Go back to the best model, if there is one, and test it. Return the metrics of its round."""
+        if self.keeps_checkpoints:  # with the last model, if the best one replaces it
+            params = progress.best and copy.deepcopy(self.model().get_params())
+            self.__finished = {"rounds": rounds, "progress": progress.to_state(), "params": params}
+        result = progress.result
+        if progress.best is not None:
+            self.model().set_params(progress.best.params)
+            result = progress.best_result(private=self.updates.private)
+        elif (metric := self.goal.metric) is not None:
+            self.logger.warning("%s had no value in any round, so the result is the last model", metric)
+        if tested := self.__test_chosen(progress):
+            step = progress.rounds_done if progress.best is None else progress.best.round + 1
+            self.metrics.log(progress.rounds_done, **tested, chosen_step=step)
+            result = {**(result or {}), **tested, "round": step - 1}
+        self.fl_completed.emit(
+            args={"rounds": progress.rounds_done, "reason": reason or "all rounds are done"}
+        )
+        self.logger.info("FL is done!!!! %s", reason or "")
+        return result
+
     def __test_chosen(self, progress: Progress) -> dict[str, Any]:
         """Test the chosen model on the test parts, which the rounds have not used."""
         tested = {}
-        if (
-            validation_data(self) is not None
-            and self.dataset.implemented
-            and self.algorithm.partial is not True
-        ):
-            tested = self.__measuring.here(self.model(), self.dataset(), "test")
+        if validation_data(self) is not None and self.dataset.implemented:
+            tested = self.__evaluation.at_server(self.model(), self.dataset(), "test")
         if FLCoordinator.test_at_clients.of(self) or progress.clients_validate:
             try:
                 tested |= self._evaluate("test")
@@ -561,33 +426,10 @@ class FLCoordinator(Role):
                 self.logger.warning("the result lacks the test on the clients' 'dataset_test': %s", error)
         return tested
 
-    def _evaluate(self, part: str | None = None) -> dict[str, Any]:
-        """Let the clients test the model. Return the means and the spread of their metrics."""
-        message = Message(
-            self.__measuring.request(part), {"update": self._merging.sent(self.model().get_params())}
-        )
-        clients = self._clients.all() - {*self._clients.away(), *self._answers.missing}
-        with Answers(self, EVALUATE_FOR_SUM if self._merging.sums else EVALUATE) as self._evaluations:
-            self._call(self._evaluations, dict.fromkeys(sorted(clients), message))
-            answers = self._evaluations.until(Deadline(self.deadline.seconds))
-            if self._merging.sums:
-                return self.__measuring.of_sum(answers, self._merging.sums, self.logger)
-            return self.__measuring.of_clients(answers, self.goal, self.logger)
-
-    def _call(self, answers: Answers, messages: Mapping[RoleInstanceID, Message]) -> None:
-        tied = [name for name, kind in self._merging.entries.kinds.items() if kind == "tied"]
-        answers.ask(self.__neighbours.versions.with_tied(messages, self.model(), tied))
-        for client in self._clients.away() & messages.keys():  # went offline after it was selected
-            answers.lose(client)
-
-    def _tell(self, this: Round) -> None:
-        self.round_completed.emit(args=this.to_args())
-        self.metrics.log(this.number + 1, **this.to_metrics())
+    def __left_out(self) -> set[RoleInstanceID]:
+        """Return the offline clients, unless the rounds wait for them."""
+        return set() if self._waits else self._clients.away()
 
     @property
     def _waits(self) -> bool:
         return self.keeps_checkpoints if self.wait_for_lost is None else self.wait_for_lost
-
-
-def _without(clients: frozenset[RoleInstanceID], some: set[RoleInstanceID]) -> frozenset[RoleInstanceID]:
-    return clients - some if some else clients  # a copy of a million clients takes long

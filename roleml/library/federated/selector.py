@@ -74,7 +74,7 @@ class ClientSelector(Role):
         return list(candidates) if k >= len(candidates) else self._draw(candidates, k)
 
     def __members(self) -> Sequence[RoleInstanceID]:
-        view, known = self.ctx.relationships.get_relationship_view(self.RELATIONSHIP_NAME), self.__sorted
+        view, known = self.ctx.members(self.RELATIONSHIP_NAME), self.__sorted
         if known[0] is not view:
             known = self.__sorted = view, sorted(view)
         return known[1]

@@ -64,6 +64,11 @@ class ArraySum:
                 low += high
                 high[:] = total
 
+    def parts(self) -> list[npt.NDArray[np.float64]]:
+        """Return two new arrays whose sum is this one, without rounding. Another sum can add them."""
+        low = np.where(np.isfinite(self._high), self._low, 0.0)
+        return [self._high.reshape(self.shape).copy(), low.reshape(self.shape)]
+
     def value(self, divisor: float = 1.0) -> npt.NDArray[np.float64]:
         """Return the sum divided by `divisor`, as a new array."""
         with np.errstate(invalid="ignore", over="ignore"):

@@ -78,6 +78,19 @@ class ArrayDictSum:
         with np.errstate(over="ignore"):
             return {name: as_like(array, self._like[name]) for name, array in arrays.items()}
 
+    def parts(self) -> dict[str, Any]:
+        """Return the sums without rounding, for `add_parts`. They have 16 bytes for each number."""
+        parts = {name: total.parts() for name, total in self._sums.items()}
+        high, low = ({name: pair[i] for name, pair in parts.items()} for i in (0, 1))
+        return {"high": high, "low": low, "like": dict(self._like)}
+
+    def add_parts(self, parts: Mapping[str, Any]) -> None:
+        """Add all terms of another sum, given its `parts`. Raises the errors of `add`."""
+        like = dict(parts["like"]) if self._empty else self._like
+        for each in (parts["high"], parts["low"]):
+            ArrayDictSum.add(self, each)  # they are arrays, whatever the terms were
+        self._like = like
+
     def floats(self) -> set[str]:
         """Return the names of the arrays that the first dict had in a float type."""
         return {name for name, like in self._like.items() if as_array(like).dtype.kind == "f"}

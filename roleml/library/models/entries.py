@@ -28,7 +28,7 @@ import numpy as np
 from roleml.library.models.arrays import as_array, is_float, is_numeric, is_tensor, leaves, named
 from roleml.library.models.bases import Kind, ParametersDescribed
 
-__all__ = ["Entries", "Votes", "in_form", "integers_in"]
+__all__ = ["Entries", "Votes", "digest_of", "in_form", "integers_in"]
 
 
 class Entries:
@@ -118,12 +118,18 @@ class Votes:
         self._counts: dict[str, Counter[bytes]] = {}
         self._values: dict[bytes, Any] = {}
 
-    def add(self, others: Mapping[str, Any]) -> None:
-        """Count the values of a client."""
+    def add(self, others: Mapping[str, Any], count: int = 1) -> None:
+        """Count the values of a client, or of `count` clients."""
         for name, value in others.items():
-            digest = _digest(value)
-            self._counts.setdefault(name, Counter())[digest] += 1
+            digest = digest_of(value)
+            self._counts.setdefault(name, Counter())[digest] += count
             self._values[digest] = value
+
+    def counts(self) -> list[tuple[str, Any, int]]:
+        """Return each name and value with its number of votes."""
+        return [
+            (name, self._values[key], n) for name, counts in self._counts.items() for key, n in counts.items()
+        ]
 
     def result(self) -> dict[str, Any]:
         """Return the most frequent value of each entry."""
@@ -162,12 +168,13 @@ def _layer(name: Any) -> str:
     return str(name).rpartition(".")[0] or str(name)
 
 
-def _digest(value: Any) -> bytes:
+def digest_of(value: Any) -> bytes:
+    """Return a checksum of parameters."""
     digest = hashlib.blake2b(digest_size=16)
     if isinstance(value, Mapping | list | tuple):
         digest.update(repr(list(value) if isinstance(value, Mapping) else len(value)).encode())
         for each in value.values() if isinstance(value, Mapping) else value:
-            digest.update(_digest(each))
+            digest.update(digest_of(each))
     elif is_numeric(value):
         array = as_array(value)
         digest.update(f"{array.dtype.str}{array.shape}".encode())

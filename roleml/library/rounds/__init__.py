@@ -1,1 +1,11 @@
-"""The parts of a round, for any architecture."""
+"""The parts of a round, for any architecture. docs/own-server.md builds a server from them.
+
+| part | file |
+|---|---|
+| `ClientPool` asks clients, and knows who is offline | `pool.py` |
+| `LocalTrainer` turns a request into a client's answer | `local_training.py` |
+| `Aggregation` begins a `PartialSum`, which checks and adds answers | `aggregation.py`, `partial_sum.py` |
+| a sum becomes a model, with the server's noise and optimiser | `server_step.py` |
+| a round waits for enough answers | `quorum.py`, `deadline.py`, `late_answers.py` |
+| the model is tested, and the run ends | `evaluation.py`, `stopping.py` |
+"""

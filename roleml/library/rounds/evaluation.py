@@ -1,4 +1,4 @@
-"""The tests of a model that a coordinator makes: with its own data, and at the clients."""
+"""The tests of a model that a server makes: with its own data, and at the clients."""
 
 from __future__ import annotations
 
@@ -7,19 +7,23 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from typing import Any
 
+from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.exceptions import RoleInteractionError
+from roleml.core.role.types import Message
 from roleml.library.data.counting import Passes
 from roleml.library.models.arrays import named
+from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.answers import Answer
-from roleml.library.rounds.metrics import CLIENTS, as_number, checked_test, of_part, summary
+from roleml.library.rounds.metrics import CLIENTS, as_number, checked_test, failed_loss, of_part, summary
+from roleml.library.rounds.round import Round
 from roleml.library.rounds.scores import Tally, check_scores
 from roleml.library.rounds.secure_sums import SecureSums, checked_receipt
-from roleml.library.rounds.stopping import Goal
+from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.secure.means import means_of
 from roleml.library.secure.messages import TooFewClientsError
 
-__all__ = ["Measuring"]
+__all__ = ["Evaluation", "Measuring"]
 
 
 class Measuring:
@@ -122,3 +126,51 @@ class Measuring:
                 f"{first} and {second} have different classes, columns or scales, so they do not train the "
                 "same model; give the data of all clients the same 'classes' or 'schema'",
             )
+
+
+class Evaluation(Measuring):
+    """The tests of a server's model. Clients reveal no more in them than the server's aggregation allows."""
+
+    def __init__(self, aggregation: Aggregation, scores: Collection[str] = ()) -> None:
+        super().__init__(scores)
+        self._aggregation, self._role = aggregation, aggregation.role
+
+    def read_answers(self, this: Round, progress: Progress) -> None:
+        """Check the schemas that the clients of a round have reported, and count their spent privacy."""
+        self.compare_schemas(this.answers, self._role.logger)
+        if progress.add_epsilons([*this.answers.values(), *this.late_answers.values()]):
+            this.cohort.metrics.setdefault("epsilon", progress.epsilon)
+
+    def at_server(self, model: Any, dataset: Any, part: str | None = None) -> dict[str, Any]:
+        """Test a model like `here`. There are no metrics if the clients keep a part of the model."""
+        if self._aggregation.algorithm.partial is True:
+            return {}
+        metrics = self.here(model, dataset, part)
+        if (name := failed_loss(metrics)) is not None:
+            warn_once(
+                self._role.logger, f"the model of {self._role.id} has diverged: its {name} is not finite"
+            )
+        return metrics
+
+    def at_clients(
+        self,
+        model: Any,
+        part: str | None = None,
+        *,
+        goal: Goal | None = None,
+        without: Collection[RoleInstanceID] = (),
+        timeout_s: float | None = None,
+    ) -> dict[str, Any]:
+        """Let the online clients test a model. Return the means and the spread of their metrics.
+
+        They use their data for validation if they have any, unless `part` is `test`.
+
+        Raises:
+            RuntimeError: the tests of all clients have failed.
+        """
+        pool, sums, logger = self._aggregation.pool, self._aggregation.sums, self._role.logger
+        message = Message(self.request(part), {"update": self._aggregation.sent(model.get_params())})
+        messages = {client: message for client in pool.online() if client not in without}
+        if sums:
+            return self.of_sum(pool.ask("evaluate-for-sum", messages, timeout_s=timeout_s), sums, logger)
+        return self.of_clients(pool.ask("evaluate", messages, timeout_s=timeout_s), goal or Goal(), logger)

@@ -26,10 +26,10 @@ UNKNOWN_EVERY_S = 0.05
 
 
 class Clients:
-    """The members of the relationship `client` of a role's actor."""
+    """The members of a relationship of a role's actor. `ClientPool` also asks them."""
 
-    def __init__(self, role: Role) -> None:
-        self._role = role
+    def __init__(self, role: Role, relationship: str = CLIENT) -> None:
+        self._role, self._relationship = role, relationship
         self._lock = threading.Condition()
         self._away: set[RoleInstanceID] = set()
         self._joined_s = -math.inf
@@ -38,7 +38,7 @@ class Clients:
 
     def all(self) -> frozenset[RoleInstanceID]:
         """Return all clients, including those that are offline."""
-        return self._role.ctx.relationships.get_relationship_view(CLIENT)
+        return self._role.ctx.members(self._relationship)
 
     def away(self) -> set[RoleInstanceID]:
         """Return the clients whose actors are offline, or not started yet."""
@@ -62,17 +62,19 @@ class Clients:
         with waiting(), self._lock:
             self._lock.wait_for(lambda: self.arrivals > arrivals, timeout_s)
 
-    def wait_for(self, number: int | None, logger: logging.Logger) -> None:
+    def wait_for(self, number: int | None = None, logger: logging.Logger | None = None) -> None:
         """Wait until this many clients are online; by default all, except those that start too late."""
         deadline, began_s = Deadline(), time.monotonic()
         while True:
             arrivals, clients, away = self.arrivals, self.all(), self.away()
-            unknown = self._role.base.unconfirmed(self._role.name, CLIENT) - away
+            unknown = self._role.base.unconfirmed(self._role.name, self._relationship) - away
             there = len(clients - away - unknown)
             wanted = len(clients) if number is None else number
             since_s = max(self._joined_s, began_s) if unknown else self._joined_s
             if there >= wanted or (number is None and time.monotonic() > since_s + START_S):
                 return
-            deadline.report(logger, "waiting for clients: %d of %d are online", there, wanted)
+            deadline.report(
+                logger or self._role.logger, "waiting for clients: %d of %d are online", there, wanted
+            )
             # each client that is missing has to arrive
             self.wait(arrivals + wanted - there - 1, UNKNOWN_EVERY_S if unknown else LOOK_EVERY_S)

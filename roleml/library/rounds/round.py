@@ -106,6 +106,14 @@ class Round:
         """All metrics of the model that resulted from the round."""
         return {**(self.result or {}), **(self.evaluation or {})}
 
+    def failure(self, known: int) -> RuntimeError:
+        """Return the error of a round in which too many of the `known` clients have failed."""
+        first, reason = next(iter(self.failed.items()))
+        return RuntimeError(
+            f"round {self.shown} needs {max(self.cohort.at_least, 1)} answers and has {len(self.answers)}: "
+            f"{len(self.failed)} of {known} clients failed, the first of them {first}: {reason}"
+        )
+
     def to_args(self) -> dict[str, Any]:
         """Return the args of the event `round-completed`."""
         args = {

@@ -13,8 +13,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message
-from roleml.library.rounds.answers import Answers
-from roleml.library.rounds.presence import Clients
+from roleml.library.rounds.pool import ClientPool
 from roleml.library.secure.messages import (
     KEY_BYTES,
     Alarm,
@@ -60,19 +59,26 @@ class Total:
 class SecureSums:
     """The sums of a server, one at a time. Its clients are `Summand` roles."""
 
-    def __init__(self, role: Role, threshold: int = 2, timeout_s: float | None = 300.0) -> None:
+    def __init__(
+        self,
+        role: Role,
+        threshold: int = 2,
+        timeout_s: float | None = 300.0,
+        *,
+        pool: ClientPool | None = None,
+    ) -> None:
         """
         Args:
             threshold: the least number of clients in a sum. It also needs two thirds of those that begin.
             timeout_s: a phase continues without the missing clients if no answer has arrived for this long.
+            pool: the role's clients. Without it, the role reports their changes to `record`.
         """
         self._role, self.threshold, self.timeout_s = role, threshold, timeout_s
-        self._clients, self._answers = Clients(role), Answers(role, CHANNEL)
+        self._pool = pool or ClientPool(role)
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Record a change that was reported to a member handler, so that no sum waits for a lost client."""
-        self._clients.record(client, change)
-        self._answers.record(client, change)
+        self._pool.record(client, change)
 
     def ask(
         self,
@@ -156,11 +162,9 @@ class SecureSums:
         for message in messages.values():
             last, nbytes = message, nbytes if message is last else _size(message.payloads)
             total.nbytes += nbytes
-        with Answers(self._role, channel) as self._answers:
-            self._answers.ask(messages)
-            for client in self._clients.away() & messages.keys():
-                self._answers.lose(client)
-            while answer := next(self._answers.until(Deadline(self.timeout_s)), None):
+        with self._pool.calls(channel) as answers:
+            answers.ask(messages)
+            while answer := next(answers.until(Deadline(self.timeout_s)), None):
                 if isinstance(answer.value, Alarm):
                     raise ForgeryError(f"{answer.value.text} (noticed by {answer.client})")
                 total.nbytes += (nbytes := _size(answer.value))
@@ -172,7 +176,7 @@ class SecureSums:
                         take(str(answer.client), answer.value)
                 except (ValueError, RoleInteractionError) as error:
                     total.failed[answer.client] = str(error)
-            for client in self._answers.missing:
+            for client in answers.missing:
                 total.failed[client] = f"it has not answered within {self.timeout_s:g} s ('timeout_s')"
 
 

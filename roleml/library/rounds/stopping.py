@@ -68,6 +68,14 @@ class Progress:
         self.nbytes += nbytes
         self.result = result
 
+    def best_result(self, *, private: bool) -> dict[str, Any]:
+        """Return the metrics of the best round. All rounds have cost privacy, also those after that one."""
+        assert self.best is not None
+        last = self.result or {}
+        spent = {"epsilon": last["epsilon"]} if private and "epsilon" in last else {}
+        spent = {"epsilon": self.epsilon, **spent} if self.epsilon else spent
+        return {**self.best.metrics, **spent, "round": self.best.round}
+
     def to_state(self) -> dict[str, Any]:
         """Return the state for a checkpoint."""
         return {**vars(self), "best": self.best and dict(vars(self.best))}

@@ -15,12 +15,10 @@ from roleml.core.role.types import Message
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.federated.schedules import Schedule
 from roleml.library.models.bases import Kind
-from roleml.library.rounds.answers import Answers
 from roleml.library.rounds.metrics import CLIENTS, DETAILS, mode_of, summary
 from roleml.library.rounds.round import Round
 from roleml.library.script_clients.process import Script
 from roleml.library.trainers.epoch import EpochTrainer
-from roleml.shared.deadline import Deadline
 
 __all__ = ["ScriptCoordinator", "ScriptTrainer", "Weights"]
 
@@ -112,10 +110,8 @@ class ScriptCoordinator(FLCoordinator):
 
     def _ask_for(self, task: str, message: Message, most: int | None = None) -> list[Any]:
         """Call a task of the clients that are online, and return the answers of those that stay so."""
-        clients = sorted(self._clients.all() - self._clients.away())[:most]
-        with Answers(self, task) as self._evaluations:
-            self._call(self._evaluations, dict.fromkeys(clients, message))
-            return [answer for answer in self._evaluations.until(Deadline()) if not answer.lost]
+        messages = dict.fromkeys(self._clients.online()[:most], message)
+        return [answer for answer in self._clients.ask(task, messages) if not answer.lost]
 
     def _test(self, this: Round) -> None:
         super()._test(this)

@@ -209,6 +209,19 @@ class Pipeline:
         return any(step.scattered for step in self.steps)
 
     @property
+    def needs_rounds(self) -> bool:
+        """True if a step has its effect only if the receiver knows the cohort of each round."""
+        return self.private or any(step._needs_merged or step.stage == Stage.SUM for step in self.steps)
+
+    @property
+    def divisible(self) -> bool:
+        """True if several receivers may each unpack some updates of a round. Votes and masks need one."""
+        return all(
+            isinstance(step, Noise) or not (step._needs_merged or step.stage == Stage.SUM)
+            for step in self.steps
+        )
+
+    @property
     def names(self) -> list[str]:
         """The names of the steps, in order."""
         return [spec.name for spec in self.specs]

@@ -11,8 +11,8 @@ import numpy as np
 import pytest
 
 from roleml.core.role.exceptions import ChannelNotFoundError
+from roleml.library.federated.compat import Neighbours
 from roleml.library.federated.coordinator import FLCoordinator
-from roleml.library.federated.neighbours import Neighbours
 from roleml.library.rounds.scores import Tally
 from roleml.library.rounds.stopping import Goal, Progress
 from tests.actors import at

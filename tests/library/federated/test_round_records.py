@@ -14,10 +14,10 @@ from roleml.core.logs import logged_warnings
 from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.types import Message
 from roleml.library.algorithms import Algorithm
-from roleml.library.federated.merging import Merging
-from roleml.library.federated.summed import ATTEMPTS, SummedMerging
+from roleml.library.federated.compat import Merging, SummedMerging
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.evaluation import Measuring
+from roleml.library.rounds.masked_sum import ATTEMPTS
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.secure_sums import Total
 from roleml.library.secure.messages import TooFewClientsError

@@ -15,7 +15,6 @@ from roleml.library.data.templates import SimpleDataset
 from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCollectiveAggregator
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.federated.coordinator import FLCoordinator
-from roleml.library.federated.merging import Merging
 from roleml.library.federated.selector import ClientSelector
 from roleml.library.mergers.numpy import (
     ArrayDictAverager,
@@ -23,6 +22,7 @@ from roleml.library.mergers.numpy import (
 )
 from roleml.library.mergers.robust import CoordinateMedian
 from roleml.library.rounds.deadline import RoundDeadline
+from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.presence import Clients
 from roleml.shared.executors import shared_pool, waiting
 from tests.actors import DEADLINE_S, Gate, wait_until
@@ -283,8 +283,8 @@ def test_large_answers_are_merged_before_all_have_arrived(
         merged.set()
         return usual(*arguments, **options)
 
-    merged, in_time, usual = threading.Event(), list[bool](), Merging.take
-    monkeypatch.setattr(Merging, "take", take)
+    merged, in_time, usual = threading.Event(), list[bool](), PartialSum.add
+    monkeypatch.setattr(PartialSum, "add", take)
     monkeypatch.setattr("roleml.library.rounds.answers.GATHER_S", 3600)
     monkeypatch.setattr("roleml.library.rounds.answers.GATHER_BYTES", 1000)
     monkeypatch.setattr("roleml.library.rounds.answers.size_of", lambda _: 600)

@@ -1,0 +1,1 @@
+from roleml.library.federated.compat import *

@@ -1,0 +1,71 @@
+"""The place where a partial sum keeps its models: a mean in this role, or the role `aggregator`."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Mapping
+from typing import Any, Protocol
+
+from roleml.core.context import RoleInstanceID
+from roleml.library.mergers.numpy import ArrayDictSum, total_weight
+from roleml.library.mergers.robust import RobustMerger
+from roleml.library.mergers.server import ServerOptimizer
+from roleml.shared.collections.merger import as_kv_merger
+
+__all__ = ["Aggregator", "LocalAggregator"]
+
+
+class Aggregator(Protocol):
+    """The merger and the server's optimiser of one round. See `CollectiveAggregator` for each method."""
+
+    optimizes: bool
+    """True if there is a server optimiser, whose `step` is the last one of a round."""
+
+    def begin(self, options: Mapping[str, Any]) -> None: ...
+    def merges_any_form(self) -> bool: ...
+    def add(self, client: RoleInstanceID, update: Any, weight: float) -> float: ...
+    def weighting(self) -> float | None: ...
+    def add_mean(self, clients: Collection[RoleInstanceID], update: Any) -> None: ...
+    def merge(self) -> Any: ...
+    def step(self, model: Mapping[str, Any], proposal: Mapping[str, Any]) -> dict[str, Any]: ...
+
+
+class LocalAggregator:
+    """An `Aggregator` within the role: an exact mean, or else a `merger` that takes no weights."""
+
+    def __init__(self, optimizer: ServerOptimizer | None, merger: Any, *, weighted: bool) -> None:
+        self._optimizer, self.optimizes = optimizer, optimizer is not None
+        self.merger, self.weighted = merger, weighted and merger is None
+        self.sum = ArrayDictSum()
+        self.weights: list[float] = []
+
+    def begin(self, options: Mapping[str, Any]) -> None:
+        if isinstance(self.merger, RobustMerger):
+            self.merger.untrained = frozenset(options.get("untrained", ()))
+
+    def merges_any_form(self) -> bool:
+        return False
+
+    def add(self, client: RoleInstanceID, update: Any, weight: float) -> float:
+        if self.merger is not None:
+            merger: Any = as_kv_merger(self.merger)
+            merger.push(client, update)
+            return 1.0
+        if weight := weight if self.weighted else 1.0:
+            self.sum.add(update, weight)
+            self.weights.append(weight)
+        return weight
+
+    def weighting(self) -> float | None:
+        return math.inf if self.weighted else None
+
+    def add_mean(self, clients: Collection[RoleInstanceID], update: Any) -> None:
+        self.sum.add(update)
+        self.weights.append(1.0)
+
+    def merge(self) -> Any:
+        return self.sum.value(total_weight(self.weights)) if self.merger is None else self.merger.merge()
+
+    def step(self, model: Mapping[str, Any], proposal: Mapping[str, Any]) -> dict[str, Any]:
+        assert self._optimizer is not None
+        return self._optimizer.next_model(model, proposal)

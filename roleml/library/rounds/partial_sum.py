@@ -1,0 +1,313 @@
+"""The partial sum: the checked updates of some clients, with who they are and their metrics."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+from functools import cached_property
+from typing import Any
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
+from roleml.core.role.exceptions import HandlerError, RoleInteractionError
+from roleml.core.role.types import Message
+from roleml.library.models.arrays import named
+from roleml.library.models.entries import digest_of, integers_in
+from roleml.library.models.parameters import fitted, has_nan, is_unchanged, moved, size_of
+from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
+from roleml.library.rounds.answers import Answer, messages_for
+from roleml.library.rounds.metrics import as_number, failed_loss, sample_count
+from roleml.library.rounds.round import Round
+from roleml.library.rounds.server_step import ServerStep
+from roleml.library.updates.pipeline import Packed
+
+__all__ = ["PartialSum"]
+
+#: the fields of a `Round` with the clients of a sum
+_BY_CLIENT = ("asked", "answers", "late_answers", "lost", "empty", "failed")
+
+
+class PartialSum:
+    """The weighted sum of the updates for one model. `Aggregation.begin` makes one.
+
+    Within the limits of `mergers/exact.py`, each order and grouping of the same answers gives the same bits.
+    Use it in one thread at a time.
+    """
+
+    avoids_lost = False
+    """True if a round should replace a lost client by another one, even if the first is back."""
+
+    def __init__(self, step: ServerStep, this: Round, aggregator: Aggregator) -> None:
+        self.round = this
+        """The record of the round: who is in the sum, who is not and why, and the bytes."""
+        self._step, self._aggregator = step, aggregator
+        self._role, self._entries = step.role, step.entries
+        self._algorithm, self._updates = step.algorithm, step.updates
+        self.count = 0
+        """The number of updates in the sum."""
+        self._is_closed = False
+
+    def begin(self) -> None:
+        """Let the aggregator begin a new model. `Aggregation` calls this."""
+        given = {
+            "mean": self._updates.private,
+            "scattered": self._updates.scattered,
+            "untrained": sorted(self._entries.untrained(self.round.sent)),
+        }
+        self._aggregator.begin({name: value for name, value in given.items() if value})
+
+    def requests(
+        self, clients: Iterable[RoleInstanceID] | Mapping[RoleInstanceID, Mapping[str, Any]], **options: Any
+    ) -> dict[RoleInstanceID, Message]:
+        """Return each client's message for the task `train2`, with `options` such as `num_epochs`.
+
+        If `clients` is a mapping, it has further options for each client.
+        """
+        this, own = self.round, clients if isinstance(clients, Mapping) else dict.fromkeys(clients, options)
+        if not own:
+            return {}
+        state = self._algorithm.state()
+        payloads = {"update": this.sent} if state is None else {"update": this.sent, "state": state}
+        common = dict(self._algorithm.options())
+        if self._updates:
+            common["updates"] = self._updates.request(self._entries.untrained(this.sent))
+        this.asked.update(own)
+        this.nbytes += len(own) * size_of(payloads)
+        return messages_for({client: {**options, **own[client], **common} for client in own}, payloads)
+
+    def add(self, answer: Answer, *, late_weight: float | None = None) -> bool:
+        """Check an answer and add it, or else record and log why not. Return True if it was added.
+
+        With a `late_weight`, the answer may be to an earlier model. Its change, times that weight, then
+        counts as a change of this round's model.
+
+        Raises:
+            ValueError: the client is in the sum already, or the aggregation has no `late_answers`.
+            RuntimeError: the sum has become a model.
+        """
+        this, client = self.round, answer.client
+        self._require_open()
+        if late_weight is None and client in this.answers:
+            raise ValueError(
+                f"{client} is in this sum already; ask each client once, or give a 'late_weight'"
+            )
+        if late_weight is not None and not self._step.late_answers:
+            raise ValueError("this sum takes no late answers; make its Aggregation with 'late_answers=True'")
+        if answer.lost:
+            this.lost.add(client)
+            return False
+        try:
+            rest = self._take(answer, late_weight)
+        except (ValueError, RoleInteractionError) as error:
+            this.first_error = this.first_error or error
+            self._fail(client, error)
+            return False
+        this.lost.discard(client)
+        if rest is None:
+            self._step.leave_out(client, this)
+            return False
+        self._step.empty.discard(client)
+        (this.answers if late_weight is None else this.late_answers)[client] = rest
+        self.count += 1
+        return True
+
+    def add_sum(self, other: PartialSum | Mapping[str, Any]) -> None:
+        """Add another sum for the same model, or its `to_message()`. The other sum does not change.
+
+        Raises:
+            ValueError: the sums are for different models or have a client in common; or see `to_message`.
+        """
+        self._require_open()
+        this, mean = self.round, self._mean()
+        given = other.to_message() if isinstance(other, PartialSum) else other
+        if given["terms"] != self._terms:
+            raise ValueError("the sums have different models, algorithms, steps or weights; begin both alike")
+        if twice := this.answers.keys() & given["answers"].keys():
+            raise ValueError(f"{min(twice)} is in both sums; give each client to one of them")
+        if given["late_answers"] and not self._step.late_answers:
+            raise ValueError("the other sum has late answers; make this Aggregation with 'late_answers=True'")
+        if has_nan(given["sum"]) or not all(0 < weight < math.inf for weight in given["weights"]):
+            raise ValueError("the other sum has values or weights that are not finite numbers")
+        if given["weights"]:
+            mean.sum.add_parts(given["sum"])
+            mean.weights += given["weights"]
+        for name, value, count in given["votes"]:
+            this.votes.add({name: value}, count)
+        if given["forms"] is not None:
+            this.forms = integers_in(given["forms"], this.forms)
+        for name in _BY_CLIENT:
+            getattr(this, name).update(given[name])
+        self._step.empty.difference_update(given["answers"])
+        self._step.empty.update(given["empty"])
+        this.nbytes += given["nbytes"]
+        this.update_nbytes += given["update_nbytes"]
+        self.count += len(given["weights"])
+
+    def to_message(self) -> dict[str, Any]:
+        """Return the sum as values that can be sent, with 16 bytes for each parameter.
+
+        It lacks the server's noise. So send it only to the role that makes the next model.
+
+        Raises:
+            ValueError: the merger or a step needs all updates in one place.
+        """
+        this, mean = self.round, self._mean()
+        return {
+            "terms": self._terms,
+            "sum": mean.sum.parts(),
+            "weights": list(mean.weights),
+            "votes": this.votes.counts(),
+            "forms": this.forms,
+            "nbytes": this.nbytes,
+            "update_nbytes": this.update_nbytes,
+            **{name: getattr(this, name).copy() for name in _BY_CLIENT},
+        }
+
+    @property
+    def samples(self) -> float:
+        """The number of samples of the clients in the sum."""
+        return math.fsum(answer["data_size"] for answer in self._answers())
+
+    @property
+    def metrics(self) -> dict[str, float]:
+        """The metrics of the clients' training, as means over their samples."""
+        terms: dict[str, list[tuple[float, float]]] = {}
+        for answer in self._answers():
+            for name, value in named(answer.get("metrics")).items():
+                if isinstance(value := as_number(value), int | float) and math.isfinite(value):
+                    terms.setdefault(name, []).append((answer["data_size"] or 1.0, value))
+        return {
+            name: math.fsum(size * value for size, value in each) / math.fsum(size for size, _ in each)
+            for name, each in terms.items()
+        }
+
+    def complete(self) -> bool:
+        """End a round that has enough answers. Return False if it has to begin again."""
+        return True
+
+    def next_model(self, known: int | None = None) -> Any:
+        """Return the next parameters, after the server's noise and optimiser: see `ServerStep`.
+
+        An empty sum leaves the model as it is, except for noise. `known` is the number of all clients with
+        samples, for the algorithm. By default, the cohort tells it.
+
+        Raises:
+            RuntimeError: this was called before. A second call would draw new noise, and take another step.
+        """
+        self._require_open()
+        self._is_closed = True
+        if known is None:
+            known = max(self.round.cohort.known - len(self._step.empty), len(self.round.answers))
+        return self._step.next_model(self.round, known, self._aggregator)
+
+    def _answers(self) -> list[Mapping[str, Any]]:
+        return [*self.round.answers.values(), *self.round.late_answers.values()]
+
+    def _require_open(self) -> None:
+        if self._is_closed:
+            raise RuntimeError("this sum has become a model already; begin a new one for the next round")
+
+    def _mean(self) -> LocalAggregator:
+        """Return the aggregator, if another sum can be added to it."""
+        mean = self._aggregator
+        if not isinstance(mean, LocalAggregator) or mean.merger is not None:
+            raise ValueError("only sums for a mean can be added; add the single answers to one sum")
+        if not self._updates.divisible:
+            raise ValueError(f"the steps {self._updates.names} need all answers in one sum; add them there")
+        return mean
+
+    @cached_property
+    def _terms(self) -> list[Any]:
+        """All that two sums must have in common."""
+        steps = list(map(str, self._updates.specs))
+        return [digest_of(self.round.sent), repr(self._algorithm.spec), steps, self._mean().weighted]
+
+    def _take(self, answer: Answer, late_weight: float | None) -> dict[str, Any] | None:
+        """Merge an update. Return the rest of the answer, or None if the client has no samples."""
+        this = self.round
+        update, rest, nbytes = self._checked(answer)
+        if update is not None:
+            merged, others = (update, {}) if self._is_own(rest) else self._split(update, answer, late_weight)
+            weight = 1.0 if self._updates.private else rest["data_size"]
+            rest["weight"] = self._aggregator.add(answer.client, merged, weight)
+            if rest["weight"] and late_weight is None:
+                this.votes.add(others)
+                this.forms = integers_in(merged, this.forms)
+        this.nbytes += nbytes
+        this.update_nbytes += nbytes
+        return rest if update is not None and rest["weight"] else None
+
+    def _fail(self, client: RoleInstanceID, reason: str | Exception) -> None:
+        """Log a failure. Of the clients that raise the same error in a round, two get a warning."""
+        this, log, cause = self.round, self._role.logger, str(reason).replace(str(client), "")
+        before = this.causes[cause] if isinstance(reason, HandlerError) else 0
+        this.failed[client], this.causes[cause] = str(reason), before + 1
+        if before == 1:
+            text = "round %d continues without %s, and without any other client that has the same error"
+            log.warning(text, this.shown, client)
+        # the log gets an error itself, and adds its frames
+        (log.info if before else log.warning)("round %d continues without %s: %s", this.shown, client, reason)
+
+    def _is_own(self, answer: Mapping[str, Any]) -> bool:
+        """Tell whether an answer is not a model, but something that a merger of one's own understands."""
+        plain = not (self._updates or self._step.late_answers)
+        return plain and answer.get("own_form") is True and self._aggregator.merges_any_form()
+
+    def _split(self, update: Any, answer: Answer, late_weight: float | None) -> tuple[Any, dict[str, Any]]:
+        """Return the entries of an update that the merger gets, and the others."""
+        sent = self.round.sent
+        whole = {name: update[name] for name in self._entries.without_form(sent)}
+        if whole:
+            sent, update = (
+                {name: each[name] for name in each if name not in whole} for each in (sent, update)
+            )
+        if late_weight is not None:
+            before = answer.message.payloads["update"]
+            update = moved(sent, before, update, late_weight, self._entries.untrained(sent))
+        merged, others = self._entries.split(update)
+        return merged, others | whole
+
+    def _checked(self, given: Answer) -> tuple[Any, dict[str, Any], int]:
+        """Return the parameters in a client's answer, the rest of the answer, and the size of both.
+
+        The parameters are None if the client has no samples.
+
+        Raises:
+            ValueError: the parameters do not fit the server's model, or the rest is invalid.
+        """
+        this, answer = self.round, given.result()
+        if not isinstance(answer, Mapping) or "update" not in answer:
+            raise ValueError("the answer has no 'update'")
+        rest = {name: value for name, value in answer.items() if name != "update"}
+        rest["data_size"] = sample_count(answer)
+        update = answer["update"]
+        if update is None and not rest["data_size"]:
+            return None, rest, 0
+        self._algorithm.check(rest, this.params)
+        nbytes = (update.nbytes if isinstance(update, Packed) else size_of(update)) + size_of(rest)
+        update = self._updates.unpack(update, given.message.payloads["update"], self._role, given.client)
+        if self._is_own(rest):
+            return update, rest, nbytes
+        # a trainer's own `train` may return only a part of the model
+        if rest.get("own_form") is True and isinstance(update, Mapping) and update.keys() & named(this.sent):
+            update = {name: update.get(name, value) for name, value in named(this.sent).items()}
+        unchecked = self._entries.without_form(this.sent)
+        update = fitted(self._entries.sent(update), this.sent, unchecked=unchecked)
+        # for a trainer of one's own, the size 0 alone may mean that it is unknown
+        if not rest["data_size"] and is_unchanged(update, given.message.payloads["update"]):
+            return None, rest, nbytes
+        self._check_training(rest)
+        return update, rest, nbytes
+
+    def _check_training(self, answer: Mapping[str, Any]) -> None:
+        """Raise ValueError if a client's training has diverged. Warn if it may have ignored the algorithm."""
+        loss = as_number(named(answer.get("metrics")).get("loss"))
+        if failed_loss({"loss": loss}):
+            raise ValueError(f"the loss of its training is {loss}")
+        name = self._algorithm.spec["type"]
+        if "algorithm" in self._algorithm.options() and answer.keys().isdisjoint(("algorithm", "state")):
+            warn_once(
+                self._role.logger,
+                f"a trainer of your own may have ignored the algorithm {name!r}; use EpochTrainer, or "
+                "confirm it with the key 'algorithm' in the answer of 'train2'",
+            )

@@ -1,0 +1,106 @@
+"""The client pool: it asks the members of a relationship, and yields their answers as they arrive."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from weakref import WeakSet
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.base import Role
+from roleml.core.role.channels import MemberChange
+from roleml.core.role.types import Message
+from roleml.library.rounds.answers import Answer, Answers
+from roleml.library.rounds.presence import CLIENT, Clients
+from roleml.shared.deadline import Deadline
+
+__all__ = ["ClientPool"]
+
+Messages = Mapping[RoleInstanceID, Message]
+
+
+class ClientPool(Clients):
+    """The members of a relationship, as a role asks them. A lost or broken client does not stop the others.
+
+    The role reports their presence from a member handler::
+
+        @MemberHandler("client")
+        def on_client(self, client, change):
+            self.pool.record(client, change)
+
+    Without it, all clients count as online, and RabbitMQ keeps the task of a lost one until it is back.
+    """
+
+    def __init__(
+        self, role: Role, relationship: str = CLIENT, *, adapt: Callable[[Messages], Messages] | None = None
+    ) -> None:
+        """`adapt` gets all messages before they are sent, and returns those to send instead."""
+        super().__init__(role, relationship)
+        self._adapt = adapt
+        self._open: WeakSet[Answers] = WeakSet()
+        self._open_lock = threading.Lock()
+
+    def online(self) -> list[RoleInstanceID]:
+        """Return the clients that are not known to be offline, in the order of their names."""
+        return sorted(self.all() - self.away())
+
+    def record(self, client: RoleInstanceID, change: MemberChange) -> None:
+        """Record a change that was reported to a member handler, so that no call waits for a lost client."""
+        super().record(client, change)
+        with self._open_lock:
+            waiting = list(self._open)
+        for answers in waiting:
+            answers.record(client, change)
+
+    def ask(
+        self,
+        channel: str,
+        messages: Messages,
+        *,
+        timeout_s: float | None = None,
+        quorum: int | None = None,
+        waits: bool = False,
+    ) -> Iterator[Answer]:
+        """Call a task of each client with its message, and yield the outcomes as they arrive.
+
+        The calls begin with the iteration. When it ends, also by `break`, the remaining tasks are cancelled.
+        A client that is lost or whose task fails yields an answer with an `error`. A late one yields nothing.
+
+        Args:
+            timeout_s: end after this many seconds.
+            quorum: end after this many answers without an error.
+            waits: wait for clients that go offline, instead of giving them up.
+        """
+        if quorum is not None and quorum < 1:
+            raise ValueError(f"'quorum' is {quorum}; write a number of answers, at least 1")
+        with self.calls(channel, waits=waits) as answers:
+            answers.ask(messages)
+            arrived = 0
+            for answer in answers.until(Deadline(timeout_s)):
+                yield answer
+                if (arrived := arrived + (answer.error is None)) == quorum:
+                    break
+            if late := answers.missing:
+                names = ", ".join(map(str, sorted(late)[:5])) + ", ..." * (len(late) > 5)
+                self._role.logger.info("no longer waiting for %s of %s", channel, names)
+
+    def calls(self, channel: str, *, key: str = "", waits: bool = False) -> Answers:
+        """Return calls of a task to which more clients can be added at any time, as without rounds.
+
+        `key` is the key of the tasks: see `Role.call_task`.
+        """
+        answers = _PoolAnswers(self, channel, key, waits)
+        with self._open_lock:
+            self._open.add(answers)
+        return answers
+
+
+class _PoolAnswers(Answers):
+    def __init__(self, pool: ClientPool, channel: str, key: str, waits: bool) -> None:
+        super().__init__(pool._role, channel, key=key, waits=waits)
+        self._pool = pool
+
+    def ask(self, messages: Messages) -> None:
+        super().ask(self._pool._adapt(messages) if self._pool._adapt else messages)
+        for client in self._pool.away() & messages.keys():  # offline since it was selected
+            self.lose(client)

@@ -1,0 +1,71 @@
+"""The wait of a round for enough answers."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.types import Message
+from roleml.library.models.parameters import size_of
+from roleml.library.rounds.answers import Answer, Answers
+from roleml.library.rounds.deadline import RoundDeadline
+from roleml.library.rounds.late_answers import LateAnswers
+from roleml.library.rounds.partial_sum import PartialSum
+from roleml.library.rounds.pool import ClientPool
+from roleml.shared.deadline import Deadline
+
+__all__ = ["Quorum"]
+
+
+class Quorum:
+    """The calls of one round. It ends with `enough` answers, or at the deadline if it has `at_least` some.
+
+    With fewer, the quorum is not `reached`, and the server asks further clients.
+    """
+
+    def __init__(
+        self,
+        total: PartialSum,
+        pool: ClientPool,
+        answers: Answers,
+        late: LateAnswers,
+        deadline: RoundDeadline,
+    ) -> None:
+        self.total, self.pool, self.answers, self.late = total, pool, answers, late
+        self._deadline = deadline
+        self.reached = False
+
+    @contextmanager
+    def waiting(self) -> Iterator[Quorum]:
+        """Settle the late answers at the end of the context. Raises RuntimeError if all have failed."""
+        this = self.total.round
+        with self.late.open:  # on exit, cancels the calls of the previous round that still have no answer
+            yield self
+            self.late.add_to(self.total)
+        if this.failed and not (this.answers or this.late_answers):
+            raise this.failure(len(self.pool.all())) from this.first_error
+        self.late.leave_behind(self.answers, this)
+
+    def ask(
+        self, selected: Collection[RoleInstanceID], requests: Mapping[RoleInstanceID, Message]
+    ) -> Iterator[Answer]:
+        """Send requests, and yield answers, also to earlier requests. The caller adds each to the sum.
+
+        If some of the `selected` clients get no request, the server wants fewer answers, and nobody replaces
+        them.
+        """
+        this = self.total.round
+        for client in self.answers.absent & requests.keys():  # it still has its first request
+            this.nbytes -= size_of(requests[client].payloads)
+        if requests:
+            self.answers.ask(requests)
+        for answer in self.answers.until(Deadline(self._deadline.seconds), this.enough - len(this.answers)):
+            yield answer
+            if answer.client in this.answers:
+                self._deadline.record(answer.seconds)
+            if len(this.answers) >= this.enough:
+                break
+        more = bool(selected) and this.asked.issuperset(selected)
+        ends = len(this.answers) >= this.cohort.at_least or not (more or self.answers.missing)
+        self.reached = ends and self.total.complete()
