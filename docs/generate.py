@@ -165,13 +165,20 @@ PAGES: dict[str, tuple[str, str, dict[str, str]]] = {
             "roleml.library.trainers": "epoch gradient",
             "roleml.library.algorithms": "base fedprox scaffold ditto fedbn fednova registry",
             "roleml.library.federated": "selector configurator schedules aggregator coordinator",
-            "roleml.library.rounds": "round",
             "roleml.library.updates": "step pipeline sender merger clip noise accountant selection rounding "
             "packing",
             "roleml.library.conductor": "base deployment peers",
             "roleml.library.peers": "group base",
             "roleml.library.initiator": "server client",
             "roleml.library.recorder": "recording",
+        },
+    ),
+    "rounds": (
+        "The parts of a round",
+        "The client pool, local training, the partial sum, evaluation and stopping.",
+        {
+            "roleml.library.rounds": "pool presence answers local_training aggregation partial_sum "
+            "server_step round quorum late_answers evaluation stopping",
         },
     ),
     "simulation": (

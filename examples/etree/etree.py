@@ -9,11 +9,11 @@ from __future__ import annotations
 from typing import Any
 
 import roleml.essentials as rml
-from roleml.core.actor.group.util.collections import TaskResultCollector
 from roleml.library.conductor import Conductor
 from roleml.library.data.bases import IterableDataset
 from roleml.library.models.bases import TestableModel
-from roleml.shared.collections.merger import DictKeyValueMerger
+from roleml.library.rounds.aggregation import Aggregation
+from roleml.library.rounds.pool import ClientPool
 
 __all__ = ["ELConductor", "ELCoordinator", "LayeredCollectiveAggregator"]
 
@@ -21,49 +21,29 @@ __all__ = ["ELConductor", "ELCoordinator", "LayeredCollectiveAggregator"]
 class LayeredCollectiveAggregator(rml.Role):
     """An inner node of the tree. Its children, trainers or other nodes, are related as ``source-<layer>``."""
 
-    merger: rml.Factory[Any] = rml.Factory(object, default_constructor=DictKeyValueMerger)
     step_completed = rml.Event()
     aggregation_completed = rml.Event()
 
-    def __init__(
-        self,
-        layer: int = 0,
-        collect_channel: str | None = None,
-        dispatch_channel: str | None = None,
-        num_steps: int = 1,
-    ) -> None:
+    def __init__(self, layer: int = 0, num_steps: int = 1, deadline_s: float | None = None) -> None:
         super().__init__()
-        self.layer, self.num_steps = layer, num_steps
-        self.collect_channel = collect_channel or ("train" if layer == 0 else "aggregate")
-        self.dispatch_channel = dispatch_channel or ("apply-update" if layer == 0 else "dispatch")
-
-    @property
-    def sources(self) -> list[rml.RoleInstanceID]:
-        return list(self.ctx.relationships.get_relationship_view(f"source-{self.layer}"))
+        self.num_steps, self.deadline_s = num_steps, deadline_s
+        self.children = ClientPool(self, f"source-{layer}")
+        self.aggregation = Aggregation(self, self.children, weighted=False)
 
     @rml.Task(expand=True)
-    def aggregate(self, _: rml.RoleInstanceID, num_steps: int | None = None) -> Any:
-        merged, steps = None, num_steps or self.num_steps
-        for step in range(steps):
-            merged = self.collect()
-            if step < steps - 1:
-                self.hand_down(merged)
+    def train2(self, _: rml.RoleInstanceID, update: Any) -> dict[str, Any]:
+        """Answer like a trainer, so that a parent need not know whether its children are leaves."""
+        for step in range(self.num_steps):
+            total = self.aggregation.begin(update, step)
+            requests = total.requests(self.children.all())
+            for answer in self.children.ask("train2", requests, timeout_s=self.deadline_s):
+                total.add(answer)
+            if not total.count:
+                raise RuntimeError(f"no child of {self.id} has sent a model")
+            update = total.next_model()
             self.step_completed.emit(args={"step": step})
-        self.aggregation_completed.emit(args={"sources": self.sources})
-        return merged
-
-    @rml.Service(expand=True)
-    def dispatch(self, _: rml.RoleInstanceID, update: Any) -> None:
-        self.hand_down(update)
-
-    def collect(self) -> Any:
-        sources = self.sources
-        collector: TaskResultCollector[Any] = TaskResultCollector(sources, merger=self.merger())
-        self.call_task_group(sources, self.collect_channel, on_result=collector.push)
-        return collector.result()
-
-    def hand_down(self, update: Any) -> None:
-        self.call_group(self.sources, self.dispatch_channel, payloads={"update": update})
+        self.aggregation_completed.emit(args={"sources": sorted(total.round.answers)})
+        return {"update": update, "data_size": total.samples, "metrics": total.metrics}
 
 
 class ELCoordinator(rml.Role):
@@ -78,8 +58,8 @@ class ELCoordinator(rml.Role):
     def run(self, _: rml.RoleInstanceID, num_rounds: int = 10) -> Any:
         result = None
         for i in range(num_rounds):
-            self.call("root", "dispatch", payloads={"update": self.model().get_params()})
-            self.model().set_params(self.call_task("root", "aggregate").result())
+            task = self.call_task("root", "train2", payloads={"update": self.model().get_params()})
+            self.model().set_params(task.result()["update"])
             result = self.model().test(self.dataset())
             self.logger.info("round %d test result is: %s", i + 1, result)
             self.round_completed.emit(args={"round": i, "result": result})

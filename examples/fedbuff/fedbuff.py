@@ -7,26 +7,29 @@ updates.
 
 from __future__ import annotations
 
-import queue
+import math
 import random
 from collections.abc import Sequence
 from typing import Any
 
-import numpy as np
-
 import roleml.essentials as rml
 from roleml.library.conductor import Conductor
 from roleml.library.data.bases import IterableDataset
+from roleml.library.mergers.server import FedAvgM
 from roleml.library.models.bases import TestableModel
-from roleml.library.models.entries import Entries
+from roleml.library.rounds.aggregation import Aggregation
+from roleml.library.rounds.answers import Answers
+from roleml.library.rounds.partial_sum import PartialSum
+from roleml.library.rounds.pool import ClientPool
 from roleml.library.updates.pipeline import Pipeline
+from roleml.shared.deadline import Deadline
 
 __all__ = ["BufferedServer", "FedBuffConductor", "staleness_weight"]
 
 
 def staleness_weight(staleness: int) -> float:
     """Return the weight of an update whose model is this many steps old."""
-    return float(1 / np.sqrt(1 + staleness))
+    return 1 / math.sqrt(1 + staleness)
 
 
 class BufferedServer(rml.Role):
@@ -44,62 +47,59 @@ class BufferedServer(rml.Role):
         updates: Sequence[Any] = (),
     ) -> None:
         super().__init__()
-        self.updates = Pipeline(updates, merges=False)  # refuses steps that need rounds, such as noise
-        self.buffer_size, self.concurrency, self.server_lr = buffer_size, concurrency, server_lr
+        self.buffer_size, self.concurrency = buffer_size, concurrency
+        self.pool = ClientPool(self, "client")
+        self.aggregation = Aggregation(
+            self,
+            self.pool,
+            updates=Pipeline(updates, merges=False),  # refuses steps that need rounds, such as noise
+            optimizer=FedAvgM(lr=server_lr, momentum=0),
+            weighted=False,
+            late_answers=True,
+        )
         self.version = 0
-        self.untrained: dict[str, Any] = {}  # such as the statistics of batch normalisation
+        self.given: dict[rml.RoleInstanceID, int] = {}  # the version that each client trains
         self.stalenesses: list[int] = []
-        self.arrivals: queue.SimpleQueue[tuple[rml.RoleInstanceID, int, Any, Any]] = queue.SimpleQueue()
+
+    @rml.MemberHandler("client")
+    def on_client(self, client: rml.RoleInstanceID, change: rml.MemberChange) -> None:
+        self.pool.record(client, change)
 
     @rml.Task(expand=True)
     def run(self, _: rml.RoleInstanceID, num_steps: int) -> dict[str, Any]:
-        self.untrained = Entries.of(self.model(), tied=False).untrained(self.model().get_params())
-        idle = sorted(self.ctx.relationships.get_relationship_view("client"))
-        random.shuffle(idle)
-        for client in [idle.pop() for _ in range(self.concurrency)]:
-            self.begin(client)
         result: dict[str, Any] = {}
-        while self.version < num_steps:
-            self.apply(self.fill_buffer(idle))
-            result = self.model().test(self.dataset())
-            self.logger.info("step %d test result is: %s", self.version, result)
-            self.step_completed.emit(args={"step": self.version, "result": result})
+        with self.pool.calls("train2") as calls:
+            while self.version < num_steps:
+                buffer = self.aggregation.begin(self.model(), self.version)
+                self.fill(buffer, calls)
+                self.model().set_params(buffer.next_model())
+                self.version += 1
+                result = self.model().test(self.dataset())
+                self.logger.info("step %d test result is: %s", self.version, result)
+                self.step_completed.emit(args={"step": self.version, "result": result})
         return {"rounds": num_steps, **result, "max_staleness": max(self.stalenesses)}
 
-    def fill_buffer(self, idle: list[rml.RoleInstanceID]) -> list[tuple[float, Any]]:
-        """Wait for the next updates, and return them with their weights. Replace each client that returns."""
-        buffer: list[tuple[float, Any]] = []
-        while len(buffer) < self.buffer_size:
-            client, version, sent, task = self.arrivals.get()
-            idle.insert(random.randrange(len(idle) + 1), client)
-            self.begin(idle.pop())
-            if failure := task.exception():
-                self.logger.warning("%s is left out: %s", client, failure)
-                continue
-            self.stalenesses.append(self.version - version)
-            trained = self.updates.unpack(task.result(), sent, self, client)
-            if self.untrained:  # they become a mean, since an old change can make a variance negative
-                now = self.model().get_params()
-                sent = {**sent, **{name: now[name] for name in self.untrained}}
-            update = {name: sent[name] - trained[name] for name in sent}
-            buffer.append((staleness_weight(self.stalenesses[-1]), update))
-        return buffer
+    def fill(self, buffer: PartialSum, calls: Answers) -> None:
+        """Add the next updates to the buffer. The older the model of an update is, the less it counts."""
+        while buffer.count < self.buffer_size:
+            self.keep_busy(buffer, calls)
+            if answer := next(calls.until(Deadline()), None):
+                staleness = self.version - self.given[answer.client]
+                if buffer.add(answer, late_weight=staleness_weight(staleness)):
+                    self.stalenesses.append(staleness)
+            else:
+                self.pool.wait(self.pool.arrivals)  # for a client that is offline
 
-    def begin(self, client: rml.RoleInstanceID) -> None:
-        version, sent = self.version, self.model().get_params()
-        task = self.call_task(
-            client, "train", {"updates": self.updates.request(self.untrained)}, {"update": sent}
-        )
-        task.add_done_callback(lambda done: self.arrivals.put((client, version, sent, done)))
-
-    def apply(self, buffer: list[tuple[float, Any]]) -> None:
-        model = self.model().get_params()
-        for weight, update in buffer:
-            for name in model:
-                lr = 1.0 if name in self.untrained else self.server_lr
-                model[name] = model[name] - lr * weight * update[name] / len(buffer)
-        self.model().set_params(model)
-        self.version += 1
+    def keep_busy(self, buffer: PartialSum, calls: Answers) -> None:
+        """Give the newest model to idle clients, until `concurrency` clients train."""
+        useless, busy = {*buffer.round.failed, *buffer.round.empty}, calls.missing
+        if useless >= self.pool.all():
+            raise RuntimeError("no client can train: each one has failed, or has no samples")
+        idle = [client for client in self.pool.online() if client not in useless and client not in busy]
+        chosen = random.sample(idle, min(len(idle), self.concurrency - len(busy)))
+        self.given |= dict.fromkeys(chosen, self.version)
+        calls.cancel_absent()  # a client that was lost begins again
+        calls.ask(buffer.requests(chosen))
 
 
 class FedBuffConductor(Conductor):

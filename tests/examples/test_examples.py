@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import sys
 import types
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -19,9 +21,11 @@ from examples.consensus import main as consensus_main
 from examples.table import ACCURACY, EXAMPLES, HERE, Example, main, table
 from examples.table import run as run_example
 from roleml.core.role.elements import ElementImplementation
+from roleml.library.rounds.answers import Answer
 from roleml.simulation import Experiment, Outcome, run
 from tests.actors import Actors
 from tests.examples import workload
+from tests.library.federated.test_rounds import Vector
 
 #: examples with separate tests
 APART = {"tutorial", "simulation", "compose", "diloco", "lora", "updates"}
@@ -210,66 +214,42 @@ def test_fedbuff_refuses_noise_that_it_would_not_add(monkeypatch: pytest.MonkeyP
         module_of("fedbuff", "fedbuff", monkeypatch).BufferedServer(updates=steps)
 
 
-def test_a_step_of_fedbuff_matches_the_paper(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fedbuff_matches_the_paper_with_stale_and_failed_updates(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Client N moves the weight by N, and the third one fails. Each answers when it has waited longest."""
     fedbuff = module_of("fedbuff", "fedbuff", monkeypatch)
+    clients = [rml.RoleInstanceID(f"c{n}", "trainer") for n in (1, 2, 3, 4)]
 
-    class Model:
-        params: dict[str, Any] = {"w": np.array([1.0, 2.0]), "b": np.array([3.0])}
+    class Calls(contextlib.nullcontext):
+        missing: dict[Any, Any] = {}
 
-        def get_params(self) -> Any:
-            return dict(self.params)
+        def ask(self, messages: Any) -> None:
+            self.missing |= messages
+            assert len(self.missing) <= 3
 
-        def set_params(self, params: Any) -> None:
-            self.params = params
+        def until(self, _: Any) -> Iterator[Answer]:
+            message = self.missing.pop(client := next(iter(self.missing)))
+            change = np.nan if client == clients[2] else clients.index(client) + 1
+            order.append(clients.index(client) + 1)
+            yield Answer(
+                client, message, {"update": {"w": message.payloads["update"]["w"] + change}, "data_size": 9}
+            )
 
-    model = Model()
-    server = fedbuff.BufferedServer(buffer_size=2, server_lr=0.5)
-    server.model = lambda: model
-    updates = [
-        {"w": np.array([0.2, 0.4]), "b": np.array([1.0])},
-        {"w": np.array([-0.1, 0.0]), "b": np.array([2.0])},
-    ]
-    weights = [fedbuff.staleness_weight(staleness) for staleness in (0, 3)]
-    assert weights == [1.0, 0.5]
-    server.apply(list(zip(weights, updates, strict=True)))
-    np.testing.assert_allclose(model.params["w"], [1 - 0.5 * (0.2 - 0.05) / 2, 2 - 0.5 * 0.4 / 2])
-    np.testing.assert_allclose(model.params["b"], [3 - 0.5 * (1.0 + 1.0) / 2])
-    assert server.version == 1
+        def cancel_absent(self) -> None:
+            pass
 
+    order: list[int] = []
+    model, calls = Vector(), Calls()
+    calls.enter_result = calls
+    server = fedbuff.BufferedServer(buffer_size=2, concurrency=3, server_lr=0.5)
+    server.model, server.dataset, server.step_completed = lambda: model, list, Mock()
+    server.pool.all, server.pool.calls = lambda: frozenset(clients), lambda _: calls
+    monkeypatch.setattr(fedbuff.random, "sample", lambda idle, number: idle[:number])
+    result = server.run(None, num_steps=3)
 
-class Done:
-    """A finished task."""
-
-    def __init__(self, value: Any, error: Exception | None = None) -> None:
-        self.value, self.error = value, error
-
-    def exception(self) -> Exception | None:
-        return self.error
-
-    def result(self) -> Any:
-        return self.value
-
-
-def test_in_fedbuff_stale_updates_count_less_and_failed_ones_not_at_all(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    fedbuff = module_of("fedbuff", "fedbuff", monkeypatch)
-    server = fedbuff.BufferedServer(buffer_size=3)
-    begun: list[str] = []
-    server.begin = begun.append
-    server.version = 8
-    for client, version, task in [
-        ("a", 8, Done({"w": 1})),
-        ("b", 5, Done({"w": 2})),
-        ("c", 8, Done(None, RuntimeError("gone"))),
-        ("d", 0, Done({"w": 3})),
-    ]:
-        server.arrivals.put((client, version, {"w": 10}, task))
-    idle = ["e"]
-    assert server.fill_buffer(idle) == [(1.0, {"w": 9}), (0.5, {"w": 8}), (1 / 3, {"w": 7})]
-    assert server.stalenesses == [0, 3, 8]
-    assert len(begun) == 4  # as many clients are busy as before
-    assert len(idle) == 1
+    assert order == [1, 2, 3, 1, 2, 4, 1]
+    stale = [[(1, 0), (2, 0)], [(1, 1), (2, 0)], [(4, 1), (1, 1)]]  # the change and staleness of each update
+    right = sum(0.5 * np.mean([change / np.sqrt(1 + age) for change, age in buffer]) for buffer in stale)
+    assert (result["accuracy"], result["max_staleness"]) == (pytest.approx(right), 1)
 
 
 def test_split_learning_gives_the_same_weights_as_training_the_whole_model(

@@ -13,10 +13,15 @@ from pathlib import Path
 import pytest
 
 import roleml
+from roleml.hub.policy import Allowed
 from roleml.legacy import current_path
+from roleml.library.algorithms import FedProx
 from roleml.library.mergers.robust import CoordinateMedian
 from roleml.library.peers.meeting import Arrival
 from roleml.messaging.codec import Codec, classes
+from roleml.runs.values import plain
+from roleml.shared.importing import load_definition
+from roleml.shared.named import as_named
 from tests.programs import run_program
 from tests.released import stubs
 
@@ -82,6 +87,31 @@ def test_classes_travel_under_their_released_names() -> None:
         "roleml.library.updates.pipeline:Packed",
     }
     assert Codec().decode(Codec().encode(Arrival("token"))) == Arrival("token")
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "roleml.library.federated.algorithm.FedProx",
+        "roleml.library.scripts.roles.Weights",
+        "roleml.library.tables.table.read_columns",
+    ],
+)
+def test_settings_and_pickles_name_moved_classes_as_they_were_released(name: str) -> None:
+    value = load_definition(name)
+    assert (as_named(value), plain(value)) == (name, name)
+    assert pickle.loads(pickle.dumps(as_named(value))).value is value
+    Allowed([])(name)
+
+
+def test_an_algorithm_of_a_notebook_refers_to_the_released_path_of_its_base_class() -> None:
+    class Mine(FedProx):
+        pass
+
+    pickled = pickle.dumps(as_named(Mine))
+    assert b"library.federated.algorithm:FedProx" in pickled
+    assert b"library.algorithms" not in pickled
+    assert pickle.loads(pickled).value.__bases__ == (FedProx,)
 
 
 def test_the_stubs_are_up_to_date() -> None:

@@ -55,11 +55,11 @@ class Answer(NamedTuple):
     #: the message that the client was called with
     message: Message
     value: Any
-    error: Exception | None
+    error: Exception | None = None
     #: true if there is no value because the client's actor went offline, or could not be reached
-    lost: bool
+    lost: bool = False
     #: the time from the call until the answer arrived
-    seconds: float
+    seconds: float = 0.0
 
     def result(self) -> Any:
         """Return the value, or raise the error."""
