@@ -9,10 +9,13 @@ roles:
     aggregator-0:
       class: etree.LayeredCollectiveAggregator
       options: {layer: 0, num_steps: 2}
+      impl: &averages
+        merger: {class: roleml.library.mergers.numpy.ArrayDictAverager}
   client1:
     aggregator-1:
       class: etree.LayeredCollectiveAggregator
       options: {layer: 1}
+      impl: *averages
     coordinator:
       class: etree.ELCoordinator
       callers: []

@@ -11,6 +11,7 @@ from typing import Any
 import roleml.essentials as rml
 from roleml.library.conductor import Conductor
 from roleml.library.data.bases import IterableDataset
+from roleml.library.mergers.numpy import ArrayDictAverager
 from roleml.library.models.bases import TestableModel
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.pool import ClientPool
@@ -21,6 +22,7 @@ __all__ = ["ELConductor", "ELCoordinator", "LayeredCollectiveAggregator"]
 class LayeredCollectiveAggregator(rml.Role):
     """An inner node of the tree. Its children, trainers or other nodes, are related as ``source-<layer>``."""
 
+    merger: rml.Factory[Any] = rml.Factory(object, default_constructor=ArrayDictAverager)
     step_completed = rml.Event()
     aggregation_completed = rml.Event()
 
@@ -28,7 +30,7 @@ class LayeredCollectiveAggregator(rml.Role):
         super().__init__()
         self.num_steps, self.deadline_s = num_steps, deadline_s
         self.children = ClientPool(self, f"source-{layer}")
-        self.aggregation = Aggregation(self, self.children, weighted=False)
+        self.aggregation = Aggregation(self, self.children, merger=lambda: self.merger())
 
     @rml.Task(expand=True)
     def train2(self, _: rml.RoleInstanceID, update: Any) -> dict[str, Any]:

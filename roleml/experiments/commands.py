@@ -14,6 +14,7 @@ from roleml.core.context import Context
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.unfinished import Ask, await_runs, check_finished, running, settled
+from roleml.library.compat import declared
 from roleml.library.conductor.base import Conductor
 from roleml.messaging.stats import Sent
 
@@ -83,7 +84,7 @@ def conduct(
         result = value if value is not None else result
     commanded = conductor.cli.has_run_command
     if ask is not None and not commanded:
-        has_work = await_runs(ask, actors, say) or type(conductor).run is not Conductor.run
+        has_work = await_runs(ask, actors, say) or not declared(conductor, "only_runs_commands")
         if not has_work and experiment.commands is None:
             logger.warning(
                 "the roles were deployed, but nothing ran: there was no command, and no role has run(); "

@@ -42,7 +42,6 @@ from roleml.experiments.short_form.options import (
     refuse_misplaced,
     run_section,
 )
-from roleml.library.conductor.base import Conductor
 from roleml.library.conductor.expansion import expand, outline
 from roleml.library.conductor.helpers import one_by_one
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
@@ -54,6 +53,7 @@ from roleml.shared.importing import importing_from
 if TYPE_CHECKING:
     from roleml.experiments.short_form.expansion import Compiled
     from roleml.shared.yaml_files import Marks
+from roleml.library.compat import declared
 
 __all__ = ["CONDUCTOR", "SECTION", "Experiment"]
 
@@ -432,7 +432,7 @@ class Experiment:
         with contextlib.suppress(ConfigError):  # raised again when the actor is built
             builder.check()
         cls = builder.roles[CONDUCTOR].role_class
-        return cls is not None and getattr(cls, "deploy", None) is not Conductor.deploy
+        return cls is not None and not declared(cls, "deploys_as_configured")
 
     @property
     def _shared(self) -> dict[str, Any]:

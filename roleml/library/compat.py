@@ -39,6 +39,9 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     "is_plain_mean": (("push", "_push"), False),
     "is_only_mean_and_step": (("push", "merge"), False),
     "call_of_merged": (("merged",), "needed"),
+    # Conductors
+    "deploys_as_configured": (("deploy",), False),
+    "only_runs_commands": (("run",), False),
 }
 
 

@@ -12,6 +12,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.experiments.checks.findings import Code
 from roleml.experiments.checks.fitting import ActorView, Check, Hosted
 from roleml.library.algorithms import Algorithm, make_algorithm
+from roleml.library.compat import declared
 from roleml.library.federated.aggregator import (
     MERGER_HINT,
     CollectiveAggregator,
@@ -123,13 +124,17 @@ class _Rounds:
             return True
         if not issubclass(cls, ValueMerger | KeyValueMerger):
             return True
-        if cls.__module__.startswith("roleml.") and "weights" not in merger.constructor_args:
-            weighted = "weights" in inspect.signature(cls).parameters
-            if aggregator.cls is (CollectiveAggregator if weighted else WeightedCollectiveAggregator):
-                self._error(
-                    aggregator, f"{cls.__name__} {'needs' if weighted else 'takes no'} weights; {MERGER_HINT}"
-                )
-                return False
+        parameters = inspect.signature(cls).parameters
+        weighted = "weights" in parameters
+        # other mergers may have another name for the weights, or work both ways
+        is_clear = parameters["weights"].default is inspect.Parameter.empty if weighted else not parameters
+        is_clear |= declared(cls, "merges_only_models")
+        wrong = CollectiveAggregator if weighted else WeightedCollectiveAggregator
+        if is_clear and aggregator.cls is wrong and "weights" not in merger.constructor_args:
+            self._error(
+                aggregator, f"{cls.__name__} {'needs' if weighted else 'takes no'} weights; {MERGER_HINT}"
+            )
+            return False
         if coordinator.updates.secure and (text := objection_to_sum(cls)):
             self._error(aggregator, text)
             return False

@@ -12,7 +12,7 @@ from roleml.core.builders.value_types import Record, without_empty
 from roleml.experiments.short_form.description import Description, MethodDescription, ModelDescription
 from roleml.experiments.short_form.options import FEDERATED, STUDY, form_of
 from roleml.experiments.short_form.plan import Plan
-from roleml.library.analytics.table import Table
+from roleml.library.analytics.table import ClientTable
 from roleml.library.data.options import BatchOptions
 from roleml.library.prediction.saved import MODEL_FILE
 from roleml.library.statistics.options import StatisticsOptions
@@ -59,7 +59,7 @@ def uses_columns(config: Mapping[str, Any]) -> bool:
 def compile_tables(plan: Plan) -> tuple[Config, Description]:
     """Return the roles of all actors, and their description. Raises ValueError if an option does not fit."""
     if plan.data is not None:
-        Table(plan.data)
+        ClientTable(plan.data)
     updates = plan.options.updates
     steps = {"updates": updates if isinstance(updates, list) else [updates]} if updates else {}
     client, server = _study(plan, steps) if plan.is_study else _trees(plan, steps)

@@ -55,6 +55,11 @@ class Conductor(Role, Runnable):
     again.
     """
 
+    deploys_as_configured = True
+    """True if `deploy` does not change the configuration, so that a run knows its roles in advance."""
+    only_runs_commands = True
+    """True if `run` has no work of its own."""
+
     def __init__(self, name: str = "RoleML") -> None:
         super().__init__()
         self.cli = RuntimeCLI(name)

@@ -275,10 +275,7 @@ class FLCoordinator(Role):
             if reason is not None:
                 self.require(progress.rounds_done, f"{self.id} cannot begin a run: {reason}")
                 break
-            # with a key, a restarted server gets the answers that the clients have stored
-            key = (
-                f"{progress.run}/{this.number}" if self.keeps_checkpoints and self._merging.replayable else ""
-            )
+            key = self.__key(progress)
             began_s = time.perf_counter()
             with self.__roles.or_aggregate(this, self._merging, key):
                 self._round(this, key)
@@ -301,6 +298,11 @@ class FLCoordinator(Role):
                     total.add(answer)
         known = self._merging.expect(self._clients.all(), self.__left_out())
         self.model().set_params(total.next_model(known))
+
+    def __key(self, progress: Progress) -> str:
+        """Return the key of a round's tasks, with which a restarted server gets the stored answers."""
+        is_stored = self.keeps_checkpoints and self._merging.replayable
+        return f"{progress.run}/{progress.rounds_done}" if is_stored else ""
 
     def __quorum(self, total: PartialSum, key: str) -> Quorum:
         late = LateAnswers(self._answers, self.late_weight, self.deadline)
