@@ -30,7 +30,10 @@ class LayeredCollectiveAggregator(rml.Role):
         super().__init__()
         self.num_steps, self.deadline_s = num_steps, deadline_s
         self.children = ClientPool(self, f"source-{layer}")
-        self.aggregation = Aggregation(self, self.children, merger=lambda: self.merger())
+        self.aggregation = Aggregation(self, self.children, merger=self.new_merger)
+
+    def new_merger(self) -> Any:
+        return self.merger()  # elements are not available in `__init__`
 
     @rml.Task(expand=True)
     def train2(self, _: rml.RoleInstanceID, update: Any) -> dict[str, Any]:

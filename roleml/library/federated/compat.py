@@ -129,7 +129,7 @@ class Neighbours(ServerRoles):
 
     @property
     def decides_number(self) -> bool:
-        """True if the selector may select more or fewer clients than it is asked for."""
+        """True if the selector may select more or fewer clients than the coordinator wants."""
         return self._accepted.get("select-client") is None or not self.selects_by("without")
 
     def preselect(
