@@ -94,7 +94,7 @@ def begin_run(experiment: Experiment, folder: Path | None = None) -> Run:
     """
     experiment = require_valid(experiment, folder)
     require_trackers(experiment.track)
-    with importing_from(experiment.sources), ExitStack() as on_error:
+    with importing_from(experiment.sources):
         start = Start(experiment, folder)
         now, keep = start.describe(), start.files()
         if not _is_of_a_run(experiment.config):
@@ -107,28 +107,28 @@ def begin_run(experiment: Experiment, folder: Path | None = None) -> Run:
             own = None
         if own is not None and folder is not None and own.resolve() != folder.resolve():
             own, earlier = folder, move_back(own, folder, keep)
-        run = open_run(
+
+        def add_details(run: Run) -> None:
+            run.earlier = run.earlier or earlier
+            run.details.pop(RESUME_WARNING, None)
+            if (warning := progress.warning()) is not None:
+                run.details[RESUME_WARNING] = warning
+            if (checkpoints := checkpoint_folder(experiment, run.folder)) is not None:
+                run.details["checkpoint"] = os.path.relpath(checkpoints, run.folder.parent)
+            if start.resumes and own is None:
+                run.details["starts_from"] = (start.saved and start.saved.run) or "a checkpoint"
+                run.details["after"] = start.after()
+
+        return open_run(
             start.experiment,
             own or folder,
             now.settings,
             _repeatable(start.experiment),
+            add_details,
             continues=own is not None,
             modules=code,
             keep=keep,
         )
-        on_error.push(run)
-        run.earlier = run.earlier or earlier
-        run.details.pop(RESUME_WARNING, None)
-        if (warning := progress.warning()) is not None:
-            run.details[RESUME_WARNING] = warning
-        if (checkpoints := checkpoint_folder(experiment, run.folder)) is not None:
-            run.details["checkpoint"] = os.path.relpath(checkpoints, run.folder.parent)
-        if start.resumes and own is None:
-            run.details["starts_from"] = (start.saved and start.saved.run) or "a checkpoint"
-            run.details["after"] = start.after()
-        run.save()
-        on_error.pop_all()
-    return run
 
 
 def open_run(
@@ -136,6 +136,7 @@ def open_run(
     folder: Path | None,
     settings: Any,
     config: Mapping[str, Any],
+    add_details: Callable[[Run], object],
     *,
     continues: bool,
     modules: Mapping[str, bytes] | None = None,
@@ -146,6 +147,7 @@ def open_run(
     Args:
         settings: the configuration with all defaults, by which runs are compared.
         config: the configuration that repeats the run.
+        add_details: adds the facts that only the entrance knows, before the run is saved.
         modules, keep: see `Run.begin`.
     """
     sources = experiment.sources
@@ -158,6 +160,7 @@ def open_run(
         )
     with ExitStack() as on_error:
         on_error.push(run)
+        add_details(run)
         if (options := short_options(experiment.short)) is not None:
             run.details[OPTIONS] = options
         else:

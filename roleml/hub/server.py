@@ -82,19 +82,11 @@ class Server(ExitStack):
             self._folder,
             study.settings,
             self._experiment.config,
+            partial(self._add_details, configs),
             continues=(self._folder / RUN).exists(),
             modules={name: study.files[file] for name, file in study.used.items()} or None,
         )
         self._run, self._actors = self.enter_context(run), actors
-        run.name, run.command = study.name, f"roleml submit {self._experiment.path.name}"
-        run.details[AT_HUB] = {
-            "number": assignment.number,
-            "owner": assignment.owner,
-            "devices": assignment.hosts,
-        }
-        if (checksum := site_checksum(configs, self._secret)) is not None:
-            self._record_checksums({HUB: checksum})
-        run.save()
         (self._folder / LOGS).touch()  # even if no line of a log arrives
         self.push(self._store_outcome)
         for actor in reversed(list(actors.values())):
@@ -103,6 +95,17 @@ class Server(ExitStack):
         for coordinator in self._coordinators():
             if not assignment.waits and coordinator.wait_for_lost is None:
                 coordinator.wait_for_lost = False
+
+    def _add_details(self, configs: Mapping[str, Any], run: Run) -> None:
+        assignment = self._assignment
+        run.name, run.command = self._study.name, f"roleml submit {self._experiment.path.name}"
+        run.details[AT_HUB] = {
+            "number": assignment.number,
+            "owner": assignment.owner,
+            "devices": assignment.hosts,
+        }
+        if (checksum := site_checksum(configs, self._secret)) is not None:
+            _record_checksums(run, {HUB: checksum})
 
     def record(self, on_progress: OnProgress) -> Recording:
         return self.enter_context(
@@ -153,15 +156,8 @@ class Server(ExitStack):
         """Record the checksums of the devices that have answered with a report."""
         hosts = self._assignment.hosts
         found = data_checksums(asker, [name for name in hosts if isinstance(reports.get(name), dict)])
-        self._record_checksums({hosts[name]: checksum for name, checksum in found.items()})
+        _record_checksums(self._run, {hosts[name]: checksum for name, checksum in found.items()})
         self._run.save()
-
-    def _record_checksums(self, found: Mapping[str, str]) -> None:
-        """Keep the first checksum of each site, and the names of the sites that have another one later."""
-        details = self._run.details
-        first = details[SITE_CHECKSUMS] = {**found, **details.get(SITE_CHECKSUMS, {})}
-        if changed := {site for site, checksum in found.items() if checksum != first[site]}:
-            details[_CHANGED] = sorted({*changed, *details.get(_CHANGED, ())})
 
     def _cancel_tasks(self) -> None:
         """End the roles that are at work, since they would wait for devices that have stopped."""
@@ -177,3 +173,10 @@ class Server(ExitStack):
             for role in actor.roles.values()
             if isinstance(role, FLCoordinator)
         ]
+
+
+def _record_checksums(run: Run, found: Mapping[str, str]) -> None:
+    """Keep the first checksum of each site, and the names of the sites that have another one later."""
+    first = run.details[SITE_CHECKSUMS] = {**found, **run.details.get(SITE_CHECKSUMS, {})}
+    if changed := {site for site, checksum in found.items() if checksum != first[site]}:
+        run.details[_CHANGED] = sorted({*changed, *run.details.get(_CHANGED, ())})
