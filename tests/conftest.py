@@ -32,7 +32,7 @@ LONGEST = [
 #: Packages that the extra `unit` does not install. A test that needs one has the mark `extra`, or its file
 #: imports one at the top. Where these tests are left out, no other test can import the packages.
 EXTRA = "torch torchvision safetensors transformers peft PIL mlxtend mlflow tensorboardX nbclient".split()
-EXTRA += ["datasets", "opacus", "optuna", "pandas", "wandb", "xgboost"]
+EXTRA += ["datasets", "openpyxl", "opacus", "optuna", "pandas", "wandb", "xgboost"]
 IMPORTS_EXTRA = re.compile(rf"^(import|from) ({'|'.join(EXTRA)})\b", re.MULTILINE)
 
 # Failed assertions in these modules also show their values.

@@ -27,7 +27,7 @@ from roleml.cli.status import command as status
 from roleml.cli.sweep import command as sweep
 from roleml.hosting.foreground import tell
 from roleml.shared.interruptions import Interruption
-from roleml.shared.output import fitted, surviving_its_reader
+from roleml.shared.output import fitted, showing_progress, surviving_its_reader
 from roleml.shared.printable import without_passwords
 from roleml.shared.usage import CommandError
 
@@ -135,7 +135,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _run(options: argparse.Namespace) -> int:
     try:
-        code: int = options.run(options)
+        with showing_progress(not getattr(options, "quiet", False)):
+            code: int = options.run(options)
     except CommandError as error:
         text = f"roleml {options.command}: error: {error}"
         print(fitted("\n".join([text, *notes(error)]), sys.stderr), file=sys.stderr)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import csv
 import shlex
 import shutil
 import sys
@@ -14,7 +13,7 @@ from typing import IO, TYPE_CHECKING, Any
 
 from roleml.cli.flags import add_flags, given_flags
 from roleml.shared.extras import missing_extra
-from roleml.shared.printable import printable
+from roleml.shared.printable import printable, write_rows
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
@@ -76,10 +75,9 @@ def _write(arguments: argparse.Namespace, file: IO[str]) -> None:
         predictor = load(folder, arguments.model, **given_flags(arguments, _options()))
         if arguments.proba and not predictor.classes:
             raise CommandError("--proba needs a run with classes")
-        writer = csv.writer(file, lineterminator="\n")
         classes = predictor.classes if arguments.proba else ()
-        writer.writerow(["file", arguments.id or "row", "prediction", *classes])
-        writer.writerows(_lines(predictor, arguments.sources, arguments.proba, arguments.id))
+        write_rows(file, [["file", arguments.id or "row", "prediction", *classes]])
+        write_rows(file, _lines(predictor, arguments.sources, arguments.proba, arguments.id))
     except MissingCodeError as error:
         if UNSAVED in error.name:
             hint = (

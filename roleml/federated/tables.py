@@ -76,7 +76,8 @@ class _OfTrees(_OfTables):
             yield "updates", "secure-sum"
 
     def trained(self, folder: Path) -> Any:
-        return forest_in(folder / MODEL_FILE, self.plan.given)
+        data = self.plan.data
+        return forest_in(folder / MODEL_FILE, self.plan.given, data.preparation.styles if data else None)
 
     def _classes(self, data: Data, folder: Path) -> list[str]:
         return list(self.trained(folder).problem.classes)

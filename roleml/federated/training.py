@@ -22,7 +22,7 @@ from roleml.library.recorder.progress import PlainDisplay
 from roleml.runs.report.page import write
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.named import as_named, as_plain
-from roleml.shared.output import fitted
+from roleml.shared.output import fitted, showing_progress
 from roleml.simulation import Experiment, Outcome, run
 
 __all__ = ["Trained", "experiment_of", "statistics", "train"]
@@ -105,7 +105,8 @@ def _carry_out(
     experiment: Experiment, output: str | os.PathLike[str] | None, quiet: bool
 ) -> tuple[Overview, Outcome]:
     folder = None if output is None else Path(output)
-    valid = validate(experiment, folder)
+    with showing_progress(not quiet):
+        valid = validate(experiment, folder)
     experiment, overview = valid.experiment, overview_of(valid, folder)
 
     def say(text: object) -> None:

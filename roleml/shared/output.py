@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import shutil
@@ -12,7 +13,17 @@ from contextlib import contextmanager
 from importlib.util import find_spec
 from typing import Any, TextIO, cast
 
-__all__ = ["NOBODY_READS", "can_draw", "drop", "fitted", "surviving_its_reader", "underneath"]
+from roleml.shared.printable import printable
+
+__all__ = [
+    "NOBODY_READS",
+    "can_draw",
+    "drop",
+    "fitted",
+    "showing_progress",
+    "surviving_its_reader",
+    "underneath",
+]
 
 NOBODY_READS = 141
 """The exit code that shells report for a program ended by SIGPIPE."""
@@ -55,6 +66,30 @@ def _broken(line: str, width: int) -> str:
         else:
             lines.append(indent + word)
     return f"{end}\n".join(lines)
+
+
+class _ProgressLines(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        sys.stderr.write(f"{printable(record.getMessage())}\n")
+
+
+@contextmanager
+def showing_progress(shown: bool = True) -> Iterator[None]:
+    """Print the progress of reading large tables to standard error, instead of logging it."""
+    logger, handler = logging.getLogger("roleml.data.progress"), _ProgressLines()
+    if not shown or logger.handlers:
+        yield
+        return
+    level, propagate = logger.level, logger.propagate
+    logger.addHandler(handler)
+    logger.setLevel(logging.INFO)
+    logger.propagate = False
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
+        logger.setLevel(level)
+        logger.propagate = propagate
 
 
 def drop(stream: TextIO) -> None:

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import csv
 import re
+from collections.abc import Iterable
+from numbers import Number
+from typing import IO
 from unicodedata import category
 
-__all__ = ["as_cell", "printable", "without_passwords"]
+__all__ = ["as_cell", "printable", "without_passwords", "write_rows"]
 
 #: The word "password" stays, since messages have it in their examples.
 _LOGIN = re.compile(r"(://[^\s:/]*):(?!password@)\S*@", re.IGNORECASE)
-_NUMBER = re.compile(r"-\d+(\.\d+)?(e[+-]?\d+)?")
+_NUMBER = re.compile(r"-(\d+\.?\d*|\.\d+)(e[+-]?\d+)?")
 
 
 def printable(text: str, *, indent: str | None = None) -> str:
@@ -31,6 +35,13 @@ def as_cell(text: str) -> str:
     is_formula = text.lstrip().startswith(("=", "+", "-", "@")) and not _NUMBER.fullmatch(text)
     # In many countries, a spreadsheet begins a new cell at each semicolon.
     return re.sub(r';(?=[\s"]*[=+@-])', ";'", f"'{text}" if is_formula else text)
+
+
+def write_rows(file: IO[str], rows: Iterable[Iterable[object]]) -> None:
+    """Write rows as CSV. Numbers and None stay as they are, and all else is a text that `as_cell` guards."""
+    csv.writer(file, lineterminator="\n").writerows(
+        [each if isinstance(each, Number | None) else as_cell(str(each)) for each in row] for row in rows
+    )
 
 
 def without_passwords(text: str) -> str:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import csv
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from roleml.shared.printable import write_rows
 from roleml.shared.replacing import replacing
 
 __all__ = ["RoundRecord", "write_csv"]
@@ -26,8 +26,5 @@ class RoundRecord:
 def write_csv(path: Path, records: Sequence[RoundRecord]) -> None:
     """Write the records as a table with a header. Participants are separated by spaces."""
     with replacing(path) as draft, draft.open("w", newline="", encoding="utf-8") as file:
-        writer = csv.writer(file, lineterminator="\n")
-        writer.writerow(["round", "accuracy", "loss", "participants", "seconds"])
-        for record in records:
-            row = (record.round, record.accuracy, record.loss, " ".join(record.participants), record.seconds)
-            writer.writerow(row)
+        rows = ((r.round, r.accuracy, r.loss, " ".join(r.participants), r.seconds) for r in records)
+        write_rows(file, [("round", "accuracy", "loss", "participants", "seconds"), *rows])

@@ -40,7 +40,8 @@ class ClientTable:
         self._parts: dict[str, Columns] = {}
         self.target = None if source.labels is None else (schema.target or ["target"])[0]
         if isinstance(source, TableSource):
-            self._kinds = {name: kind for name, kind in data.kinds.items() if name in source.inputs}
+            inputs = set(source.inputs)
+            self._kinds = {name: kind for name, kind in data.kinds.items() if name in inputs}
         else:
             self._kinds = {f"f{place}": "number" for place in range(schema.shape[0])}
         for name in (name for name, kind in self._kinds.items() if kind == "vector"):

@@ -136,7 +136,8 @@ class Data:
         options = self.options
         if (datasets := self.source.datasets) is not None and datasets.raw:
             options = replace(options, raw=True, columns=list(datasets.layout.columns))
-        return Preparation(self.schema, options, bool(self.source.files))
+        styles = self.source.styles if isinstance(self.source, TableSource) else {}
+        return Preparation(self.schema, options, bool(self.source.files), styles)
 
     def encode(self, samples: Any) -> Array:
         """Return new rows, images or arrays as the model gets them. They need no labels."""

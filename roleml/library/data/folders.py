@@ -113,6 +113,15 @@ def _images_in(root: Path, classes: Collection[str], warnings: list[str]) -> lis
         )
     if others:
         warnings.append(f"{root} has files that Pillow cannot read, and they are left out: {unread}")
+    first: dict[Path, Placed] = {}
+    for each in {each.file.parent: each for each in found}.values():
+        other = first.setdefault(each.file.parent.resolve(), each)
+        if other.names != each.names:
+            warnings.append(
+                f"{other.file.parent} and {each.file.parent} are one folder, so its images count twice, and "
+                "may have two classes; remove the link"
+            )
+            break
     if lost := {each.file for each in images} - {each.file for each in found}:
         warnings.append(
             f"{len(lost):,} images are left out, as they are not in the folder of a class and a part: "

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import numpy as np
@@ -18,6 +18,7 @@ from roleml.library.data.sources import Array, Source, some
 from roleml.library.data.tables.formats import FORMATS, as_rows
 from roleml.library.data.tables.inputs import Encoder
 from roleml.library.data.tables.source import TableSource
+from roleml.library.data.tables.survey import Style
 
 __all__ = ["Preparation"]
 
@@ -31,6 +32,8 @@ class Preparation:
     schema: Schema
     options: DataOptions
     of_files: bool = False
+    #: how the columns of a table were written. They are not in the schema, since each device has its own.
+    styles: Mapping[str, Style] = field(default_factory=dict)
 
     def encoder(self, source: Source) -> Callable[[Array], Array]:
         """Return a function from indices to the samples of a source, as they are before `Finish`."""
@@ -48,7 +51,7 @@ class Preparation:
 
     def blocks(self, samples: Any, size: int | None) -> Iterator[Array]:
         """Yield the result of `encode` in blocks of up to `size` samples, or in one block if it is None."""
-        schema = self.schema.to_dict()
+        schema = {**self.schema.to_dict(), "styles": self.styles}
         options = replace(
             self.options, schema=schema, target=False, by=None, test=0, validation=0, types=None
         )

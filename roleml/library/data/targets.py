@@ -305,8 +305,12 @@ class Targets:
 
 def _unique(labels: Array) -> tuple[Array, Array]:
     """Return the different labels in sorted order, and the position of each label among them."""
-    values = np.array(sorted(set(labels.flat)), object) if labels.dtype == object else np.unique(labels)
-    return values, np.searchsorted(values, labels)
+    if labels.dtype != object:
+        return (values := np.unique(labels)), np.searchsorted(values, labels)
+    names = labels.ravel().tolist()
+    places = {name: at for at, name in enumerate(sorted(set(names)))}
+    codes = np.fromiter(map(places.__getitem__, names), np.intp, len(names))
+    return np.array(list(places), object), codes.reshape(labels.shape)
 
 
 def _has_negative(labels: Array) -> bool:

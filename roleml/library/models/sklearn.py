@@ -15,7 +15,6 @@ from typing import Any, ClassVar
 import numpy as np
 import numpy.typing as npt
 from scipy.special import expit
-from sklearn.metrics import log_loss
 from sklearn.neural_network import MLPClassifier, MLPRegressor
 
 from roleml.core.role.helpers import check_cancelled
@@ -208,7 +207,8 @@ class MLPClassifierModel:
             probabilities = self.scores(x)
             if self.__task == "classification":
                 correct += int((probabilities.argmax(axis=1) == y).sum())
-                loss += float(log_loss(y, probabilities, normalize=False, labels=np.arange(self.n_classes)))
+                right, least = probabilities[np.arange(len(y)), y.astype(int)], np.finfo(float).eps
+                loss -= float(np.log(np.clip(right, least, 1 - least)).sum())  # `log_loss` is far slower
             else:
                 correct += float(((probabilities > 0.5) == y).mean(axis=1).sum())
                 loss += self.__summed_loss(probabilities, y)

@@ -12,6 +12,7 @@ import os
 import re
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -98,6 +99,9 @@ def predictor_description(
         return None
     given = dict(reading)
     found = {"format": FORMAT, "model": _described_model(element)}
+    with suppress(OSError, ValueError):  # with a schema, and for trees, the data may be elsewhere
+        if read and (styles := _data_of(given).preparation.styles):
+            found["styles"] = styles
     if element["class"] == "trees":
         return {**found, "options": _data_options(given)}
     if read or (value_at(algorithm, "type") or algorithm) in tuple(ALGORITHMS):  # no import for a folder
@@ -106,14 +110,19 @@ def predictor_description(
         schema, side = Schema.of(given["schema"]), given.get("size", DataOptions.size)
         of_files = len(schema.shape) == 3 and (bool(given.get("transforms")) or schema.shape[1] == side)
     elif read:
-        source = given.pop("source")
-        if isinstance(with_objects(source), Data):
-            given.pop("seed", None)
-        preparation = shared(source, **given).preparation
+        preparation = _data_of(given).preparation
         given, schema, of_files = vars(preparation.options), preparation.schema, preparation.of_files
     else:
         return None
     return {**found, "options": _data_options(given), "schema": schema.to_dict(), "of_files": of_files}
+
+
+def _data_of(reading: Mapping[str, Any]) -> Data:
+    given = dict(reading)
+    source = given.pop("source", None)
+    if isinstance(with_objects(source), Data):
+        given.pop("seed", None)
+    return shared(source, **given)
 
 
 def model_fingerprint(
@@ -136,8 +145,9 @@ def model_fingerprint(
 
 
 def _preparation(description: Mapping[str, Any], options: Mapping[str, Any]) -> Preparation:
+    styles = description.get("styles", {})
     reading = DataOptions(**(_data_options(description["options"]) | dict(options)))
-    return Preparation(Schema.of(description["schema"]), reading, description["of_files"])
+    return Preparation(Schema.of(description["schema"]), reading, description["of_files"], styles)
 
 
 def _takes_whole_numbers(description: Mapping[str, Any]) -> bool:
@@ -218,7 +228,7 @@ def predictor_of(
         raise MissingCodeError("model", needed)
     saved = _data_options(description["options"])
     if description["model"]["class"] == "trees":
-        return Predictor(forest_in(folder / MODEL_FILE, saved | options), None)
+        return Predictor(forest_in(folder / MODEL_FILE, saved | options, description.get("styles")), None)
     if "transforms" not in options:
         _refuse_transforms(saved.get("transforms"))
     preparation = _preparation(description, options)
@@ -236,10 +246,12 @@ def predictor_of(
     return Predictor(found, preparation, partial=bool(description.get("partial")))
 
 
-def forest_in(file: Path, options: Mapping[str, Any]) -> Forest:
-    """Return saved trees, which read new rows with these options of data."""
+def forest_in(file: Path, options: Mapping[str, Any], styles: Mapping[str, Any] | None = None) -> Forest:
+    """Return saved trees, which read new rows with these options of data, and the training's styles."""
     forest = Forest.load(file)
     forest.reading = {key: options[key] for key in OF_FILES if key in options}
+    if styles:
+        forest.reading["schema"] = {"styles": styles}
     return forest
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import csv
 import io
 import os
 from collections.abc import Callable, Sequence
@@ -10,7 +9,7 @@ from pathlib import Path
 from typing import IO, Any, Protocol
 
 from roleml.library.recorder.entries import RECORD, Entry
-from roleml.shared.printable import as_cell
+from roleml.shared.printable import write_rows
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = [
@@ -70,17 +69,12 @@ class CSVWriter:
     def __init__(self, folder: Path) -> None:
         path = folder / "record.csv"
         self._file = open_to_append(path)
-        self._rows = csv.writer(self._file, lineterminator="\n")
         if not self._file.tell():
-            self._rows.writerow(["time", "source", "step", "name", "value"])
+            write_rows(self._file, [["time", "source", "step", "name", "value"]])
 
     def write(self, entry: Entry) -> None:
-        head = [
-            entry.time,
-            as_cell(str(entry.source)),
-            "" if entry.step is None else as_cell(str(entry.step)),
-        ]
-        self._rows.writerows([*head, as_cell(str(name)), value] for name, value in entry.numbers())
+        head = [entry.time, entry.source, entry.step]
+        write_rows(self._file, ([*head, name, value] for name, value in entry.numbers()))
 
     def close(self) -> None:
         self._file.close()

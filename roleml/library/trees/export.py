@@ -42,10 +42,9 @@ def to_xgboost(problem: Problem, trees: Sequence[Tree]) -> dict[str, Any]:
             for place, tree in enumerate(trees)
         ],
     }
-    named = not set("[]<") & set("".join(problem.inputs))  # XGBoost refuses data with such names
     learner = {
         "attributes": {name: json.dumps(getattr(problem, name)) for name in ATTRIBUTES},
-        "feature_names": list(problem.inputs) if named else [],
+        "feature_names": list(problem.inputs),
         "feature_types": ["c" if name in problem.categories else "float" for name in problem.inputs],
         "gradient_booster": {"name": "gbtree", "model": model},
         "learner_model_param": {

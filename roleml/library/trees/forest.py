@@ -14,8 +14,9 @@ import numpy as np
 from roleml.core.logs import warn_once
 from roleml.library.analytics.integers import Array
 from roleml.library.analytics.search import Columns
-from roleml.library.data.data import read
-from roleml.library.data.sources import extra, key_of
+from roleml.library.data.opening import open_source
+from roleml.library.data.options import DataOptions
+from roleml.library.data.sources import Quoting, extra, key_of, some
 from roleml.library.data.tables.formats import as_rows
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import positions
@@ -107,13 +108,16 @@ class Forest:
                 raise ValueError(f"the rows have the shape {rows.shape}, and the model {len(inputs)} columns")
             rows = {name: column.tolist() for name, column in zip(inputs, rows.T, strict=True)}
         rows, options = as_rows(rows), {**self.reading, "target": False, "test": 0, "validation": 0}
-        given = {key_of(name): name for name in read(rows, **options).kinds}
+        styles = options.pop("schema", {}).get("styles", {})
+        given = {key_of(name): name for name in _column_names(rows, options)}
         names = {name: given[key_of(name)] for name in inputs if key_of(name) in given}
         if not names:
             raise ValueError(f"the rows have none of the model's columns: {', '.join(inputs)}")
         for name in inputs.keys() - names.keys():
             warn_once(logger, f"the rows lack the column {name!r}, whose values count as missing")
-        source = read(rows, types={names[name]: inputs[name] for name in names}, **options).source
+        types = {own: inputs[name] for name, own in names.items()}
+        schema = {"styles": {own: styles[name] for name, own in names.items() if name in styles}}
+        source = open_source(rows, DataOptions.checked({**options, "types": types, "schema": schema}))
         assert isinstance(source, TableSource)
         for note in (note for grid in source.table.grids for note in grid.notes):  # lines may be left out
             warn_once(logger, note)
@@ -123,8 +127,20 @@ class Forest:
             meant = {
                 word: known[at] for word, at in zip(words, positions(words, known), strict=True) if at >= 0
             }
+            if unknown := set(words) - meant.keys():
+                found = f"the column {name!r} of {source.table.grids[0].name} has unknown categories"
+                warn_once(logger, Quoting.of(f"{found}, which count as missing", some(sorted(unknown))))
             columns[name] = np.array([meant.get(word) for word in columns[name]], object)
         return Columns(columns)
+
+
+def _column_names(rows: Any, options: Mapping[str, Any]) -> list[str]:
+    """Return the columns of new rows. Their values are not judged, since the styles are not known yet."""
+    guesses = {"decimal": ".", "dates": "day-first"}
+    source = open_source(rows, DataOptions.checked({**options, **guesses}))
+    if not isinstance(source, TableSource):
+        raise ValueError(f"trees need the rows of a table, and these are {source.noun}")  # noqa: TRY004
+    return list(source.table.columns)
 
 
 def write_xgboost(model: Forest, file: IO[bytes]) -> None:

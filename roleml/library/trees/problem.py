@@ -62,13 +62,15 @@ class Problem:
         return np.bincount(y, minlength=len(self.classes)) if self.classes else moments(y)
 
     def with_base(self, ask: Ask, positive_weight: float) -> Problem:
-        """Return this problem with the best constant prediction."""
+        """Return this problem with the constant prediction from which XGBoost starts."""
         row = ask("target", len(self.classes) or MOMENTS, problem=vars(self))
         if not self.classes:
             _, mean, variance = Moments.of(row)
             return replace(self, base=[mean], scale=variance**0.5 or 1.0)
         logs = np.log(np.maximum(row, 0.5))
-        base = logs - logs.mean() if self.outputs > 1 else np.diff(logs) + np.log(positive_weight)
+        base = logs - logs.mean() if self.outputs > 1 else np.diff(logs)
+        if positive_weight != 1:  # XGBoost then makes one step of Newton's method from 0
+            base = 2 * np.tanh((base + np.log(positive_weight)) / 2)
         return replace(self, base=base.tolist())
 
     def scores(self, margins: Array) -> Array:

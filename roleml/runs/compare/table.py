@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import csv
 import io
 import math
 import re
@@ -11,14 +10,14 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from roleml.runs.compare.comparison import Comparison, Group, Value
-from roleml.shared.printable import as_cell, printable
+from roleml.shared.printable import printable, write_rows
 
 __all__ = ["ComparisonTable", "aligned", "to_csv", "to_latex", "to_text"]
 
 _MOST_DECIMALS = 6
 #: Other numbers are written with an exponent.
 _SMALLEST, _LARGEST = 1e-4, 1e9
-_NEGATIVE = re.compile(r"-[\d.]+(e[-+]\d+)?")
+
 _ESCAPES = str.maketrans(
     {
         "\\": r"\textbackslash{}",
@@ -144,13 +143,8 @@ def _formula(cell: str) -> str:
 def to_csv(comparison: Comparison, last: int = 1) -> str:
     """Return a row for each group, with unrounded means and standard deviations, and the ids of its runs."""
     text = io.StringIO()
-    for row in _exact_rows(comparison, last):
-        csv.writer(text, lineterminator="\n").writerow(map(_cell, row))
+    write_rows(text, _exact_rows(comparison, last))
     return text.getvalue()
-
-
-def _cell(value: Any) -> Any:
-    return as_cell(value) if isinstance(value, str) and not _NEGATIVE.fullmatch(value) else value
 
 
 def _exact_rows(comparison: Comparison, last: int) -> list[list[Any]]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import csv
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -13,7 +12,7 @@ from typing import Any
 from roleml.runs.folder import OUTCOME
 from roleml.runs.statistics.page import page
 from roleml.runs.statistics.text import cells, findings, labels, notes, shown
-from roleml.shared.printable import printable
+from roleml.shared.printable import printable, write_rows
 from roleml.shared.replacing import replace_text, replacing
 
 __all__ = ["Statistics"]
@@ -76,9 +75,8 @@ class Statistics:
             replacing(self.page.with_suffix(".csv")) as draft,
             draft.open("w", encoding="utf-8", newline="") as file,
         ):
-            writer = csv.DictWriter(file, list(dict.fromkeys(key for row in rows for key in row)))
-            writer.writeheader()
-            writer.writerows(rows)
+            keys = list(dict.fromkeys(key for row in rows for key in row))
+            write_rows(file, [keys, *(map(row.get, keys) for row in rows)])
 
     def __repr__(self) -> str:
         rows = [{"column": name, **cells(column, column["all"])} for name, column in self.columns.items()]

@@ -39,9 +39,8 @@ def test_with_a_bin_for_each_value_the_trees_are_those_of_xgboost(
     )
     kind, method = (xgboost.XGBClassifier, "predict_proba") if limits else (xgboost.XGBRegressor, "predict")
     y = np.unique(whole["risk"], return_inverse=True)[1] if limits else whole["risk"]
-    base = {"base_score": np.average(y, weights=1 + 2 * y)} if "scale_pos_weight" in options else {}
     central, loaded = (
-        kind(n_estimators=5, enable_categorical=True, **options, **base).fit(frame(whole), y),
+        kind(n_estimators=5, enable_categorical=True, **options).fit(frame(whole), y),
         kind(),
     )
     loaded.load_model(file)
@@ -69,3 +68,13 @@ def test_xgboost_reads_a_model_with_any_names(clinics: Any) -> None:
     assert forest.importances() == pytest.approx(
         {name: each / sum(gains.values()) for name, each in gains.items()}, 1e-4
     )
+
+
+def test_the_file_keeps_names_with_brackets(clinics: Any) -> None:
+    rows = patients(100)
+    rows["age [years] <90"] = rows.pop("age")
+    forest = clinics(TreeServer(1), [rows]).run()
+    model = forest.to_xgboost()
+    assert model.feature_names == list(forest.problem.inputs)
+    found = model.inplace_predict(frame(rows)[model.feature_names])
+    np.testing.assert_allclose(found, forest.predict(rows), atol=1e-4)

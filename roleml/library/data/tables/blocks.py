@@ -90,7 +90,7 @@ class _ArrowCells(Cells):
         return list(map(str.strip, self._array.to_pylist()))
 
     def sample(self) -> Sequence[str]:
-        places = np.arange(0, len(self._array), max(1, len(self._array) // SAMPLE), np.int64)
+        places = np.arange(0, len(self._array), max(1, len(self._array) // SAMPLE), dtype=np.int64)
         taken = self._array.take(self._of(self._arrow.int64(), len(places), places))
         return list(map(str.strip, taken.to_pylist()))
 
@@ -109,7 +109,7 @@ class _ArrowCells(Cells):
         array = self._arrow.compute.ascii_trim_whitespace(self._array) if self.has(" ") else self._array
         _, offsets, data = array.buffers()
         ends = np.frombuffer(offsets, np.int32, len(array) + 1)
-        last = np.frombuffer(data, np.uint8)[ends[1:] - 1]
+        last = np.frombuffer(data, np.uint8).take(ends[1:] - 1)
         present = (last >= ord("0")) & (last <= ord("9")) & (ends[1:] > ends[:-1])
         if not (complete := present.all()):
             others = array.filter(self._mask(~present)).unique().to_pylist()
@@ -122,6 +122,8 @@ class _ArrowCells(Cells):
             numbers = (array if complete else array.filter(self._mask(present))).cast(self._arrow.float64())
         except ValueError:
             return None
+        if complete:
+            return np.from_dlpack(numbers)
         found = np.full(len(array), np.nan)
         found[present] = np.from_dlpack(numbers)
         return found
@@ -183,4 +185,4 @@ class _LoadedCells(Cells):
         return self._sample
 
     def floats(self, sign: str, gaps: frozenset[str]) -> Array | None:
-        return self._values.copy()
+        return np.array(self._values)

@@ -71,7 +71,9 @@ class TextFile:
                     block += self._rest_of_line(text, block)
                     if "\ufeff" in block:
                         block = re.sub("(?<![^\r\n])\ufeff+", "", block)
-                    yield block.replace("\0", "").removesuffix("\x1a")  # DOS ends files so
+                    if "\0" in block:
+                        block = block.replace("\0", "")
+                    yield block.removesuffix("\x1a")  # DOS ends files so
         except (UnicodeError, LookupError) as error:
             raise ValueError(f"{self.path} cannot be read as {self.encoding}; set 'encoding'") from error
 
@@ -115,7 +117,7 @@ class TextFile:
             decoder = codecs.getincrementaldecoder("utf-8")()
             in_line = 0
             try:
-                while decoder.decode(block, final=not block) or block:
+                while _is_ascii(block, decoder) or decoder.decode(block, final=not block) or block:
                     in_line = 0 if b"\n" in block or b"\r" in block else in_line + len(block)
                     if in_line > LIMITS["line length"].most:  # `blocks` refuses it
                         break
@@ -190,11 +192,12 @@ class _Reader:
             waiting = deque[str]()
 
             def lines() -> Iterator[str]:
-                while waiting or (text := next(texts, None)) is not None:
-                    if waiting:
+                while True:
+                    while waiting:
                         yield waiting.popleft()
-                    else:  # a cell in quotes goes on in the next block
-                        waiting.extend(_lines(text))
+                    if (following := next(texts, None)) is None:
+                        return
+                    waiting.extend(_lines(following))  # a cell in quotes goes on in the next block
 
             reader = self._reader(lines())
             for text in texts:
@@ -204,14 +207,16 @@ class _Reader:
                     continue
                 waiting.extend(_lines(text))
                 step, careful = len(waiting) // _PARTS + 1, line
+                size = len(waiting) if body and line < body.first else step  # the rest is not tried yet
                 while waiting:
                     if body and line >= max(body.first, careful):
-                        part = list(islice(waiting, step))
+                        part, size = list(islice(waiting, size)), step
                         if block := self._block("".join(part), line, body):
                             yield block
                             line = block.lines.stop
-                            for _ in part:
-                                waiting.popleft()
+                            rest = list(islice(waiting, len(part), None))
+                            waiting.clear()
+                            waiting.extend(rest)
                             continue
                         careful = line + step
                     before = reader.line_num
@@ -245,6 +250,11 @@ class _Reader:
             ) from error
         fence = len(cells) == 1 and cells[0].startswith("```")
         return cells if any(cells) and not fence and not (self.stated and line == 1) else None
+
+
+def _is_ascii(block: bytes, decoder: codecs.IncrementalDecoder) -> bool:
+    """Tell whether a block is valid UTF-8 for certain, which is faster than to decode it."""
+    return bool(block) and block.isascii() and not decoder.getstate()[0]
 
 
 def _lines(text: str) -> Iterator[str]:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 import math
+import pickle
 import re
 import unicodedata
-import zipfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from decimal import Decimal
-from itertools import compress, islice, takewhile
+from itertools import compress, islice, repeat, takewhile
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
@@ -18,7 +18,7 @@ from urllib.parse import unquote
 import numpy as np
 
 from roleml.library.data.options import ReadOptions, listed
-from roleml.library.data.sources import Array, extra, key_of, name_of, some
+from roleml.library.data.sources import Array, Store, extra, key_of, name_of, some
 from roleml.library.data.tables.delimited import TextFile, read_delimited
 from roleml.library.data.tables.grid import (
     Chunk,
@@ -29,9 +29,10 @@ from roleml.library.data.tables.grid import (
     grid_of_rows,
     unique_names,
 )
+from roleml.library.data.tables.progress import Progress
 from roleml.library.data.tables.records import Records, flat, json_records
 from roleml.library.data.tables.values import Typed
-from roleml.shared.suggestions import did_you_mean
+from roleml.library.data.tables.workbook import sheet_rows
 
 __all__ = ["FORMATS", "as_cell", "as_rows", "columns_of", "grid_of", "has_images", "is_frame", "suffix_of"]
 
@@ -104,6 +105,9 @@ def as_cell(value: Any) -> str:
 
 def _cells(values: Any) -> Any:
     """Return the values of a column as an array if they are numbers or vectors, or else as strings."""
+    if "dictionary<" in str(getattr(values, "type", None) or getattr(values, "dtype", "")):
+        # Arrow's conversion to NumPy gives a category to each missing value.
+        values = values.to_pylist() if hasattr(values, "to_pylist") else values.tolist()
     if not isinstance(values, list | tuple):
         values = np.asarray(values)
         if values.dtype.kind in "fiu":
@@ -162,6 +166,11 @@ def _class_labels(schema: Any, options: ReadOptions) -> dict[str, list[str]]:
     }
 
 
+def _index_of(schema: Any) -> list[Any]:
+    """Return the columns of an Arrow schema in which pandas has stored its index."""
+    return list((getattr(schema, "pandas_metadata", None) or {}).get("index_columns", ()))
+
+
 def _wants_numbers(column: str, classes: list[str], options: ReadOptions) -> bool:
     """Tell whether the options, or the schema of a saved model, know a column's classes by their numbers."""
     key, schema = key_of(column), options.schema or {}
@@ -214,6 +223,8 @@ def _frame(frame: Any, options: ReadOptions) -> Grid:
     step = chunk_rows(len(names))
     slices = [slice(begin, begin + step) for begin in range(0, sizes.pop(), step)]
     grid = Grid("the table", unique_names(names), lambda: _numbered(map(block, slices)))
+    index = _index_of(frame.schema) if hasattr(type(frame), "schema") else []
+    grid.index = [at for at, name in enumerate(names) if name in index]
     types = zip(grid.names, getattr(frame, "dtypes", ()), strict=False)
     grid.categories = {name: [] for name, kind in types if str(kind).lower().startswith("categor")} | labels
     return grid
@@ -276,8 +287,7 @@ def _parquet(path: Path, options: ReadOptions) -> Grid:
     def blocks() -> Iterator[Any]:
         with _reading_parquet(path) as file:
             for batch in file.iter_batches(chunk_rows(len(names)), use_threads=False):
-                columns = flattened(arrow.Table.from_batches([batch])).columns
-                own = [each.to_pylist() if arrow.types.is_dictionary(each.type) else each for each in columns]
+                own = flattened(arrow.Table.from_batches([batch])).columns
                 for at in (at for at, name in enumerate(names) if name in labels):
                     own[at] = _named(own[at], labels[names[at]], names[at])
                 yield [[cell] * len(batch) for cell in partition.values()] + own
@@ -285,38 +295,37 @@ def _parquet(path: Path, options: ReadOptions) -> Grid:
     with _reading_parquet(path) as file:
         names = flattened(file.schema_arrow.empty_table()).column_names
         check_size(str(path), file.metadata.num_rows, len(names))
-        labels = _class_labels(file.schema_arrow, options)
+        labels, index = _class_labels(file.schema_arrow, options), _index_of(file.schema_arrow)
     # a partitioned table has some columns only in the names of its folders, such as site=north
     folders = takewhile(lambda folder: "=" in folder.name, path.parents)
     pairs = (unquote(each.name).removesuffix("__HIVE_DEFAULT_PARTITION__").split("=", 1) for each in folders)
     partition = {name: cell for name, cell in pairs if name not in names}
     grid = Grid(str(path), unique_names([*partition, *names]), lambda: _numbered(blocks()))
     grid.categories = dict(labels)
+    grid.index = [at for at, name in enumerate([*partition, *names]) if name in index]
     return grid
 
 
 def _workbook(path: Path, options: ReadOptions) -> Grid:
-    excel = extra("openpyxl", "tables", path)
+    notes: list[str] = []
+    places, width, progress = [], 0, Progress(str(path))
+    with Store() as store:  # openpyxl is slow, so it reads the sheet once
+        for line, values in sheet_rows(path, options.sheet, notes):
+            if cells := {at: cell for at, value in values.items() if (cell := as_cell(value))}:
+                places.append(store.add(pickle.dumps((line, cells))))
+                width = max(width, max(cells) + 1)
+                progress.add(1)
+        stored = store.array(np.uint8)
+    check_size(str(path), len(places), width)
 
     def rows() -> Rows:
-        try:
-            book = excel.load_workbook(path, read_only=True, data_only=True)
-        except (zipfile.BadZipFile, KeyError) as error:
-            raise ValueError(f"{path} is not an Excel workbook, or it is damaged or encrypted") from error
-        with closing(book):
-            filled = [each.title for each in book.worksheets if any(map(any, each.values))]
-            if options.sheet is None and len(filled) > 1:
-                raise ValueError(f"{path} has the sheets {some(filled)}; choose one with 'sheet'")
-            name = str(options.sheet or (filled or book.sheetnames)[0])
-            if name not in book.sheetnames:
-                raise ValueError(f"{path} has no sheet {name!r}{did_you_mean(name, book.sheetnames)}")
-            width = book[name].max_column or 0
-            book[name].reset_dimensions()  # some programs write wrong ones
-            for line, row in enumerate(book[name].values, 1):
-                if any(cells := list(map(as_cell, row))):
-                    yield line, cells + [""] * (width - len(cells))
+        for line, cells in (pickle.loads(stored[begin:end].data) for begin, end in places):
+            yield line, list(map(cells.get, range(width), repeat("")))
 
-    return grid_of_rows(str(path), rows, options)
+    grid = grid_of_rows(str(path), rows, options)
+    for note in notes:
+        grid.note(note)
+    return grid
 
 
 #: the reader for each suffix

@@ -53,6 +53,8 @@ class Grid:
     #: the columns that are categories by their type, with their order if the type defines it
     categories: dict[str, list[str]] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
+    #: the positions of the columns that were the index of a table of pandas
+    index: list[int] = field(default_factory=list)
 
     def note(self, text: str) -> None:
         """Add a note, once for all passes."""
@@ -246,7 +248,8 @@ def _body(rows: Iterable[Row | Block], header: list[str] | None, grid: Grid) -> 
     end: list[Row] = []
     for each in rows:
         if isinstance(each, Block):
-            yield from [*end, each]
+            yield from end
+            yield each
             end, previous, totals = [], each.lines[-1], totals + each.totals
             continue
         line, cells = each

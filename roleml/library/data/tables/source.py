@@ -17,6 +17,7 @@ from roleml.library.data.sources import LEFT_OUT, Array, Piece, Source, key_of, 
 from roleml.library.data.tables.formats import grid_of
 from roleml.library.data.tables.keys import groups_in, repeating_identifiers, times_in
 from roleml.library.data.tables.spellings import hints, rename
+from roleml.library.data.tables.survey import Style
 from roleml.library.data.tables.table import Table, common_names
 from roleml.shared.suggestions import did_you_mean
 
@@ -25,7 +26,9 @@ __all__ = ["IMAGE_SUFFIXES", "TARGETS", "TableSource", "read_tables"]
 IMAGE_SUFFIXES = tuple(".jpg .jpeg .jfif .png .tif .tiff .bmp .gif .webp .pgm .ppm .jp2 .avif".split())
 #: the usual names of a target
 TARGETS = ("target", "label", "labels", "class")
-_IDENTIFIER = re.compile(r"(?i:(.*[ _])?id|index|unnamed:? \d+|__index_level_\d+__)|.*[a-z]I[dD]")
+_IDENTIFIER = re.compile(r"(?i:(.*[ _])?id|index|unnamed:? \d+)|.*[a-z]I[dD]")
+#: the names that an index of pandas gets in Arrow, in a CSV file, and when pandas reads that file
+_INDEX = re.compile(r"(__index_level_\d+__)|unnamed 1|Unnamed: 0(\.\d+)?")
 _TRUTH = {"true": 1, "yes": 1, "false": 0, "no": 0, None: np.nan}
 
 
@@ -37,6 +40,11 @@ class TableSource(Source):
     inputs: list[str] = field(default_factory=list)
     #: the columns that name clients, groups and parts, and others that are only read to find the parts
     structure: list[str] = field(default_factory=list)
+
+    @property
+    def styles(self) -> dict[str, Style]:
+        """How the inputs with numbers and dates are written."""
+        return {name: style for name in self.inputs if (style := self.table.columns[name].style)}
 
     @cached_property
     def places_of_inputs(self) -> Array:
@@ -92,7 +100,7 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     splits = [name for name in names if key_of(name) in ("split", "part", "set", "subset")]
     ignored = [] if agreed else find("ignore", options.ignore)
     if chosen and (target or options.target is False):
-        ignored += [name for name in names if name not in chosen + splits]
+        ignored += _without(names, chosen + splits)
     unread = set(ignored) - {*by, *target, *group, *time}
     watched = [] if options.target is False else repeating_identifiers(grids[0], unread)  # for `leaks`
     kinds |= dict.fromkeys(watched, "category")
@@ -110,14 +118,12 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     free = [name for name, each in table.columns.items() if each.filled and name not in source.structure]
     files = files or ([] if chosen else [name for name in free if _names_images(table, name)][:1])
     if not target and options.target is None and "text" not in (options.task, schema.get("task")):
-        target = _guess_target(
-            source, [name for name in free if name not in chosen + files + time], bool(text)
-        )
+        target = _guess_target(source, _without(free, chosen + files + time), bool(text))
     source.target, source.labels = target, _labels(table, target)
     source.classes = grids[0].categories.get(target[0]) if len(target) == 1 else None
     if files:
         return _images(source, files[0], pieces, options)
-    source.inputs = [name for name in chosen if name not in target] or _guess_inputs(source, free)
+    source.inputs = _without(chosen, target) or _guess_inputs(source, free)
     source.notes[:0] = hints(table, [*target, *source.inputs])
     if texts := [name for name in source.inputs if table.columns[name].kind == "text"]:
         if len(source.inputs) > 1:
@@ -128,6 +134,12 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
         source.noun = "texts"
         source.take = lambda rows: np.array([each or "" for each in table.values(texts[0], rows)], object)
     return source
+
+
+def _without(names: Sequence[str], others: Sequence[str]) -> list[str]:
+    """Return the names that are not among the others. A table may have 100,000 of each."""
+    known = set(others)
+    return [name for name in names if name not in known]
 
 
 def _read_structure(source: TableSource, by: list[str], splits: list[str]) -> None:
@@ -152,26 +164,28 @@ def _read_structure(source: TableSource, by: list[str], splits: list[str]) -> No
 
 
 def _guess_target(source: TableSource, names: list[str], optional: bool) -> list[str]:
+    names = [name for name in names if not _is_index(source.table, name)]
     usual = [name for key in TARGETS for name in names if key_of(name) == key]
     rest = [name for name in names if not _is_identifier(source.table, name)]
     grids = zip(source.table.grids, np.cumsum([0, *source.table.sizes]), source.table.sizes, strict=False)
     tests = [grid for grid, begin, size in grids if size and source.parts[begin] == PARTS.index("test")]
-    hidden = [name for name in rest if tests and all(name not in grid.names for grid in tests)]
+    hidden = _without(rest, [name for grid in tests for name in grid.names]) if tests else []
     if len(hidden) == 1 and not usual:
         source.notes.append(f"the target is {hidden[0]!r}, which {tests[0].name} lacks; else set 'target'")
         return hidden
     only_texts = all(source.table.columns[name].kind == "text" for name in rest)
     if usual or optional or only_texts:
         return usual[:1]
-    rest = [
-        name for name in rest if all(name in grid.names for grid in source.table.grids if grid not in tests)
-    ] or rest
+    lacking = [
+        name for grid in source.table.grids if grid not in tests for name in _without(rest, grid.names)
+    ]
+    rest = _without(rest, lacking) or rest
     source.notes.append(f"the target is the last column, {rest[-1]!r}; else set 'target'")
     return rest[-1:]
 
 
 def _guess_inputs(source: TableSource, free: list[str]) -> list[str]:
-    table, names = source.table, [name for name in free if name not in source.target]
+    table, names = source.table, _without(free, source.target)
     unnamed = [name for name in names if not _is_identifier(table, name)]
     inputs = [name for name in unnamed if table.columns[name].kind != "text"] or unnamed
     texts = [name for name in unnamed if key_of(name) == "text" and table.columns[name].kind == "text"]
@@ -182,14 +196,25 @@ def _guess_inputs(source: TableSource, free: list[str]) -> list[str]:
         name for name, column in table.columns.items() if not column.filled and name not in source.structure
     ]:
         source.notes.append(f"not used, as empty or binary: {some(empty)}")
-    if unused := [name for name in names if name not in inputs]:
+    if unused := _without(names, inputs):
         source.notes.append(
             f"not used, as texts or identifiers: {some(unused)}; else set 'columns' or 'text'"
         )
     return inputs
 
 
+def _is_index(table: Table, name: str) -> bool:
+    """Tell whether a column was the index of a table of pandas, whose values may repeat."""
+    if any(grid.names[at] == name for grid in table.grids for at in grid.index):
+        return True
+    if not (found := _INDEX.fullmatch(name)) or found[1]:
+        return bool(found)
+    return table.columns[name].kind == "number" and not (table.values(name) % 1).any()
+
+
 def _is_identifier(table: Table, name: str) -> bool:
+    if _is_index(table, name):
+        return True
     if not _IDENTIFIER.fullmatch(name) or table.columns[name].kind == "vector":
         return False
     values = table.values(name, slice(min(1000, table.sizes[0] or 1000))).tolist()

@@ -69,7 +69,8 @@ def hints(table: Table, names: Sequence[str]) -> Iterator[str]:
     """Yield notes about columns that the files seem to name or to fill in different ways."""
     if len(table.grids) < 2:
         return
-    files = {name: {at for at, grid in enumerate(table.grids) if name in grid.names} for name in names}
+    headers = [set(grid.names) for grid in table.grids]
+    files = {name: {at for at, header in enumerate(headers) if name in header} for name in names}
     partial = sorted(
         (name for name in names if len(files[name]) < len(table.grids)), key=lambda n: -len(files[n])
     )

@@ -86,7 +86,7 @@ class Survey:
             self._signs.add(cells.sign)
             self.counts["number"] += int(np.count_nonzero(np.isfinite(cells.values)))
             self.bare = True
-            for cell in words if self.words else words[:3]:
+            for cell in words if self.words else words[: 1 if cells.sign else 3]:
                 if cell.lower() not in self.gaps:
                     self._classify(cell)
         elif set(map(type, words)) == {str} and (plain := floats(words)) is not None:

@@ -146,7 +146,8 @@ class Table:
                     values = survey.values(column.kind, cells, lines)
                 block[column.place] = values.reshape(len(lines), -1).T
                 column.filled += int(np.count_nonzero(np.isfinite(block[column.at])))
-            rows.add(block.T.tobytes())
+            for begin in range(0, len(lines), 2048):  # parts that fit in the processor's cache
+                rows.add(block[:, begin : begin + 2048].T.tobytes())
             surveyed.progress.add(len(lines))
 
     def _compare_styles(self, name: str, surveys: Sequence[Survey]) -> None:
@@ -184,7 +185,8 @@ class _Surveyed:
     def __init__(self, grid: Grid, names: set[str], as_words: set[str], options: ReadOptions) -> None:
         self.surveys = {name: Survey(grid, name, options) for name in grid.names if name in names}
         places = {name: at for at, name in enumerate(grid.names)}
-        self.size, self._places, self.progress = 0, [], Progress(grid.name)
+        self.size, self.progress = 0, Progress(grid.name)
+        self._places: list[tuple[int, int]] = []
         with Store() as store:
             for lines, columns in grid.chunks():
                 check_size(grid.name, self.size + len(lines), len(places), "at least ")
@@ -194,8 +196,8 @@ class _Surveyed:
                 ]
                 for survey, cells in zip(self.surveys.values(), own, strict=True):
                     survey.add(cells)
-                self._places.append(store.add(pickle.dumps((lines, own), pickle.HIGHEST_PROTOCOL)))
                 self.size += len(lines)
+                self._places.append(store.add(pickle.dumps((lines, own), pickle.HIGHEST_PROTOCOL)))
                 self.progress.add(len(lines))
             self._stored = store.array(np.uint8)
         self.progress.total(self.size)

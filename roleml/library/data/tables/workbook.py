@@ -1,0 +1,116 @@
+"""The values of an Excel sheet, and the cells that show something else than they hold."""
+
+from __future__ import annotations
+
+import re
+import tempfile
+import zipfile
+import zlib
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import closing
+from itertools import compress, count, repeat
+from operator import is_not
+from pathlib import Path, PurePosixPath
+from typing import IO, Any
+from xml.etree import ElementTree
+
+from roleml.library.data.sources import extra, name_of, some
+from roleml.library.data.tables.values import Percent
+from roleml.shared.suggestions import did_you_mean
+
+__all__ = ["sheet_rows"]
+
+#: A cell with only a format, and a row without cells. Those without an address keep the place of the next.
+_EMPTY_CELL = re.compile(rb'<(?:\w+:)?c r="[^>]*(?:/>|></(?:\w+:)?c>)')
+_EMPTY_ROW = re.compile(rb'<(?:\w+:)?row r="[^>]*(?:/>|></(?:\w+:)?row>)')
+#: the addresses of cells that get a note, by its text
+_NOTED = {
+    "formulas without saved values count as missing ({}); open the file in a spreadsheet, and save it": (
+        re.compile(
+            rb'c r="(\w+)"(?![^>]*t="str")[^>]*><(?:\w+:)?f\b[^>]*(?:/>|>[^<]*</(?:\w+:)?f>)'
+            rb"(?!<(?:\w+:)?v>[^<])"
+        )
+    ),
+    "of merged cells ({}), only the first has the value; unmerge and fill them if they are data": (
+        re.compile(rb'mergeCell ref="([\w:]+)"')
+    ),
+}
+
+
+def sheet_rows(path: Path, sheet: str | None, notes: list[str]) -> Iterator[tuple[int, dict[int, Any]]]:
+    """Yield the number of each row with values, and its values by position. Add to `notes`.
+
+    Raises:
+        ValueError: the file is not a workbook, or the sheet is unknown or has to be chosen.
+    """
+    excel = extra("openpyxl", "tables", path)
+    empty = extra("openpyxl.cell.read_only", "tables", path).EMPTY_CELL
+    with tempfile.TemporaryFile() as lean:
+        try:
+            found = _copy_values(path, lean)
+            book = excel.load_workbook(lean, read_only=True, data_only=True)
+        except (zipfile.BadZipFile, zlib.error, KeyError, ElementTree.ParseError) as error:
+            raise ValueError(f"{path} is not an Excel workbook, or it is damaged or encrypted") from error
+        with closing(book):
+            for each in book.worksheets:
+                each.reset_dimensions()  # some programs write wrong ones
+            filled = [each.title for each in book.worksheets if any(map(any, each.values))]
+            if sheet is None and len(filled) > 1:
+                raise ValueError(f"{path} has the sheets {some(filled)}; choose one with 'sheet'")
+            name = str(sheet or (filled or book.sheetnames)[0])
+            if name not in book.sheetnames:
+                raise ValueError(f"{path} has no sheet {name!r}{did_you_mean(name, book.sheetnames)}")
+            notes += [text.format(some(cells, 3)) for text, cells in found.get(name, {}).items() if cells]
+            for line, row in enumerate(book[name].iter_rows(), 1):
+                places = compress(count(), map(is_not, row, repeat(empty)))
+                if values := {at: _value(row[at]) for at in places}:
+                    yield line, values
+
+
+def _value(cell: Any) -> Any:
+    is_percent = type(cell.value) in (int, float) and cell.has_style and cell.number_format.endswith("%")
+    return Percent(name_of(cell.value)) if is_percent else cell.value
+
+
+def _copy_values(path: Path, target: IO[bytes]) -> dict[str, dict[str, list[str]]]:
+    """Copy a workbook without its empty cells, for which openpyxl needs as long as for values.
+
+    Return the cells for each note of `_NOTED`, by sheet.
+    """
+    found: dict[str, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
+    with zipfile.ZipFile(path) as book, zipfile.ZipFile(target, "w", zipfile.ZIP_DEFLATED, True, 1) as copy:
+        sheets = _sheets(book)
+        for name in dict.fromkeys(book.namelist()):
+            sheet = sheets.get(PurePosixPath(name).name) if "worksheets" in name else None
+            with book.open(name) as source, copy.open(name, "w", force_zip64=True) as out:
+                while block := source.read(1 << 20):
+                    if sheet is not None:
+                        block += _rest_of_row(source)
+                        block = _EMPTY_ROW.sub(b"", _EMPTY_CELL.sub(b"", block))
+                        for text, pattern in _NOTED.items():
+                            found[sheet][text] += map(bytes.decode, pattern.findall(block))
+                    out.write(block)
+    return found
+
+
+def _rest_of_row(source: IO[bytes]) -> bytes:
+    """Read to the end of a row, so that a block has whole cells. Stop if there is none nearby."""
+    rest = bytearray()
+    while len(rest) < 1 << 16 and not rest.endswith(b"row>") and (sign := source.read(1)):
+        rest += sign
+    return bytes(rest)
+
+
+def _sheets(book: zipfile.ZipFile) -> dict[str, str]:
+    """Return the title of each sheet, by the name of its file."""
+    if "xl/workbook.xml" not in book.namelist():
+        return {}
+    relations = ElementTree.fromstring(book.read("xl/_rels/workbook.xml.rels"))
+    files = {each.get("Id"): PurePosixPath(each.get("Target", "")).name for each in relations}
+    return {
+        files.get(value, ""): each.get("name", "")
+        for each in ElementTree.fromstring(book.read("xl/workbook.xml")).iterfind(".//{*}sheet")
+        for key, value in each.items()
+        if key.endswith("}id")
+    }

@@ -1,0 +1,178 @@
+"""A value keeps its meaning: in typed files, in the tables of pandas and Arrow, and in new rows."""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+from datetime import date
+from decimal import Decimal
+from pathlib import Path
+
+import numpy as np
+import openpyxl
+import pandas as pd
+import pyarrow as pa
+import pytest
+from PIL import Image
+
+from roleml import federated
+from roleml.cli.main import main
+from roleml.library.data.data import read
+from roleml.shared.printable import write_rows
+
+
+@pytest.fixture(autouse=True)
+def _in_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def values(source, name="x", **options):
+    return read(source, target=False, test=0, validation=0, **options).source.table.values(name).tolist()
+
+
+def workbook(rows, change=lambda sheet: None):
+    book = openpyxl.Workbook()
+    for row in rows:
+        book.active.append(row)
+    change(book.active)
+    book.save("t.xlsx")
+    return "t.xlsx"
+
+
+@pytest.mark.parametrize("size", [3, 30])
+def test_typed_numbers_keep_their_value_beside_decimal_commas(size: int) -> None:
+    numbers = [float(f"{at}.111") for at in range(1, size)]
+    rows = [{"x": x, "y": y} for x, y in zip(["2,5", *numbers], [*numbers, 7], strict=True)]
+    Path("t.json").write_text(json.dumps(rows))
+    for source in (
+        workbook([["x", "y"], *(list(row.values()) for row in rows)]),
+        "t.json",
+        pd.DataFrame(rows),
+    ):
+        assert (values(source), values(source, "y", decimal=",")) == ([2.5, *numbers], [*numbers, 7])
+    assert values(pa.table({"x": [Decimal(str(each)) for each in numbers]}), decimal=",") == numbers
+
+
+def test_a_text_differs_from_the_typed_number_that_looks_like_it() -> None:
+    assert values({"x": ["2.111", 2.111, "2,5"]}) == [2111, 2.111, 2.5]
+
+
+@pytest.mark.parametrize("index", [[0, 1] * 10, pd.Index(["p", "q"] * 10, name="label")])
+def test_the_index_of_pandas_is_not_guessed_but_can_be_named(index) -> None:
+    frame = pd.DataFrame({"dose": np.arange(20) / 3, "sick": ["a", "b"] * 10}, index)
+    frame.to_parquet("t.parquet")
+    frame.reset_index(drop=True).set_axis([0, 1] * 10).to_csv("t.csv")
+    for given in ("t.parquet", pa.Table.from_pandas(frame), "t.csv", pd.read_csv("t.csv")):
+        source = read(given).source
+        assert (source.target, source.inputs) == (["sick"], ["dose"])
+    assert len(read("t.parquet", by=frame.index.name or "__index_level_0__").clients) == 2
+
+
+def test_a_null_in_a_dictionary_stays_missing() -> None:
+    table = pa.table({"x": pa.array(["never", "daily", None] * 2).dictionary_encode()})
+    table.to_pandas().to_parquet("t.parquet")
+    for source in (table, table.to_batches()[0], table.to_pandas(types_mapper=pd.ArrowDtype), "t.parquet"):
+        assert values(source) == ["never", "daily", None] * 2
+
+
+@pytest.mark.parametrize("form", ["%Y-%m", "%Y/%m", "%m/%Y", "%B %Y", "%b-%Y"])
+def test_a_month_is_its_first_day(form: str) -> None:
+    days = [date(2021, month, 1) for month in range(1, 13)]
+    assert values({"x": [day.strftime(form) for day in days]}) == [
+        (day - date(1970, 1, 1)).days for day in days
+    ]
+
+
+def test_seasons_are_categories_and_months_may_name_columns() -> None:
+    seasons = [f"{year}-{(year + 1) % 100:02}" for year in range(2001, 2016)]
+    assert values({"x": seasons}) == seasons
+    Path("t.csv").write_text("2021-01,2021-02\n1.5,2\n3,4.5\n")
+    assert values("t.csv", "2021-02") == [2, 4.5]
+
+
+def test_a_sheet_has_notes_on_formulas_and_merged_cells_and_no_columns_for_formats() -> None:
+    def change(sheet) -> None:
+        sheet.merge_cells("A3:A4")
+        sheet["XFD2"].number_format = sheet["A900000"].number_format = "0.00"
+
+    source = read(workbook([["x", "y"], [1.5, "=A2*2"], [2.5, 5], [3.5, 7]], change), target=False).source
+    assert list(source.table.columns) == ["x", "y"]
+    assert ["saved values count as missing (B2)" in source.notes[0], "(A3:A4)" in source.notes[1]] == [
+        True
+    ] * 2
+
+
+def test_folders_of_classes_that_link_to_each_other_get_a_warning() -> None:
+    for name in ("cat", "dog"):
+        Path("photos", name).mkdir(parents=True)
+        Image.new("L", (4, 4)).save(f"photos/{name}/1.png")
+    assert not [each for each in read("photos").warnings if "link" in each]
+    Path("photos/cat/more").symlink_to("../dog")
+    Path("photos/dog/more").symlink_to("../cat")
+    assert [each for each in read(Path("photos").absolute()).warnings if "remove the link" in each]
+
+
+ROW = {"day": "25/03/2024", "weight": "70 kg", "oxygen": "82%", "dose": "1,25", "smoker": "yes"}
+
+
+@pytest.fixture(scope="module", params=["mlp", "trees"])
+def run(request, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("styles")
+    rows = [
+        [f"{at % 28 + 1}/{at % 9 + 1}/2024", f"{50 + at} kg", f"{at}%", f"{at % 3},5", ("no", "yes")[at % 2]]
+        for at in range(90)
+    ]
+    table = pd.DataFrame(rows, columns=list(ROW)).assign(state=[f"={at % 3 == 2}" for at in range(90)])
+    table.to_csv(folder / "t.csv", index=False)
+    return federated.train(
+        request.param, folder / "t.csv", clients=2, rounds=2, output=folder / "run", quiet=True
+    )
+
+
+def test_ambiguous_new_rows_are_read_as_in_the_training(run) -> None:
+    for model in (run, federated.load(run.folder)):
+        plain = model.predict_proba(ROW | {"day": "2024-03-02", "dose": 1.25})
+        np.testing.assert_array_equal(
+            model.predict_proba(ROW | {"day": "02/03/2024", "dose": "1,250"}), plain
+        )
+        other = ROW | {"day": "2024-03-02", "dose": "1.250", "weight": "70.0 kg"}  # it proves the point
+        np.testing.assert_array_equal(model.predict_proba(other), plain)
+        np.testing.assert_array_equal(model.predict_proba(other | {"oxygen": 0.82}), plain)
+
+
+@pytest.mark.parametrize("change", [{"oxygen": "82"}, {"oxygen": 82}, {"weight": "154 lb"}, {"dose": "2%"}])
+def test_another_unit_is_an_error(run, change) -> None:
+    with pytest.raises(ValueError, match=f"the column '{next(iter(change))}' .* the training had"):
+        federated.load(run.folder).predict(ROW | change)
+
+
+def test_a_description_without_styles_opens_and_the_schema_has_none(run, tmp_path: Path) -> None:
+    for file in run.folder.glob("model.*"):
+        (tmp_path / file.name).write_bytes(file.read_bytes())
+    description = json.loads((run.folder / "predictor.json").read_text())
+    assert description.pop("styles")["oxygen"] == {"decimal": ",", "unit": "%"}
+    assert "decimal" not in json.dumps(description)
+    Path("predictor.json").write_text(json.dumps(description))
+    np.testing.assert_array_equal(federated.load(tmp_path).predict_proba(ROW), run.predict_proba(ROW))
+
+
+def test_predictions_warn_of_unknown_categories_and_have_no_formulas(run, capsys, caplog) -> None:
+    word = f"often {run.folder.parent.name}"  # a warning is given once in a process
+    pd.DataFrame([ROW | {"smoker": word, "name": "@x\x1b"}]).to_csv("new.csv", index=False)
+    assert main(["predict", str(run.folder), "new.csv", "--proba", "--id", "name"]) == 0
+    header, row = csv.reader(capsys.readouterr().out.splitlines()[-2:])
+    assert (header[-2:], row[1], row[2][:2]) == (["'=False", "'=True"], "'@x\\x1b", "'=")
+    assert f"has unknown categories, which count as missing: {word}" in caplog.text
+
+
+def test_the_statistics_have_no_formulas() -> None:
+    rows = {"=1+1": np.arange(40) - 30.5, "c": ["+a", "-b"] * 20}
+    study = federated.statistics(rows, clients=2, quiet=True, output="run")
+    table = pd.read_csv(study.page.with_suffix(".csv"))
+    assert (table["column"][0], table["mean"][0]) == ("'=1+1", -11)
+
+
+def test_rows_keep_numbers_and_guard_texts() -> None:
+    write_rows(file := io.StringIO(), [[-1.5, np.float32(-2), "-3", None, "-x", Path("=a"), "a,b"]])
+    assert file.getvalue() == "-1.5,-2.0,-3,,'-x,'=a,\"a,b\"\n"
