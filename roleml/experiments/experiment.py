@@ -43,7 +43,7 @@ from roleml.experiments.short_form.options import (
     run_section,
 )
 from roleml.library.conductor.expansion import expand, outline
-from roleml.library.conductor.helpers import one_by_one
+from roleml.library.conductor.helpers import escaped, one_by_one
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
 from roleml.runs.defaults import with_run_seed, with_shared_seeds
 from roleml.runs.settings import SettingError, with_settings
@@ -172,6 +172,13 @@ class Experiment:
         """Return an experiment with its compiled short form, and with its own settings."""
         config = {**compiled.config, "experiment": self._section}
         return self._with(config=config, _description=compiled.description)
+
+    def verbatim(self, key: Sequence[Any], folder: Path) -> Path:
+        """Return a folder as it has to be written at a key of the configuration, which may have templates."""
+        if key[-1] == "log_file_path":
+            return Path(str(folder).replace("$", "$$"))
+        has_templates = key[0] == "roles" and self.config.get("fixed") is not True
+        return Path(escaped(str(folder))) if has_templates else folder
 
     def with_run_seed(self) -> Experiment:
         """Return an experiment whose models and data have the seed of the run: see `with_run_seed`."""

@@ -221,7 +221,7 @@ def _prepared(experiment: Experiment, run: Run | None) -> Experiment:
     config = start.seeded.config
     if run is not None:
         for path, name in _paths_in_run(config).items():
-            config = replaced(config, path, str(run.folder / name))
+            config = replaced(config, path, str(experiment.verbatim(path, run.folder) / name))
     return start.seeded.with_config(config)
 
 

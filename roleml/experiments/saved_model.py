@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.experiments.experiment import Experiment
+from roleml.library.conductor.helpers import unescaped
 from roleml.runs.folder import PREDICTOR
 from roleml.runs.settings import replaced, settings
 from roleml.runs.values import plain
@@ -51,6 +52,7 @@ def with_model_files(
     files = [each.value for each in known if each.path[-1] == "serializer_destination" and each.value]
     models = [each for each in known if each.path[-2:] == ("impl", "model") and each.path[-3] not in shared]
     if not files and models and isinstance(element := models[0].value, str | Mapping):
+        folder = experiment.verbatim(models[0].path, folder)
         if isinstance(element, Mapping) and "serializer" in element:
             element = {**element, "serializer_destination": str(folder / "model.saved")}
         else:
@@ -58,7 +60,7 @@ def with_model_files(
                 element = saved_in(folder, element)
         files = [element["serializer_destination"]]
         experiment = experiment.with_config(replaced(experiment.config, models[0].path, element))
-    return experiment, [Path(workdir, file).absolute() for file in files]
+    return experiment, [Path(workdir, file).absolute() for file in unescaped(files)]
 
 
 def describe_model(experiment: Experiment, *, read: bool = True) -> dict[str, Any] | None:

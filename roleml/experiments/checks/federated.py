@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import re
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, TypeVar
@@ -37,6 +36,7 @@ from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort, Stage
 from roleml.shared.collections.merger import KeyValueMerger, ValueMerger
+from roleml.shared.errors import option_of
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["check_rounds"]
@@ -213,7 +213,7 @@ class _Rounds:
                     "'evaluate_every' needs clients that test the model, but none has the element "
                     "'dataset-test'; configure it"
                 )
-                self._error(self._coordinator, text)
+                self._error(self._coordinator, text, "evaluate_every")
                 return
         metric = coordinator.goal.metric
         if metric is not None and mode_of(metric) is None and self._coordinator.options.get("mode") is None:
@@ -263,16 +263,14 @@ class _Rounds:
         return found
 
     def _tried(self, hosted: Hosted, make: Callable[[], T], option: str = "") -> T | None:
-        """Return the result of a function. If it fails, add an error at the option that the text names."""
+        """Return the result of a function. If it fails, add an error at the option concerned."""
         try:
             return make()
         except (ValueError, TypeError, ImportError, AttributeError) as error:
-            self._error(hosted, str(error), option)
+            self._error(hosted, str(error), option or option_of(error))
             return None
 
     def _error(self, hosted: Hosted, text: str, option: str = "") -> None:
-        named = re.match(r"'(\w+)'", text)
-        option = option or (named[1] if named else "")
         path = (*hosted.path, "options", option) if option in hosted.options else hosted.path
         self._check.error(path, text, Code.ROUNDS)
 

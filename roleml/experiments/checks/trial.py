@@ -18,6 +18,7 @@ from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
 from roleml.library.rounds.metrics import plain_name
 from roleml.library.rounds.scores import SCORES
+from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["label_warnings", "try_model", "try_model_for_others"]
@@ -36,7 +37,7 @@ def try_model(plan: Plan, described: Description, data: Data | None, output: Pat
         if plan.options.start_from is not None:
             file = model_file(plan.located(plan.options.start_from))
             if output is not None and file.parent.resolve() == output.resolve():
-                raise ValueError("'start_from' is the run that this one would replace; use another output")
+                raise option_error("start_from", "is the run that this one would replace; use another output")
             load_params(model, file)
         if plan.options.model is not None:
             algorithm = make_algorithm(method.algorithm)
@@ -61,15 +62,15 @@ def _require_metric(plan: Plan, method: MethodDescription, measured: Mapping[str
     metric, scores = str(method.metric), method.scores or ()
     evaluate, known = plan.options.evaluate, [*measured, *SCORES]
     for name in sorted(measured.keys() & scores) if evaluate else ():
-        raise ValueError(f"'scores' has {name}, which 'evaluate' returns too; remove one of them")
+        raise option_error("scores", f"has {name}, which 'evaluate' returns too; remove one of them")
     if (name := plain_name(metric).partition(".")[0]) in ([*measured, *scores] if evaluate else known):
         return
     if evaluate:
         other = f", or add 'scores: [{name}]'" if name in SCORES else ""
-        raise ValueError(f"'evaluate' returns no {name}; name one of its results as 'metric'{other}")
+        raise option_error("evaluate", f"returns no {name}; name one of its results as 'metric'{other}")
     if plan.options.metric is None:
         raise ValueError(f"the model's outputs give no {name} with this loss; add 'metric: loss'")
-    raise ValueError(f"'metric' is {metric}, which is not measured{did_you_mean(name, known)}")
+    raise option_error("metric", f"is {metric}, which is not measured{did_you_mean(name, known)}")
 
 
 def label_warnings(plan: Plan, described: Description, model: Any) -> Iterator[str]:

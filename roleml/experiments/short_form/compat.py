@@ -24,7 +24,7 @@ def described(config: Any, *, read: bool = True) -> dict[str, Any] | None:
 
 def fingerprint_of(config: Any, description: Mapping[str, Any], folder: Path) -> list[float] | None:
     model = Description.of_handwritten(config).model
-    return model and model_fingerprint(model.element, description, folder)
+    return None if model is None else model_fingerprint(model.element, description, folder)
 
 
 def table_roles(plan: Plan) -> dict[str, Any]:

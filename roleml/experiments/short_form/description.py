@@ -74,7 +74,7 @@ class Description:
         groups = (value_at(config, "roles") or {}).values()  # on devices, the clients have their names
         roles = (*(value_at(each, "trainer") for each in groups), server)
         datasets = (value_at(each, "impl", "dataset") for each in roles)
-        dataset = next(
+        dataset: Mapping[str, Any] = next(
             (each for each in datasets if value_at(each, "constructor") in ("data", "columns")), {}
         )
         reading = {
@@ -93,9 +93,11 @@ class Description:
 
     def with_seed(self, seed: int) -> Description:
         """Return the model and the data as a run with this seed has them: see `with_run_seed`."""
-        model = self.model and with_run_seed({"impl": {"model": self.model.element}}, seed)["impl"]["model"]
+        model = self.model
+        if model is not None:
+            model = replace(model, element=with_run_seed({"impl": {"model": model.element}}, seed)["impl"]["model"])
         return replace(
             self,
-            model=self.model and ModelDescription(model, self.model.file),
+            model=model,
             data=self.data and {"seed": seed % 2**32, **self.data},
         )

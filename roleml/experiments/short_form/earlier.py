@@ -13,6 +13,7 @@ from roleml.library.data.options import DataOptions, listed
 from roleml.library.data.schema import Input, Schema
 from roleml.library.data.sources import key_of, name_of, some
 from roleml.library.data.targets import positions
+from roleml.shared.errors import option_error
 from roleml.shared.named import as_plain, with_objects
 
 __all__ = ["EarlierModel"]
@@ -45,7 +46,7 @@ class EarlierModel:
             description = json.loads(described.read_bytes())
             return EarlierModel(description) if "schema" in description else None
         except (LookupError, TypeError, ValueError) as error:
-            raise ValueError(f"'start_from' has a damaged {described}: {error}") from error
+            raise option_error("start_from", f"has a damaged {described}: {error}") from error
 
     def reading(
         self, given: Mapping[str, Any], read: Callable[[Mapping[str, Any]], Data], *, has_loss: bool
@@ -145,9 +146,9 @@ class EarlierModel:
             target_std=self.schema.target_std,
         )
         if given.get("classes") and list(map(name_of, listed(given["classes"]))) != schema.classes:
-            raise ValueError(
-                f"'classes' differ from those of the model of 'start_from', {some(schema.classes)}; remove "
-                "this option"
+            raise option_error(
+                "classes",
+                f"differ from those of the model of 'start_from', {some(schema.classes)}; remove this option",
             )
         return schema
 
@@ -157,9 +158,10 @@ class EarlierModel:
         new = [name for name, at in zip(own.classes, places, strict=True) if at < 0]
         free = [at for at in range(len(classes)) if at not in places]
         if (more := new[len(free) :]) and not may_add:
-            raise ValueError(
-                f"'start_from' has a model of the classes {some(classes)}, and the data also have "
-                f"{some(new)}; use 'rename', or train a new model"
+            raise option_error(
+                "start_from",
+                f"has a model of the classes {some(classes)}, and the data also have "
+                f"{some(new)}; use 'rename', or train a new model",
             )
         self._report_replaced("class", [(name, classes[at]) for name, at in zip(new, free, strict=False)])
         for name, at in zip(new, free, strict=False):
@@ -179,9 +181,10 @@ class EarlierModel:
             if key_of(each.name) not in present:
                 other = next((one for one in new if (one.kind, one.width) == (each.kind, each.width)), None)
                 if other is None:
-                    raise ValueError(
-                        f"'start_from' has a model that needs the column {each.name!r}, which is not an "
-                        "input of these data; use 'rename' or 'columns'"
+                    raise option_error(
+                        "start_from",
+                        f"has a model that needs the column {each.name!r}, which is not an "
+                        "input of these data; use 'rename' or 'columns'",
                     )
                 new.remove(other)
                 found[at] = (

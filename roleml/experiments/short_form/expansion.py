@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 import os
-import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -33,6 +32,7 @@ from roleml.library.rounds.scores import SCORES
 from roleml.library.rounds.stopping import Goal
 from roleml.library.updates.pipeline import Pipeline
 from roleml.shared.collections.nested import value_at
+from roleml.shared.errors import option_error, option_of
 from roleml.shared.extras import missing_extra
 from roleml.shared.importing import as_definition, importing_from
 from roleml.shared.system_errors import is_disk_full
@@ -118,15 +118,15 @@ def planning(
     except (ValueError, TypeError, OSError, ImportError, AttributeError, NameError, SyntaxError) as error:
         if is_disk_full(error):  # no option is wrong
             raise
-        named = re.match(r"'(\w+)'", text := str(error))
+        option, text = option_of(error), str(error)
         own = [place for place, _ in places_in_code(error) if "site-packages" not in place]
         if isinstance(error, ModuleNotFoundError) and error.name in ("peft", "transformers"):
             text = "a pretrained model needs peft and transformers; install RoleML with the extra 'lora'"
         elif extra := missing_extra(error):
-            text = text if "install" in text else extra
+            text = extra
         elif isinstance(error, ModuleNotFoundError) and not own and (error.name or "").isidentifier():
             text += f" (RoleML looks for {error.name}.py in {folder}, and for an installed package)"
-        path = (form.name, named[1]) if named and named[1] in config[form.name] else (form.name,)
+        path = (form.name, option) if option in config[form.name] else (form.name,)
         problems.add(path, f"{text} (at {own[-1]})" if own else text, cause=error)
         problems.raise_if_any()
 
@@ -180,7 +180,7 @@ def _script(plan: Plan) -> Config:
         ]
     if plan.share:  # real devices have their own file
         if not os.path.isfile(arguments["script"]):
-            raise FileNotFoundError(f"'script' is {options.script}, and there is no such file")
+            raise option_error("script", f"is {options.script}, and there is no such file", FileNotFoundError)
         arguments |= {**plan.share, "clients": plan.clients}
     if options.data is not None:
         arguments["data"] = plan.reading
@@ -210,9 +210,10 @@ def _coordinator(plan: Plan, description: Description) -> Config:
 def _rounds(plan: Plan, method: Method, model: Config | None) -> MethodDescription:
     options, steps = plan.options, steps_of(plan)
     if (options.per_round or 1) > (1 if isinstance(options.per_round, float) else plan.clients):
-        raise ValueError(
-            f"'per_round' is {options.per_round}; write a number up to the {plan.clients} clients, or a "
-            "share such as 0.1"
+        raise option_error(
+            "per_round",
+            f"is {options.per_round}; write a number up to the {plan.clients} clients, or a "
+            "share such as 0.1",
         )
     own = {"rounds": options.rounds, "clients": options.per_round or 1.0, "algorithm": method.algorithm}
     # the released name, which stored runs have and earlier hubs know
@@ -233,9 +234,10 @@ def _choice(plan: Plan, method: Method, updates: Pipeline, model: Config) -> Con
     # only the clients have a personal model
     at_clients = plan.data is None or algorithm.partial is True or algorithm.spec["type"] == "ditto"
     if at_clients and plan.data is not None and plan.data.parts.held_out:
-        raise ValueError(
-            "'algorithm' tests the personal model of each client, and the clients that are held out have "
-            f"none ({some(plan.data.parts.held_out, 5)}); use fedavg, or change 'group' or 'time_column'"
+        raise option_error(
+            "algorithm",
+            "tests the personal model of each client, and the clients that are held out have "
+            f"none ({some(plan.data.parts.held_out, 5)}); use fedavg, or change 'group' or 'time_column'",
         )
     trial = trial_in(model)
     has_accuracy = plan.schema.task == "classification" and (options.evaluate or trial.get("accuracy", True))
@@ -258,9 +260,10 @@ def _choice(plan: Plan, method: Method, updates: Pipeline, model: Config) -> Con
             if set(map(plain_name, listed(getattr(options, name)))) & set(SCORES) and (
                 may_add or name == "scores"
             ):
-                raise ValueError(
-                    f"{name!r} needs one output for each label or class, and the model has other outputs; "
-                    "compute your scores in 'evaluate'"
+                raise option_error(
+                    name,
+                    "needs one output for each label or class, and the model has other outputs; "
+                    "compute your scores in 'evaluate'",
                 )
         may_add = False
     usual = {"regression": ["mae", "rmse", "r2"], "multilabel": ["f1"]} if may_add else {}

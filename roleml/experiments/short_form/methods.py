@@ -12,6 +12,7 @@ from roleml.library.mergers.server import OPTIMIZERS, make_optimizer
 from roleml.library.models.elements import build_model
 from roleml.library.updates.pipeline import STEPS, read_steps
 from roleml.library.updates.step import Stage
+from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
 
@@ -41,7 +42,9 @@ def method_of(plan: Plan) -> Method:
     spec = plan.options.algorithm
     name, options = (spec.get("type"), spec.get("options")) if isinstance(spec, Mapping) else (spec, None)
     if not isinstance(name, str) or (isinstance(spec, Mapping) and spec.keys() - {"type", "options"}):
-        raise TypeError(f"'algorithm' is {spec!r}; write a name, or {{type: fedprox, options: {{mu: 0.1}}}}")
+        raise option_error(
+            "algorithm", f"is {spec!r}; write a name, or {{type: fedprox, options: {{mu: 0.1}}}}", TypeError
+        )
     name = name if "." in name else name.lower()
     spec = {"type": name, "options": options} if options else name
     mean = {"class": "weighted-aggregator", "impl": {"merger": "weighted-average"}}
@@ -53,10 +56,12 @@ def method_of(plan: Plan) -> Method:
         return Method({"class": "aggregator", "impl": {"merger": merger}})
     if name not in ALGORITHMS and "." not in name:
         hint = did_you_mean(name, [*ALGORITHMS, *OPTIMIZERS, *ROBUST], list_all_up_to=20)
-        raise ValueError(f"'algorithm' is {name!r}, which is unknown{hint}")
+        raise option_error("algorithm", f"is {name!r}, which is unknown{hint}")
     if name not in ALGORITHMS and not isinstance(as_definition(name), type):
-        raise TypeError(
-            "'algorithm' is one object, and each client needs its own; write {type: Mine, options: ...}"
+        raise option_error(
+            "algorithm",
+            "is one object, and each client needs its own; write {type: Mine, options: ...}",
+            TypeError,
         )
     if make_algorithm(spec).needs_hooks:
         changes = f"'algorithm' is {name}, which changes each step of the optimiser"
@@ -78,9 +83,11 @@ def takes_optimizer(plan: Plan) -> bool:
     try:
         signature.bind(None, None, **more)
     except TypeError as error:
-        raise TypeError(
-            f"'fit' is called with the model, the batches and an optional 'optimizer': {error}; set other "
-            "arguments with functools.partial"
+        raise option_error(
+            "fit",
+            f"is called with the model, the batches and an optional 'optimizer': {error}; set other "
+            "arguments with functools.partial",
+            TypeError,
         ) from None
     return bool(more)
 
@@ -91,11 +98,11 @@ def steps_of(plan: Plan) -> list[Any]:
     for step in options.updates if isinstance(options.updates, list) else [options.updates]:
         if isinstance(step, str) and step not in {*UPDATES, *STEPS} and "." not in step:
             hint = did_you_mean(step, [*UPDATES, *STEPS], list_all_up_to=20)
-            raise ValueError(f"'updates' has {step!r}, which is unknown{hint}")
+            raise option_error("updates", f"has {step!r}, which is unknown{hint}")
         if step is not None:
             steps += UPDATES.get(step, [step]) if isinstance(step, str) else [step]
     if options.of not in ("clients", "records"):
-        raise ValueError(f"'of' is {options.of!r}; write clients or records")
+        raise option_error("of", f"is {options.of!r}; write clients or records")
     of_clients = options.of == "clients"  # else the trainers clip and add the noise
     if of_clients and (options.clip or (options.epsilon and Stage.CLIP not in map(_stage, steps))):
         steps.append({"clip": {"norm": options.clip or 1.0}})
@@ -112,14 +119,14 @@ def record_options(plan: Plan, method: Method, model: Mapping[str, Any] | None) 
     """Return the options of trainers that protect single records. Raises ValueError if they cannot."""
     options, algorithm = plan.options, make_algorithm(method.algorithm)
     if options.epsilon is None:
-        raise ValueError("'of' needs a budget; add 'epsilon: 8'")
+        raise option_error("of", "needs a budget; add 'epsilon: 8'")
     if options.script or options.fit or model is None or model["class"] in ("pretrained", "estimator", "mlp"):
-        raise ValueError(
-            "'of' is records, which needs a torch module as 'model', and neither 'fit' nor 'script'"
+        raise option_error(
+            "of", "is records, which needs a torch module as 'model', and neither 'fit' nor 'script'"
         )
     if algorithm.partial is True or algorithm.spec["type"] == "ditto" or method.own:
-        raise ValueError(
-            "'algorithm' may use records outside of the protected training; try fedavg or fedprox"
+        raise option_error(
+            "algorithm", "may use records outside of the protected training; try fedavg or fedprox"
         )
     plan.refuse({"shuffle", "drop_last", "prefetch"}, "with 'of: records', which draws each batch at random")
     from roleml.library.trainers.dp_sgd import check_model  # needs torch

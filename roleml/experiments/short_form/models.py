@@ -19,6 +19,7 @@ from roleml.library.models.elements import build_model, is_a, with_restoring
 from roleml.library.models.hints import instead_of
 from roleml.names import SHORT_NAMES
 from roleml.shared.collections.nested import value_at
+from roleml.shared.errors import option_error
 from roleml.shared.extras import missing_extra
 from roleml.shared.importing import as_definition
 from roleml.shared.named import Named, with_objects
@@ -40,24 +41,27 @@ def model_of(plan: Plan) -> Config:
     """Return the configuration of the element `model`. Raises ValueError or TypeError if nothing fits."""
     name = plan.options.model
     if name is None:
-        raise ValueError("'model' is missing; name a class such as my_app.CNN, or try 'mlp'")
+        raise option_error("model", "is missing; name a class such as my_app.CNN, or try 'mlp'")
     if not isinstance(name, str):
-        raise TypeError(f"'model' is {name!r}; name a class, and write its arguments as 'model_args'")
+        raise option_error(
+            "model", f"is {name!r}; name a class, and write its arguments as 'model_args'", TypeError
+        )
     if not isinstance(name, Named) and name not in SHORT_NAMES:
         if name.endswith(".py"):
-            raise ValueError(f"'model' is the file {name}; name a class in it, or pass it as 'script'")
+            raise option_error("model", f"is the file {name}; name a class in it, or pass it as 'script'")
         # older names at Hugging Face, such as gpt2, have no owner
         if plan.names_pretrained or (_has_texts(plan) and "." not in name):
             return _pretrained(plan, name=plan.located(name))
         if "." not in name or ":" in name:
             raise _unknown(plan)
     if plan.is_raw and module_of(plan) is None:
-        raise ValueError(
-            "'model' needs samples that are pairs of one array and one label; for other batches, use a "
-            "plain torch module, or a 'script'"
+        raise option_error(
+            "model",
+            "needs samples that are pairs of one array and one label; for other batches, use a "
+            "plain torch module, or a 'script'",
         )
     if plan.schema.task == "none":
-        raise ValueError("'data' have no labels; name their column as 'target', or pass (x, y), or (x, x)")
+        raise option_error("data", "have no labels; name their column as 'target', or pass (x, y), or (x, x)")
     try:
         given = as_definition(name)
     except (AttributeError, ModuleNotFoundError) as error:
@@ -80,9 +84,11 @@ def model_of(plan: Plan) -> Config:
         return _module(plan, example, more)
     if is_a(example, "sklearn.base", "BaseEstimator"):
         return _estimator(plan, example, more)
-    raise TypeError(
-        f"'model' is a {type(example).__qualname__}; use a torch module, an estimator, or a class "
-        "with train, test, get_params and set_params"
+    raise option_error(
+        "model",
+        f"is a {type(example).__qualname__}; use a torch module, an estimator, or a class "
+        "with train, test, get_params and set_params",
+        TypeError,
     )
 
 
@@ -108,9 +114,9 @@ def trial_in(model: Mapping[str, Any] | None) -> Config:
     return dict((is_module and value_at(model, "constructor_args", "trial")) or {})
 
 
-def _unknown(plan: Plan) -> ValueError:
+def _unknown(plan: Plan) -> Exception:
     name = plan.options.model
-    return ValueError(f"'model' is {name!r}, which is unknown; {instead_of(name, plan.folder)}")
+    return option_error("model", f"is {name!r}, which is unknown; {instead_of(name, plan.folder)}")
 
 
 def _module(plan: Plan, example: Any, more: Config) -> Config:
@@ -130,9 +136,10 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
     )
     found = {**raw, "constructor_args": arguments | scale | _passed(plan)}
     if plan.options.scale_target and not build_model(found).scales_target:
-        raise ValueError(
-            "'scale_target' has no effect on a model that predicts images, or ends with a function of "
-            "limited range such as ReLU; remove it"
+        raise option_error(
+            "scale_target",
+            "has no effect on a model that predicts images, or ends with a function of "
+            "limited range such as ReLU; remove it",
         )
     return found
 
@@ -173,8 +180,8 @@ def _estimator(plan: Plan, example: Any, more: Config) -> Config:
         arguments |= _of_pipeline(plan, example)
     last = example[-1] if hasattr(example, "steps") else example
     if hasattr(last, "n_features_in_") and plan.options.scale_target:
-        raise ValueError(
-            "'scale_target' does not fit an estimator that has learnt the real numbers; remove it"
+        raise option_error(
+            "scale_target", "does not fit an estimator that has learnt the real numbers; remove it"
         )
     scale = _scale(plan, lambda: False, wraps=False)  # a fitted estimator keeps its own outputs
     return {"class": "estimator", "constructor_args": arguments | _task(plan) | scale | passed}
@@ -188,8 +195,9 @@ def _of_pipeline(plan: Plan, pipeline: Any) -> Config:
 
     def measure(before: Callable[[Any], Any]) -> Any:
         if data is None:
-            raise ValueError(
-                "'model' has a step that needs the means of all devices; remove it, and add 'normalize: true'"
+            raise option_error(
+                "model",
+                "has a step that needs the means of all devices; remove it, and add 'normalize: true'",
             )
         share = data.share("train")
         inputs = (share.finish(share.read(each)[0]) for each in blocks(np.arange(len(share))))
@@ -201,8 +209,9 @@ def _of_pipeline(plan: Plan, pipeline: Any) -> Config:
         and "normalize" not in plan.reading
         and not isinstance(with_objects(plan.options.data), Data)
     ):
-        raise ValueError(
-            "'model' makes a pipeline; add 'normalize: false', so that its steps get the numbers of the table"
+        raise option_error(
+            "model",
+            "makes a pipeline; add 'normalize: false', so that its steps get the numbers of the table",
         )
     seed = max(plan.options.seed, 0)
     Steps(pipeline, math.prod(plan.schema.shape), seed, measure)
@@ -214,9 +223,10 @@ def _pretrained(plan: Plan, **source: Any) -> Config:
         plan.refuse({"normalize"}, "on a pretrained model, which scales images as in its own training")
         source["images"] = True
     elif not _has_texts(plan):
-        raise ValueError(
-            f"'model' is {plan.options.model}, and a pretrained model needs images or texts; name their "
-            "column as 'files' or 'text'"
+        raise option_error(
+            "model",
+            f"is {plan.options.model}, and a pretrained model needs images or texts; name their "
+            "column as 'files' or 'text'",
         )
     plan.refuse({"loss", "fit", "evaluate", "scale_target"}, "on a pretrained model with adapters")
     arguments = {**source, **_task(plan), **_passed(plan), **(plan.options.model_args or {})}
@@ -232,17 +242,19 @@ def _own(plan: Plan, cls: type) -> Config:
     if name in SHORT_NAMES:
         _refuse_texts(plan)
         if name == "lenet5" and len(plan.schema.shape) == 1:
-            raise ValueError(
-                "'model' is lenet5, which needs images, such as 'mnist'; for these data, try 'mlp'"
+            raise option_error(
+                "model", "is lenet5, which needs images, such as 'mnist'; for these data, try 'mlp'"
             )
         if plan.schema.task != "classification" and not has_tasks:
-            raise ValueError(
-                f"'model' is {name}, which predicts one class, and the task is {plan.schema.task}; try 'mlp'"
+            raise option_error(
+                "model", f"is {name}, which predicts one class, and the task is {plan.schema.task}; try 'mlp'"
             )
     arguments = _arguments(plan, cls) | _passed(plan)
     if has_tasks:
         if plan.data is not None and plan.data.targets.y.ndim > 2:
-            raise ValueError(f"'model' is {name}, which cannot predict masks or images; use a torch module")
+            raise option_error(
+                "model", f"is {name}, which cannot predict masks or images; use a torch module"
+            )
         own = {} if plan.schema.task == "classification" else {"task": plan.schema.task}
         arguments = own | _scale(plan, lambda: False, wraps=False) | arguments
     element = {"class": name, "constructor_args": arguments}
@@ -276,7 +288,7 @@ def _arguments(plan: Plan, make: Any) -> Config:
     try:
         signature.bind(**found)
     except TypeError as error:
-        raise TypeError(f"'model_args' do not fit the model: {error}") from None
+        raise option_error("model_args", f"do not fit the model: {error}", TypeError) from None
     return found
 
 
@@ -298,7 +310,7 @@ def _passed(plan: Plan) -> Config:
     found = {name: plan.given[name] for name in _OF_TORCH if name in plan.given}
     if isinstance(spec := plan.options.optimizer, Mapping):
         if spec.keys() != {"type", "options"}:
-            raise ValueError("'optimizer' has other keys than in {type: sgd, options: {momentum: 0.9}}")
+            raise option_error("optimizer", "has other keys than in {type: sgd, options: {momentum: 0.9}}")
         found |= {"optimizer": spec["type"], "optimizer_args": spec["options"]}
     return found
 
@@ -309,6 +321,6 @@ def _has_texts(plan: Plan) -> bool:
 
 def _refuse_texts(plan: Plan) -> None:
     if _has_texts(plan):
-        raise ValueError(
-            "'model' needs numbers, and the data are texts; use a pretrained model of Hugging Face"
+        raise option_error(
+            "model", "needs numbers, and the data are texts; use a pretrained model of Hugging Face"
         )

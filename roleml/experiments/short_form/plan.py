@@ -19,6 +19,7 @@ from roleml.library.data.options import DIVISION
 from roleml.library.data.schema import Schema
 from roleml.library.models.files import model_file
 from roleml.names import SHORT_NAMES
+from roleml.shared.errors import option_error
 from roleml.shared.named import with_objects
 
 __all__ = ["Plan"]
@@ -58,13 +59,14 @@ class Plan:
         self.assumed: dict[str, Any] = {}
         """The options of the data that follow from the model and the loss."""
         if self.options.data is None and self.options.script is None:
-            raise ValueError("'data' is missing; name a folder or a file, or try 'digits'")
+            raise option_error("data", "is missing; name a folder or a file, or try 'digits'")
         if self.options.data is None:
             self.refuse(set(DATA_KEYS) - {"clients"}, "without 'data'")
         if schema is not None and self.options.holds_out_clients:
-            raise ValueError(
-                "'group' is the column of 'by', which holds out whole clients, and each device both trains "
-                "and tests; name a column that has several values on each device, and remove 'by'"
+            raise option_error(
+                "group",
+                "is the column of 'by', which holds out whole clients, and each device both trains "
+                "and tests; name a column that has several values on each device, and remove 'by'",
             )
 
     def assuming(self, **options: Any) -> Plan:
@@ -79,7 +81,7 @@ class Plan:
     def refuse(self, names: Any, reason: str) -> None:
         """Raise ValueError if one of these options is given."""
         for name in sorted(self.given.keys() & names):
-            raise ValueError(f"{name!r} has no effect {reason}; remove it")
+            raise option_error(name, f"has no effect {reason}; remove it")
 
     def located(self, value: Any) -> Any:
         """Return the absolute path of a file or folder that exists, or else the value as it is."""
@@ -122,7 +124,7 @@ class Plan:
         found |= {key: self.located(found[key]) for key in ("source", "test", "validation") if key in found}
         if isinstance(ready := with_objects(found["source"]), Data):  # the result of `read`
             if not ready.clients:
-                raise ValueError("'data' are not divided; pass 'clients' or 'by' to 'read'")
+                raise option_error("data", "are not divided; pass 'clients' or 'by' to 'read'")
             return {**found, "seed": ready.options.seed}
         if "clients" not in found and isinstance(self.options.sizes, list):
             found["clients"] = len(self.options.sizes)
@@ -194,7 +196,9 @@ class Plan:
         if self._schema is not None:
             return Schema.of(self._schema)
         if self.data is None:
-            raise ValueError("'model' is for tests at the server, which need 'data'; add them, or remove it")
+            raise option_error(
+                "model", "is for tests at the server, which need 'data'; add them, or remove it"
+            )
         return self.data.schema
 
     @property

@@ -11,6 +11,7 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.models.arrays import as_array
+from roleml.shared.errors import option_error
 
 __all__ = ["own_training", "predicts_target", "scale_of"]
 
@@ -41,22 +42,25 @@ def scale_of(plan: Plan, is_trained: Callable[[], bool], *, wraps: bool) -> list
         scale: list[list[float]] | None = plan.earlier.scale
         learnt = f"has learnt {'standardised' if scale else 'the real'} numbers"
         if options.scale_target not in (None, bool(scale)):
-            raise ValueError(
-                f"'scale_target' does not fit the model of 'start_from', which {learnt}; remove it"
+            raise option_error(
+                "scale_target", f"does not fit the model of 'start_from', which {learnt}; remove it"
             )
         if scale and (is_raw or (seen_by and (options.script or not wraps))):
-            raise ValueError(
-                f"'start_from' has a model that {learnt}, and {'raw' if is_raw else seen_by!r} trains on the "
-                "real ones; train the first model with 'scale_target: false'"
+            raise option_error(
+                "start_from",
+                f"has a model that {learnt}, and {'raw' if is_raw else seen_by!r} trains on the "
+                "real ones; train the first model with 'scale_target: false'",
             )
         return scale
     if options.scale_target and seen_by:
-        raise ValueError(
-            f"'scale_target' does not fit {seen_by!r}, which gets the real numbers; remove one of them"
+        raise option_error(
+            "scale_target", f"does not fit {seen_by!r}, which gets the real numbers; remove one of them"
         )
     if is_raw:
         if options.scale_target:
-            raise ValueError("'scale_target' has no effect on raw batches; scale the target in the dataset")
+            raise option_error(
+                "scale_target", "has no effect on raw batches; scale the target in the dataset"
+            )
         return None
     if seen_by or options.scale_target is False or (options.scale_target is None and is_trained()):
         return None

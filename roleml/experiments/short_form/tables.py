@@ -19,6 +19,7 @@ from roleml.library.statistics.options import StatisticsOptions
 from roleml.library.statistics.roles import StatisticsServer
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.server import TreeServer
+from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
@@ -81,7 +82,9 @@ def _study(plan: Plan, steps: Config) -> tuple[Config, Config]:
     if "epsilon" not in given:
         plan.refuse({"delta"}, "without 'epsilon'")
     elif given.get("extremes"):
-        raise ValueError("'extremes' are values of single rows, which 'epsilon' protects; remove one of them")
+        raise option_error(
+            "extremes", "are values of single rows, which 'epsilon' protects; remove one of them"
+        )
     if plan.data is None:
         plan.refuse({"each", "extremes"}, "on devices, whose owners decide with ROLEML_SHARE")
     share = {"own": given.get("each", not steps and plan.data is not None), "extremes": given.get("extremes")}
@@ -94,7 +97,7 @@ def _study(plan: Plan, steps: Config) -> tuple[Config, Config]:
 def _trees(plan: Plan, steps: Config) -> tuple[Config, Config]:
     plan.refuse(_OF_NETWORKS, "on trees")
     for name in sorted(plan.given.keys() & {"epsilon", "of", "delta", "clip"})[-1:]:
-        raise ValueError(f"{name!r} is for networks, and trees have no noise; try 'updates: secure-sum'")
+        raise option_error(name, "is for networks, and trees have no noise; try 'updates: secure-sum'")
     if not plan.has("validation"):
         plan.refuse({"metric", "patience"}, "without a validation part to choose the model")
     trees = {**_of_estimator(plan), **(plan.options.model_args or {})}
@@ -122,11 +125,13 @@ def _of_estimator(plan: Plan) -> Config:
     estimator = estimator() if isinstance(estimator, type) else estimator
     task = "classification" if hasattr(estimator, "predict_proba") else "regression"
     if (plan.options.task if plan.data is None else plan.schema.task) != task:
-        raise ValueError(f"'model' is for a {task}; write 'task: {task}', or use the model 'trees'")
+        raise option_error("model", f"is for a {task}; write 'task: {task}', or use the model 'trees'")
     given = without_empty(estimator.get_params())
     own = {
         name: each for name, each in given.items() if name not in _WITHOUT_EFFECT and str(each) not in _ALWAYS
     }
     for name in sorted(own.keys() - {*TREES.fields, *_RENAMED}):
-        raise ValueError(f"'model' has {name}={own[name]!r}, which federated trees do not support; remove it")
+        raise option_error(
+            "model", f"has {name}={own[name]!r}, which federated trees do not support; remove it"
+        )
     return own

@@ -10,6 +10,7 @@ from uuid import uuid4
 from roleml.core.context import RoleInstanceID
 from roleml.library.algorithms.base import Algorithm, Answers, LocalTraining, Params
 from roleml.shared.added import Added
+from roleml.shared.errors import option_error
 
 __all__ = ["Scaffold"]
 
@@ -58,7 +59,7 @@ class Scaffold(Algorithm):
         if not isinstance(state["id"], str) or len(state["id"]) != ID_LENGTH:
             raise ValueError("the 'id' of the control variate is not one that a client makes")
         if not isinstance(state.get("since"), str | None):
-            raise ValueError("'since' of the control variate is not an id")  # noqa: TRY004  # a client's value
+            raise option_error("since", "of the control variate is not an id")  # a client's value
         names = state["change"] if isinstance(state["change"], Mapping) else ()
         fitted(state["change"], {name: params[name] for name in names if name in params}, "change")
 

@@ -25,6 +25,7 @@ from roleml.library.rounds.secure_sums import SecureSums
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.updates.pipeline import Pipeline, read_steps
 from roleml.shared.deadline import Deadline
+from roleml.shared.errors import option_error
 from roleml.shared.shares import share_of
 
 __all__ = ["TableServer"]
@@ -61,9 +62,13 @@ class TableServer(Role):
         """
         super().__init__()
         if other := [step.name for step in read_steps(updates) if step.name != "secure-sum"]:
-            raise ValueError(f"'updates' has {other[0]}, and sums over tables are exact; use only secure-sum")
+            raise option_error(
+                "updates", f"has {other[0]}, and sums over tables are exact; use only secure-sum"
+            )
         if not at_least > 0 or (isinstance(at_least, float) and at_least > 1):
-            raise ValueError(f"'at_least' is {at_least}; write a number of clients, or a share such as 0.8")
+            raise option_error(
+                "at_least", f"is {at_least}; write a number of clients, or a share such as 0.8"
+            )
         step = Pipeline(updates).secure
         for name in {name for each in read_steps(updates) for name in each.options} & {"bits", "limit"}:
             warn_once(self.logger, f"{name!r} of 'secure-sum' has no effect on sums over tables; remove it")

@@ -14,6 +14,7 @@ from roleml.library.analytics.integers import Array
 from roleml.library.analytics.search import LARGEST, Columns
 from roleml.library.data.data import Data, shared
 from roleml.library.data.tables.source import TableSource
+from roleml.shared.errors import option_error
 
 __all__ = ["ClientTable", "Table", "by_name", "common_kinds", "lacking", "read_columns"]
 
@@ -35,7 +36,7 @@ class ClientTable:
         if len(schema.shape) != 1:
             raise ValueError(f"{data.name} has {source.noun}; statistics and trees need a table")
         if data.targets.y.ndim > 1:
-            raise ValueError("'target' has several values for a row; choose one column, or set 'task'")
+            raise option_error("target", "has several values for a row; choose one column, or set 'task'")
         self._data, self._client = data, client
         self._parts: dict[str, Columns] = {}
         self.target = None if source.labels is None else (schema.target or ["target"])[0]

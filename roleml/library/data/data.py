@@ -30,6 +30,7 @@ from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, blocks
 from roleml.library.data.tables.inputs import inputs_of
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
+from roleml.shared.errors import option_error
 from roleml.shared.named import Named, with_objects
 
 __all__ = ["Data", "batches", "not_warning", "read", "shared", "table"]
@@ -211,7 +212,7 @@ class Data:
         if self.source.raw:
             for name in ("augment", "transforms", "normalize"):
                 if getattr(options, name):
-                    raise ValueError(f"{name!r} has no effect on raw batches; do this in the dataset")
+                    raise option_error(name, "has no effect on raw batches; do this in the dataset")
         if not (options.augment or options.transforms) or self.targets.y.ndim < 3:
             return []
         return Finish(self.schema, "train", options).warnings(self.schema.shape, self.targets.y.shape[1:])

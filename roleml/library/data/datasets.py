@@ -19,6 +19,7 @@ from roleml.library.data.options import ReadOptions
 from roleml.library.data.sources import Array, name_of
 from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import IGNORED, RawBatch
+from roleml.shared.errors import option_error
 
 __all__ = ["Datasets", "plain"]
 
@@ -70,7 +71,7 @@ class Datasets:
         dimensions = {getattr(labels[0], "ndim", 0) for labels in self.labels if labels}
         self.raw |= (len(self.shapes) > 1 or len(dimensions) > 1) and own is not None
         if self.raw and options.raw is False:
-            raise ValueError("'raw' is false, but the items are not pairs of one array and one label")
+            raise option_error("raw", "is false, but the items are not pairs of one array and one label")
 
     def _survey(self) -> None:
         """Find the fields and the labels of the items."""

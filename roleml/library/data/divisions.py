@@ -11,6 +11,7 @@ import numpy as np
 from roleml.library.data.options import DataOptions
 from roleml.library.data.partition import generator_of, split_dirichlet, split_evenly
 from roleml.library.data.sources import Array
+from roleml.shared.errors import option_error
 from roleml.shared.importing import load
 
 __all__ = ["ClassesPerClient", "Dirichlet", "Division", "Equal", "Sizes", "division_of"]
@@ -55,9 +56,10 @@ class ClassesPerClient(Division):
     def split(self, labels: Array, clients: int, seed: int) -> list[Array]:
         classes, generator = np.unique(labels), generator_of(seed)
         if not self.count <= len(classes) <= self.count * clients:
-            raise ValueError(
-                f"'classes_per_client' is {self.count}; for {len(classes)} classes and {clients} clients, "
-                f"write a number from {-(-len(classes) // clients)} to {len(classes)}"
+            raise option_error(
+                "classes_per_client",
+                f"is {self.count}; for {len(classes)} classes and {clients} clients, "
+                f"write a number from {-(-len(classes) // clients)} to {len(classes)}",
             )
         owners: list[list[int]] = [[] for _ in classes]
         for client in range(clients):
@@ -89,8 +91,8 @@ class Sizes(Division):
         if weights.ndim == 0 and weights >= 0:
             weights = generator.lognormal(0, weights, clients)
         if weights.shape != (clients,) or not (np.isfinite(weights) & (weights > 0)).all():
-            raise ValueError(
-                f"'sizes' is {self.sizes}; write {clients} positive weights, or a spread such as 1.0"
+            raise option_error(
+                "sizes", f"is {self.sizes}; write {clients} positive weights, or a spread such as 1.0"
             )
         sizes = np.diff(np.round(np.cumsum(weights) / weights.sum() * len(labels)).astype(int), prepend=0)
         for client in np.flatnonzero(sizes == 0):

@@ -13,6 +13,7 @@ from roleml.library.data.layout import Placed, files_in, placed
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.pixels import ImageFiles, is_image
 from roleml.library.data.sources import Piece, Source, name_of, some
+from roleml.shared.errors import option_error
 
 __all__ = ["named_images", "read_folders"]
 
@@ -24,7 +25,9 @@ def read_folders(pieces: Sequence[Piece], options: ReadOptions) -> Source:
         ValueError: there are no such images.
     """
     if options.by not in (None, False, "folder"):
-        raise ValueError(f"'by' is {options.by!r}, but {pieces[0].content} has no table; write 'by: folder'")
+        raise option_error(
+            "by", f"is {options.by!r}, but {pieces[0].content} has no table; write 'by: folder'"
+        )
     classes = set(map(name_of, listed(options.classes) or (options.schema or {}).get("classes", ())))
     images, labels = [], []
     notes: list[str] = []

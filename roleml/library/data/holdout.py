@@ -10,6 +10,7 @@ import numpy as np
 from roleml.library.data.options import PARTS, DataOptions
 from roleml.library.data.partition import SPLIT_ALONE
 from roleml.library.data.sources import LEFT_OUT, Array, Source
+from roleml.shared.errors import option_error
 
 __all__ = ["NO_GROUP", "check_keys", "group_keys", "hold_out"]
 
@@ -35,9 +36,10 @@ def check_keys(source: Source, options: DataOptions) -> None:
         if (name := getattr(options, option)) is None:
             continue
         if keys is None:
-            raise ValueError(
-                f"{option!r} is {name!r}, but the {source.noun} have no columns; pass a table, which may "
-                "name image files, or pass your own parts as 'test' and 'validation'"
+            raise option_error(
+                option,
+                f"is {name!r}, but the {source.noun} have no columns; pass a table, which may "
+                "name image files, or pass your own parts as 'test' and 'validation'",
             )
         lacking = (keys == NO_GROUP if option == "group" else np.isnan(keys)) & (source.parts == 0)
         if lacking.any():

@@ -17,6 +17,7 @@ from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.sources import Array, some
 from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import LABELS, Inputs, RawBatch
+from roleml.shared.errors import option_error
 
 __all__ = ["Items", "Layout", "collate", "fields_of", "new_batches", "next_draws"]
 
@@ -50,9 +51,10 @@ class Layout:
         def named(option: str, value: Any) -> list[Any]:
             for name in listed(value):
                 if str(name) not in by_text:
-                    raise ValueError(
-                        f"{option!r} has {name!r}, and the items have the fields {some(keys)}; name one in "
-                        "'target' and one in 'columns', or several"
+                    raise option_error(
+                        option,
+                        f"has {name!r}, and the items have the fields {some(keys)}; name one in "
+                        "'target' and one in 'columns', or several",
                     )
             return [by_text[str(name)] for name in listed(value)]
 

@@ -18,7 +18,7 @@ from roleml.library.data.schema import Schema
 from roleml.library.data.sources import Array, extra
 from roleml.library.data.views import DatasetBatchView, identity
 from roleml.library.models.fields import NamedPair
-from roleml.shared.errors import noted
+from roleml.shared.errors import noted, option_error
 from roleml.shared.importing import load_definition
 from roleml.shared.suggestions import did_you_mean
 
@@ -106,14 +106,16 @@ class Share:
     def check_records(self) -> None:
         """Raise ValueError unless batches can be drawn from single records, each with the same chance."""
         if self.datasets is not None and self.datasets.has_sampler(self.indices):
-            raise ValueError(
-                f"'of' is records, which draws each record with the same chance, and the loader has the "
-                f"sampler {self.datasets.samplers[0]}; remove the sampler, and weight the loss instead"
+            raise option_error(
+                "of",
+                f"is records, which draws each record with the same chance, and the loader has the "
+                f"sampler {self.datasets.samplers[0]}; remove the sampler, and weight the loss instead",
             )
         if self.datasets is not None and self.datasets.raw:
-            raise ValueError(
-                "'of' is records, which needs items that are pairs of one array and one label, all of the "
-                "same shape; pad the samples in the dataset, or protect whole clients"
+            raise option_error(
+                "of",
+                "is records, which needs items that are pairs of one array and one label, all of the "
+                "same shape; pad the samples in the dataset, or protect whole clients",
             )
 
 

@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 
 from roleml.library.data.sources import Array, extra
+from roleml.shared.errors import option_error
 
 __all__ = ["has_pixels", "together", "unpaired"]
 
@@ -58,9 +59,10 @@ def unpaired(transforms: Sequence[Any], augmenting: int) -> list[str]:
                     f"'transforms' has {names[0]}, which leaves the targets; 'augment' moves both"
                 )
         elif any(map(_POLICIES.search, names)) or (moves and not _is_v2(transform)):
-            raise ValueError(
-                f"'augment' has {names[0]}, which would move the samples and not their targets; use single "
-                "transforms of torchvision.transforms.v2, or transform both in your dataset"
+            raise option_error(
+                "augment",
+                f"has {names[0]}, which would move the samples and not their targets; use single "
+                "transforms of torchvision.transforms.v2, or transform both in your dataset",
             )
         elif not _is_v2(transform):
             warnings.append(

@@ -18,6 +18,7 @@ from roleml.library.data.sources import Array, Piece, Source, Store, blocks, nam
 from roleml.library.data.tables.formats import as_cell
 from roleml.library.data.tables.source import TARGETS, read_tables
 from roleml.library.models.arrays import as_array
+from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["image_column", "is_itemised", "read_objects", "stored"]
@@ -70,8 +71,8 @@ def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     training = (piece.content for piece in pieces if piece.part in (None, "train"))
     source.batch_size = next((each.batch_size for each in training if hasattr(each, "batch_sampler")), None)
     if options.by and not pieces[0].client and source.owners[0] is None:
-        raise ValueError(
-            f"'by' is {options.by!r}, but the data have no columns; pass a list of the clients' data"
+        raise option_error(
+            "by", f"is {options.by!r}, but the data have no columns; pass a list of the clients' data"
         )
     return source
 

@@ -20,6 +20,7 @@ from roleml.library.data.options import DataOptions
 from roleml.library.data.sources import Piece, Source, extra, name_of, some
 from roleml.library.data.tables.formats import FORMATS, as_cell, columns_of, has_images, is_frame, suffix_of
 from roleml.library.data.tables.source import IMAGE_SUFFIXES, read_tables
+from roleml.shared.errors import option_error
 from roleml.shared.importing import load_definition
 from roleml.shared.suggestions import did_you_mean, nearest
 
@@ -50,8 +51,8 @@ def open_source(source: Any, options: DataOptions) -> Source:
     if len(kinds) > 1:
         raise ValueError(f"the data are a mix of {' and '.join(sorted(kinds))}; use one kind")
     if options.raw and kinds != {"arrays"}:
-        raise ValueError(
-            f"'raw' is for datasets, loaders and arrays, and the data are {kinds.pop()}; remove it"
+        raise option_error(
+            "raw", f"is for datasets, loaders and arrays, and the data are {kinds.pop()}; remove it"
         )
     readers = {"tables": read_tables, "files of LEAF": read_leaf, "arrays": read_objects}
     if kinds == {"image folders"}:
@@ -138,9 +139,10 @@ def _check_function(function: Any, part: str | None) -> None:
     try:
         inspect.signature(function).bind(0)
     except TypeError as error:
-        raise ValueError(
-            f"{part or 'data'!r} is a function, so it gets a client's number and must return samples: "
-            f"{error}; set other arguments with functools.partial"
+        raise option_error(
+            part or "data",
+            f"is a function, so it gets a client's number and must return samples: "
+            f"{error}; set other arguments with functools.partial",
         ) from None
 
 

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Annotated, Any, Literal, SupportsIndex, get_args
 
+from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
 from roleml.shared.suggestions import did_you_mean
 
@@ -115,7 +116,7 @@ class DataOptions(BatchOptions, ReadOptions):
         choices = {"task": get_args(Task), "decimal": (".", ","), "dates": ("day-first", "month-first")}
         for name, allowed in choices.items():
             if (value := getattr(self, name)) not in (None, *allowed):
-                raise ValueError(f"{name!r} is {value!r}; write {' or '.join(map(repr, allowed))}")
+                raise option_error(name, f"is {value!r}; write {' or '.join(map(repr, allowed))}")
         least = {
             "size": 1,
             "batch_size": 1,
@@ -127,37 +128,42 @@ class DataOptions(BatchOptions, ReadOptions):
         for name, low in least.items():
             value = getattr(self, name)
             if value is not None and (not isinstance(value, SupportsIndex) or int(value) < low):
-                raise ValueError(f"{name!r} is {value!r}; write a whole number of at least {low}")
+                raise option_error(name, f"is {value!r}; write a whole number of at least {low}")
         for name, limit in (("clients", "clients"), ("size", "pixels")):
             value = int(getattr(self, name) or 0)
             check_limit(limit, value, f"{name!r} is {value:,}", "lower it")
         if isinstance(self.alpha, int | float) and not 0 < self.alpha < math.inf:
-            raise ValueError(f"'alpha' is {self.alpha}; write a number above 0, such as 0.1, or remove it")
+            raise option_error("alpha", f"is {self.alpha}; write a number above 0, such as 0.1, or remove it")
         test, validation = self.share("test"), self.share("validation")
         if min(test, validation) < 0 or test + validation >= 1:
-            raise ValueError(
-                f"'test' is {test:g} and 'validation' {validation:g}; write shares between 0 and 1 that "
-                "leave samples for training, such as 0.2 and 0.1"
+            raise option_error(
+                "test",
+                f"is {test:g} and 'validation' {validation:g}; write shares between 0 and 1 that "
+                "leave samples for training, such as 0.2 and 0.1",
             )
         for name in ("group", "time_column"):
             if (value := getattr(self, name)) is not None and not (isinstance(value, str) and value):
-                raise ValueError(f"{name!r} must be the name of one column; pass a table that has it")
+                raise option_error(name, "must be the name of one column; pass a table that has it")
         ends = listed(self.pixel_range)
         if ends and (len(ends) != 2 or ends[0] == ends[1]):
-            raise ValueError(f"'pixel_range' is {self.pixel_range}; write black and white, as in [0, 4095]")
+            raise option_error(
+                "pixel_range", f"is {self.pixel_range}; write black and white, as in [0, 4095]"
+            )
         rename: object = self.rename  # a configuration may have any type here
         if rename is not None and not (
             isinstance(rename, Mapping)
             and all(isinstance(each, str | int | Mapping) for each in rename.values())
         ):
-            raise ValueError(f"'rename' is {self.rename!r}; write {{Gender: Sex}}, or {{Sex: {{female: F}}}}")
+            raise option_error(
+                "rename", f"is {self.rename!r}; write {{Gender: Sex}}, or {{Sex: {{female: F}}}}"
+            )
         for name, new in (self.rename or {}).items():
             if any(isinstance(each, bool) for each in (new.values() if isinstance(new, Mapping) else [new])):
-                raise ValueError(
-                    f"'rename' has true or false for {name!r}; put yes, no and the like in quotes"
+                raise option_error(
+                    "rename", f"has true or false for {name!r}; put yes, no and the like in quotes"
                 )
         if len(self.ways) > 1:
-            raise ValueError(f"{self.ways[0]!r} and {self.ways[1]!r} both divide the samples; remove one")
+            raise option_error(self.ways[0], f"and {self.ways[1]!r} both divide the samples; remove one")
         if isinstance(self.transforms, Mapping):
             for part in self.transforms:
                 check_part(part)

@@ -12,6 +12,7 @@ from roleml.library.data.layout import in_natural_order
 from roleml.library.data.options import PARTS, DataOptions, check_part
 from roleml.library.data.partition import SPLIT_ALONE, generator_of, split_alike, split_evenly, split_for_test
 from roleml.library.data.sources import Array
+from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["Parts"]
@@ -63,7 +64,7 @@ class Parts:
         #: True if the data say whose each sample is
         self.natural = bool(names) and options.ways in ([], ["by"])
         if options.ways and not self.natural and not count:
-            raise ValueError(f"{options.ways[0]!r} divides the samples among clients; add 'clients'")
+            raise option_error(options.ways[0], "divides the samples among clients; add 'clients'")
         numbers = {name: at for at, name in enumerate(names)}
         owner = np.full(len(parts), -1, np.int32)
         if self.natural and owners is not None:
@@ -98,7 +99,9 @@ class Parts:
         if client is None:
             return self._indices[part]
         if not self.clients:
-            raise ValueError(f"'client' is {client!r}, but the data have no clients; add 'clients' or 'by'")
+            raise option_error(
+                "client", f"is {client!r}, but the data have no clients; add 'clients' or 'by'"
+            )
         if isinstance(client, str):
             if client not in self.clients:
                 raise ValueError(f"there is no client {client!r}{did_you_mean(client, self.clients)}")
@@ -134,14 +137,16 @@ class Parts:
     def _grouped(self, owner: Array, owners: int) -> Array:
         """Give several natural clients to each client."""
         if len(self.clients) > owners and self.held_out:
-            raise ValueError(
-                f"'clients' is {len(self.clients)}, but only {owners} of the data's clients train, since the "
-                "others are held out; lower 'clients', or remove it"
+            raise option_error(
+                "clients",
+                f"is {len(self.clients)}, but only {owners} of the data's clients train, since the "
+                "others are held out; lower 'clients', or remove it",
             )
         if len(self.clients) > owners:
-            raise ValueError(
-                f"'clients' is {len(self.clients)}, but the data have {owners} clients of their own; remove "
-                "'clients', or write 'by: false' to divide all samples anew"
+            raise option_error(
+                "clients",
+                f"is {len(self.clients)}, but the data have {owners} clients of their own; remove "
+                "'clients', or write 'by: false' to divide all samples anew",
             )
         client = np.full(owners + 1, -1)
         for number, members in enumerate(split_evenly(owners, len(self.clients), seed=self._options.seed)):
@@ -161,7 +166,7 @@ class Parts:
             if len(shares) != count or not np.array_equal(
                 np.sort(np.concatenate(shares)), np.arange(len(labels))
             ):
-                raise ValueError(f"'division' must give each sample to exactly one of {count} clients")
+                raise option_error("division", f"must give each sample to exactly one of {count} clients")
             return shares
         trained = [self._strata[share] for share in self._shares["train"]]
         if len(labels) >= count:

@@ -11,6 +11,7 @@ import numpy as np
 from roleml.library.data.options import PARTS, ReadOptions, listed
 from roleml.library.data.sources import LEFT_OUT, Array, Source, as_typed, name_of, some
 from roleml.library.models.fields import IGNORED
+from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
 
 __all__ = ["Targets", "positions"]
@@ -49,7 +50,7 @@ class Targets:
         self._noun = source.noun
         self._given = list(map(name_of, schema.get("classes") or listed(options.classes)))
         if len(set(self._given)) < len(self._given):
-            raise ValueError(f"'classes' has {Counter(self._given).most_common(1)[0][0]!r} twice")
+            raise option_error("classes", f"has {Counter(self._given).most_common(1)[0][0]!r} twice")
         self.classes = self._given or source.classes or []
         self.notes: list[str] = []
         self.warnings: list[str] = []
@@ -75,7 +76,9 @@ class Targets:
             self.ignored = IGNORED if labels.min() == IGNORED and not _has_negative(labels) else None
         if self.ignored is not None:
             if task not in (None, "classification") or labels.dtype == object:
-                raise ValueError(f"'ignore_index' needs the numbers of classes in {self._where}; remove it")
+                raise option_error(
+                    "ignore_index", f"needs the numbers of classes in {self._where}; remove it"
+                )
             task = "classification"
         self.task = task or self._guess(labels[self.usable & _present(labels)])
         if self.task != "multilabel" or labels.ndim > 1:  # else an empty cell is an empty list
@@ -119,7 +122,7 @@ class Targets:
         self.task = "custom"
         if labels is None:
             if task not in (None, "custom"):
-                raise ValueError(f"'task' is {task}, which needs one field of numbers as 'target'")
+                raise option_error("task", f"is {task}, which needs one field of numbers as 'target'")
             return
         labels = labels[:, 0] if labels.shape[1:] == (1,) else labels
         self.y, self.ignored = labels, IGNORED if self.ignored is None else self.ignored

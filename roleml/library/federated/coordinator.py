@@ -35,6 +35,7 @@ from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
 from roleml.shared.added import Added
+from roleml.shared.errors import option_error
 
 __all__ = ["FLCoordinator"]
 
@@ -135,13 +136,13 @@ class FLCoordinator(Role):
         super().__init__()
         for name, value in (("enough", enough), ("at_least", at_least)):
             if not value > 0 or (isinstance(value, float) and value > 1):
-                raise ValueError(f"{name!r} is {value}; write a number of clients, or a share such as 0.8")
+                raise option_error(name, f"is {value}; write a number of clients, or a share such as 0.8")
         if not 0 <= late_weight <= 1:
-            raise ValueError(f"'late_weight' is {late_weight}; write a number from 0 to 1")
+            raise option_error("late_weight", f"is {late_weight}; write a number from 0 to 1")
         if metric is not None and metric.startswith(CLIENTS) and not evaluate_every:
-            raise ValueError(f"'metric' is {metric}, which the clients measure: add 'evaluate_every'")
+            raise option_error("metric", f"is {metric}, which the clients measure: add 'evaluate_every'")
         if sampling not in ("fixed", "poisson"):
-            raise ValueError(f"'sampling' is {sampling!r}; write fixed or poisson")
+            raise option_error("sampling", f"is {sampling!r}; write fixed or poisson")
         self.rounds = rounds
         self.clients = Schedule(clients)
         self.sampling = sampling
@@ -153,10 +154,12 @@ class FLCoordinator(Role):
         self.algorithm = make_algorithm(algorithm)
         self.updates = Pipeline(updates)
         if self.updates.secure and metric is not None and metric.endswith(DETAILS):
-            raise ValueError(f"'metric' is {metric}, which 'secure-sum' hides; use the mean of the clients")
+            raise option_error(
+                "metric", f"is {metric}, which 'secure-sum' hides; use the mean of the clients"
+            )
         for name, value in (("evaluate_every", evaluate_every), ("test_at_clients", test_at_clients)):
             if value and self.updates.private:
-                raise ValueError(f"{name!r} would reveal more of a client than the noise hides; remove it")
+                raise option_error(name, "would reveal more of a client than the noise hides; remove it")
         self.evaluate_every = evaluate_every
         if test_at_clients:
             FLCoordinator.test_at_clients.put(self, True)
@@ -337,9 +340,7 @@ class FLCoordinator(Role):
         wanted, enough, at_least = sizes(clients, self.enough, self.at_least, known, poisson=poisson)
         if (secure := self.updates.secure) and (at_least := max(at_least, secure.threshold)) > enough:
             name = "enough" if enough < wanted else "clients"
-            raise ValueError(
-                f"{name!r} allows {enough} in a round, and 'secure-sum' needs {at_least} clients"
-            )
+            raise option_error(name, f"allows {enough} in a round, and 'secure-sum' needs {at_least} clients")
         return Cohort(self, known, wanted, at_least, rounds, clients if poisson else None), enough
 
     def _test(self, this: Round) -> None:

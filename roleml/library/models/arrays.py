@@ -8,6 +8,8 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from roleml.shared.errors import option_error
+
 __all__ = [
     "as_array",
     "as_labels",
@@ -98,5 +100,7 @@ def as_metrics(result: Any, task: str) -> dict[str, float]:
         elif task != "regression":
             result = {"loss": result[0], "accuracy": result[1]}
     if not isinstance(result, Mapping) or not all(is_numeric(each) for each in result.values()):
-        raise TypeError(f"'evaluate' returns {result!r:.80}; return numbers by name, as in {{'loss': 0.3}}")
+        raise option_error(
+            "evaluate", f"returns {result!r:.80}; return numbers by name, as in {{'loss': 0.3}}", TypeError
+        )
     return {name: float(as_array(value).item()) for name, value in result.items()}

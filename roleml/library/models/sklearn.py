@@ -19,6 +19,7 @@ from sklearn.neural_network import MLPClassifier, MLPRegressor
 
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.mistakes import wrong_label, wrong_width
+from roleml.shared.errors import option_error
 
 __all__ = ["MLPClassifierModel"]
 
@@ -78,9 +79,9 @@ class MLPClassifierModel:
             scale: the means and deviations of a regression's targets. The network learns standardised ones.
         """
         if task not in ("classification", "regression", "multilabel"):
-            raise ValueError(f"'task' is {task!r}; write classification, regression or multilabel")
+            raise option_error("task", f"is {task!r}; write classification, regression or multilabel")
         if scale is not None and task != "regression":
-            raise ValueError(f"'scale' has no effect on the task {task}; remove it")
+            raise option_error("scale", f"has no effect on the task {task}; remove it")
         if task != "classification":
             self.__task, self.__scale = task, np.array((0.0, 1.0) if scale is None else scale, float)
         self.n_features = n_features
@@ -144,7 +145,7 @@ class MLPClassifierModel:
         """
         lr = self._estimator.learning_rate_init if lr is None else lr
         if not 0 <= lr < math.inf:
-            raise ValueError(f"'lr' is {lr!r}; write a finite number that is not negative")
+            raise option_error("lr", f"is {lr!r}; write a finite number that is not negative")
         loss, total = 0.0, 0
         for x, y in data:
             check_cancelled()

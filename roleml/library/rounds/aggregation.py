@@ -19,6 +19,7 @@ from roleml.library.rounds.secure_sums import SecureSums
 from roleml.library.rounds.server_step import ServerStep
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
+from roleml.shared.errors import option_error
 
 __all__ = ["Aggregation"]
 
@@ -72,20 +73,21 @@ class Aggregation(ServerStep):
         algorithm, updates = self.algorithm, self.updates
         name = algorithm.spec["type"]
         if updates.private and self.late_answers:
-            raise ValueError("'late_weight' would reveal more of a client than the noise hides; remove it")
+            raise option_error("late_weight", "would reveal more of a client than the noise hides; remove it")
         if updates.private and (algorithm.reports is True or algorithm.partial is True):
             text = (
                 "sends more than the noise hides"
                 if algorithm.reports is True
                 else "needs tests at the clients"
             )
-            raise ValueError(f"'algorithm' is {name}, which {text}; remove the noise, or use fedavg")
+            raise option_error("algorithm", f"is {name}, which {text}; remove the noise, or use fedavg")
         if updates.secure and self.late_answers:
-            raise ValueError("'late_weight' needs single updates, which 'secure-sum' hides; remove it")
+            raise option_error("late_weight", "needs single updates, which 'secure-sum' hides; remove it")
         if updates.secure and algorithm.reports is True:
-            raise ValueError(
-                f"'algorithm' is {name}, which needs a state of each client that 'secure-sum' would not "
-                "hide; use fedavg or fedprox"
+            raise option_error(
+                "algorithm",
+                f"is {name}, which needs a state of each client that 'secure-sum' would not "
+                "hide; use fedavg or fedprox",
             )
         if self._merger is not None and (updates.private or updates.secure or updates.scattered):
             raise ValueError(f"the steps {updates.names} need a mean; remove them, or remove 'merger'")

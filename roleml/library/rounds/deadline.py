@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from statistics import median
 from typing import Literal
 
+from roleml.shared.errors import option_error
+
 __all__ = ["RoundDeadline"]
 
 #: the number of answers to keep, and the minimum number from which a deadline is learned
@@ -30,7 +32,7 @@ class RoundDeadline:
             ValueError: `given` is something else.
         """
         if not (given in (None, "auto") or (isinstance(given, int | float) and given > 0)):
-            raise ValueError(f"'deadline_s' is {given!r}; write a number of seconds, or auto")
+            raise option_error("deadline_s", f"is {given!r}; write a number of seconds, or auto")
         self._given = given
         self._seconds: deque[float] = deque(maxlen=REMEMBERED)
 

@@ -7,6 +7,8 @@ import re
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Literal
 
+from roleml.shared.errors import option_error
+
 __all__ = [
     "CLIENTS",
     "DETAILS",
@@ -118,7 +120,7 @@ def sample_count(answer: Mapping[str, Any]) -> float:
     """
     size = as_number(answer.get("data_size"))
     if not isinstance(size, int | float) or not 0 <= size < math.inf:
-        raise ValueError(f"'data_size' of the answer is {size!r}, not a number of samples")
+        raise option_error("data_size", f"of the answer is {size!r}, not a number of samples")
     return float(size)
 
 

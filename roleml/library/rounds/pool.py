@@ -13,6 +13,7 @@ from roleml.core.role.types import Message
 from roleml.library.rounds.answers import Answer, Answers
 from roleml.library.rounds.presence import CLIENT, Clients
 from roleml.shared.deadline import Deadline
+from roleml.shared.errors import option_error
 
 __all__ = ["ClientPool"]
 
@@ -72,7 +73,7 @@ class ClientPool(Clients):
             waits: wait for clients that go offline, instead of giving them up.
         """
         if quorum is not None and quorum < 1:
-            raise ValueError(f"'quorum' is {quorum}; write a number of answers, at least 1")
+            raise option_error("quorum", f"is {quorum}; write a number of answers, at least 1")
         with self.calls(channel, waits=waits) as answers:
             answers.ask(messages)
             arrived = 0

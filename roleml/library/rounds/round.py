@@ -10,6 +10,7 @@ from typing import Any
 from roleml.core.context import RoleInstanceID
 from roleml.library.models.entries import Votes
 from roleml.library.updates.step import Cohort
+from roleml.shared.errors import option_error
 from roleml.shared.shares import share_of
 
 __all__ = ["Round", "sizes"]
@@ -27,20 +28,20 @@ def sizes(
     """
     if poisson:
         if not isinstance(clients, float) or not 0 < clients <= 1:
-            raise ValueError(f"'clients' is {clients}; write a share such as 0.1 for 'sampling: poisson'")
+            raise option_error("clients", f"is {clients}; write a share such as 0.1 for 'sampling: poisson'")
         if enough != 1.0:
-            raise ValueError(
-                "'enough' is not possible with 'sampling: poisson', since quick clients would win"
+            raise option_error(
+                "enough", "is not possible with 'sampling: poisson', since quick clients would win"
             )
         return members * clients, members, 0
     asked = share_of(members, clients) if isinstance(clients, float) else clients
     if not 0 < asked <= members:
-        raise ValueError(f"'clients' is {clients}, and the relationship 'client' has {members} members")
+        raise option_error("clients", f"is {clients}, and the relationship 'client' has {members} members")
     numbers = []
     for name, wanted in (("enough", enough), ("at_least", at_least)):
         number = share_of(asked, wanted, up=True) if isinstance(wanted, float) else wanted
         if number > asked:
-            raise ValueError(f"{name!r} is {number}, and only {asked} clients are asked")
+            raise option_error(name, f"is {number}, and only {asked} clients are asked")
         numbers.append(number)
     return asked, numbers[0], min(numbers)
 

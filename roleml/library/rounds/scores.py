@@ -16,6 +16,7 @@ import numpy.typing as npt
 
 from roleml.library.models.arrays import as_array
 from roleml.library.models.bases import Scoring
+from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["OF_NUMBERS", "SCORES", "Tally", "check_scores"]
@@ -39,9 +40,9 @@ _ROUNDING = 1e-14
 def check_scores(names: Collection[str]) -> None:
     """Raise ValueError unless one model can have all these scores."""
     for name in set(names) - set(SCORES):
-        raise ValueError(f"'scores' has {name!r}{did_you_mean(str(name), SCORES, list_all_up_to=10)}")
+        raise option_error("scores", f"has {name!r}{did_you_mean(str(name), SCORES, list_all_up_to=10)}")
     if len({name in OF_NUMBERS for name in names}) > 1:
-        raise ValueError("'scores' has metrics for classes and for a regression; keep one kind")
+        raise option_error("scores", "has metrics for classes and for a regression; keep one kind")
 
 
 class Tally:
@@ -59,8 +60,8 @@ class Tally:
     def count(self, model: Any, data: Iterable[Any]) -> Tally:
         """Count the predictions of a model for batches `(x, y)`. Raises ValueError if they do not fit."""
         if not isinstance(model, Scoring):
-            raise ValueError(  # noqa: TRY004  # the option is wrong
-                f"'scores' needs a model with the method scores(x), which {type(model).__name__} lacks"
+            raise option_error(
+                "scores", f"needs a model with the method scores(x), which {type(model).__name__} lacks"
             )
         of_classes = partial(self._add_classes, ignored=getattr(model, "ignore_index", None))
         add = self._add_numbers if set(self._names) <= set(OF_NUMBERS) else of_classes
@@ -110,7 +111,7 @@ class Tally:
 
     def _add_numbers(self, predicted: Array, y: Array) -> None:
         if predicted.size != y.size:
-            raise ValueError(f"'scores' has {', '.join(self._names)}, but the model predicts classes")
+            raise option_error("scores", f"has {', '.join(self._names)}, but the model predicts classes")
         y = y.reshape(len(y), -1).astype(float)
         error = predicted.reshape(y.shape) - y
         for key, value in np.ndenumerate(np.sum([np.ones_like(y), abs(error), error**2, y, y**2], axis=1)):
@@ -118,7 +119,7 @@ class Tally:
 
     def _add_classes(self, chances: Array, y: Array, ignored: int | None = None) -> None:
         if (chances < 0).any() or (chances > 1).any():
-            raise ValueError(f"'scores' has {', '.join(self._names)}, but the model predicts numbers")
+            raise option_error("scores", f"has {', '.join(self._names)}, but the model predicts numbers")
         if chances.size == len(y):
             chances = np.column_stack([1 - chances.ravel(), chances.ravel()])
         y = y.reshape(chances.shape) if y.size == chances.size else y  # a mask may lack its one channel

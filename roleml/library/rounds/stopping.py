@@ -19,6 +19,7 @@ from roleml.library.rounds.metrics import (
     of_part,
     plain_name,
 )
+from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["Best", "Goal", "Progress"]
@@ -108,13 +109,14 @@ class Goal:
     def __post_init__(self) -> None:
         for name in ("patience", "target", "mode"):
             if getattr(self, name) is not None and self.metric is None:
-                raise ValueError(f"{name!r} needs the option 'metric', such as accuracy")
+                raise option_error(name, "needs the option 'metric', such as accuracy")
         if self.mode not in (None, *MODES):
-            raise ValueError(f"'mode' is {self.mode!r}; write min if low values are better, or max")
+            raise option_error("mode", f"is {self.mode!r}; write min if low values are better, or max")
         if self.metric is not None and self.mode_of(self.metric) is None:
-            raise ValueError(
-                f"'metric' is {self.metric}, and RoleML does not know whether low or high values are better; "
-                f"add 'mode: min' or 'mode: max'{did_you_mean(plain_name(self.metric), USUAL)}"
+            raise option_error(
+                "metric",
+                f"is {self.metric}, and RoleML does not know whether low or high values are better; "
+                f"add 'mode: min' or 'mode: max'{did_you_mean(plain_name(self.metric), USUAL)}",
             )
 
     def mode_of(self, metric: str) -> Mode | None:

@@ -19,6 +19,7 @@ from roleml.library.data.data import Data, read
 from roleml.library.data.options import DIVISION
 from roleml.library.rounds.metrics import as_number
 from roleml.library.script_clients.weights import ArrayWeights, weights_in
+from roleml.shared.errors import option_error
 
 __all__ = ["Client", "Round", "client", "rounds"]
 
@@ -97,7 +98,9 @@ class Round:
         """
         count: object = as_number(samples)
         if not isinstance(count, int) or count < 0:
-            raise ValueError(f"'samples' is {samples!r}; write the number of samples that the model has seen")
+            raise option_error(
+                "samples", f"is {samples!r}; write the number of samples that the model has seen"
+            )
         numbers = {name: as_number(value) for name, value in metrics.items()}
         for name, value in numbers.items():
             if not isinstance(value, int | float):

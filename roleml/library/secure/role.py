@@ -17,6 +17,7 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.library.secure import KEYS, THRESHOLD
 from roleml.library.secure.messages import Alarm, ForgeryError, Receipt, request_digest, require_cryptography
 from roleml.library.secure.vector import BITS, Arrays, checked, fields_of
+from roleml.shared.errors import option_error
 
 if TYPE_CHECKING:
     from roleml.library.secure.client import ClientSide
@@ -80,7 +81,7 @@ class Summand(Role):
         from roleml.library.secure.identity import read_identity
 
         if bits not in BITS:
-            raise ValueError(f"'bits' is {bits!r}; write one of {BITS}")
+            raise option_error("bits", f"is {bits!r}; write one of {BITS}")
         threshold = max(threshold, _threshold_of_machine())
         identity = read_identity(Path(os.environ[KEYS]), self.profile.name) if self.has_keys else None
         arrays, held = checked(values), self._held()

@@ -7,6 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated
 
+from roleml.shared.errors import option_error
+
 __all__ = ["StatisticsOptions"]
 
 
@@ -33,7 +35,7 @@ class StatisticsOptions:
             ("delta", 0 < self.delta < 1, "a number above 0 and below 1"),
         ):
             if not valid:
-                raise ValueError(f"{name!r} is {getattr(self, name)}; write {expected}")
+                raise option_error(name, f"is {getattr(self, name)}; write {expected}")
         for name, given in (self.ranges or {}).items():
             if len(given) != 2 or not -math.inf < given[0] < given[1] < math.inf:
-                raise ValueError(f"'ranges' has {list(given)} for {name!r}; write [low, high]")
+                raise option_error("ranges", f"has {list(given)} for {name!r}; write [low, high]")

@@ -16,6 +16,7 @@ from roleml.library.trainers.dp_sgd import check_model, train_privately
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.trainers.independence import check_independence
 from roleml.library.updates.accountant import Accountant, required_multiplier
+from roleml.shared.errors import option_error
 
 __all__ = ["RecordTrainer"]
 
@@ -44,9 +45,9 @@ class RecordTrainer(EpochTrainer):
         super().__init__(**options)
         for name, value in {"epsilon": epsilon, "epochs": epochs, "norm": norm}.items():
             if not 0 < value < math.inf:
-                raise ValueError(f"{name!r} is {value}; write a number above 0")
+                raise option_error(name, f"is {value}; write a number above 0")
         if not 0 < delta < 1:
-            raise ValueError(f"'delta' is {delta}; write a small probability, such as 0.00001")
+            raise option_error("delta", f"is {delta}; write a small probability, such as 0.00001")
         self.epsilon, self.epochs, self.norm = epsilon, epochs, norm
         self.accountant = Accountant(delta)
         #: the noise multiplier, by the number of steps in an epoch

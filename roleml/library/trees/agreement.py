@@ -12,6 +12,7 @@ from roleml.library.analytics.table import by_name, common_kinds, lacking
 from roleml.library.data.sources import is_code
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.problem import Problem
+from roleml.shared.errors import option_error
 
 __all__ = ["agree", "check_columns"]
 
@@ -50,7 +51,7 @@ def agree(server: TableServer, options: TreeOptions, *, directly: bool) -> Probl
     if len(classes) == 1:
         raise ValueError(f"the column {target!r} has only the class {classes[0]!r}; choose another 'target'")
     if options.scale_pos_weight != 1 and len(classes) != 2:
-        raise ValueError("'scale_pos_weight' needs a target with two classes; remove it")
+        raise option_error("scale_pos_weight", "needs a target with two classes; remove it")
     del inputs[target]
     for name in [name for name, each in categories.items() if not each]:
         warn_once(

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated
 
+from roleml.shared.errors import option_error
+
 __all__ = ["TreeOptions"]
 
 
@@ -35,4 +37,4 @@ class TreeOptions:
                 least = int(name == "max_bin")
                 valid, expected = value > least, f"above {least}"
             if not valid:
-                raise ValueError(f"{name!r} is {value}; write a number {expected}")
+                raise option_error(name, f"is {value}; write a number {expected}")

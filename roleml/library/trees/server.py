@@ -24,6 +24,7 @@ from roleml.library.trees.growth import Cuts, Growth
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.scoring import length_of, possible_scores, scores_of
 from roleml.library.trees.tree import Tree
+from roleml.shared.errors import option_error
 
 __all__ = ["TreeServer"]
 
@@ -67,15 +68,17 @@ class TreeServer(TableServer):
         self.options, self.metric = TreeOptions(**(trees or {})), metric.removeprefix("val_")
         self.scores = list(dict.fromkeys([self.metric, *scores]))
         if algorithm not in ("histograms", "bagging"):
-            raise ValueError(f"'algorithm' is {algorithm!r}; for trees, write histograms or bagging")
+            raise option_error("algorithm", f"is {algorithm!r}; for trees, write histograms or bagging")
         if self.bagging and self.secure:
-            raise ValueError("'algorithm' is bagging, whose trees 'secure-sum' cannot hide; use histograms")
+            raise option_error(
+                "algorithm", "is bagging, whose trees 'secure-sum' cannot hide; use histograms"
+            )
         if not self.bagging and self.options.local_rounds != 1:
-            raise ValueError("'local_rounds' needs 'algorithm: bagging'")
+            raise option_error("local_rounds", "needs 'algorithm: bagging'")
         if rounds < 1:
-            raise ValueError(f"'rounds' is {rounds}; write at least 1")
+            raise option_error("rounds", f"is {rounds}; write at least 1")
         if mode_of(self.metric) is None:
-            raise ValueError(f"'metric' is {metric!r}; write one such as loss, accuracy, auc or mae")
+            raise option_error("metric", f"is {metric!r}; write one such as loss, accuracy, auc or mae")
         self.goal = Goal(self.metric, patience)
         self.waits = self.bagging and self.deadline_s is not None
         #: the `params` of the best round are its number of trees
@@ -105,8 +108,8 @@ class TreeServer(TableServer):
         """Raise ValueError if a metric does not fit a classification, or else a regression."""
         possible = possible_scores(classes=classes)
         for name in (name for name in self.scores if name not in possible):
-            option = "'metric' is" if name == self.metric else "'scores' has"
-            raise ValueError(f"{option} {name!r}; for this target, choose from {', '.join(possible)}")
+            option, verb = ("metric", "is") if name == self.metric else ("scores", "has")
+            raise option_error(option, f"{verb} {name!r}; for this target, choose from {', '.join(possible)}")
 
     @Task(expand=True)
     def run(self, _: RoleInstanceID) -> dict[str, Any]:

@@ -8,6 +8,7 @@ from typing import Any, ClassVar
 
 from roleml.library.updates.gaussian import length
 from roleml.library.updates.step import Array, Cohort, Stage, Step, Transfer
+from roleml.shared.errors import option_error
 
 __all__ = ["Clip"]
 
@@ -37,9 +38,9 @@ class Clip(Step):
             quantile: the share of the updates that should be shorter than the limit, such as 0.5.
         """
         if not 0 < norm < math.inf:
-            raise ValueError(f"'norm' is {norm!r}; write a positive number, such as 1.0")
+            raise option_error("norm", f"is {norm!r}; write a positive number, such as 1.0")
         if quantile is not None and not 0 < quantile < 1:
-            raise ValueError(f"'quantile' is {quantile!r}; write a number between 0 and 1, such as 0.5")
+            raise option_error("quantile", f"is {quantile!r}; write a number between 0 and 1, such as 0.5")
         self.norm = float(norm)
         self.quantile = quantile
         self.enforced = True

@@ -14,6 +14,7 @@ from roleml.library.updates.accountant import Accountant, required_multiplier
 from roleml.library.updates.clip import Clip
 from roleml.library.updates.gaussian import add_noise
 from roleml.library.updates.step import Array, Cohort, Stage, Step, Transfer
+from roleml.shared.errors import option_error
 
 __all__ = ["Noise"]
 
@@ -63,16 +64,16 @@ class Noise(Step):
                 not for the server, which gets single updates with less noise, unless `secure-sum` follows.
         """
         if at not in ("server", "clients"):
-            raise ValueError(f"'at' is {at!r}; write server or clients")
+            raise option_error("at", f"is {at!r}; write server or clients")
         if multiplier is None and (epsilon is None or at == "clients"):
-            raise ValueError("'multiplier' is missing; write how much noise to add, such as 1.0")
+            raise option_error("multiplier", "is missing; write how much noise to add, such as 1.0")
         for name, value in (("multiplier", multiplier), ("epsilon", epsilon), ("together", together)):
             if value is not None and not 0 < value < math.inf:
-                raise ValueError(f"{name!r} is {value!r}; write a positive number")
+                raise option_error(name, f"is {value!r}; write a positive number")
         if not 0 < delta < 1:
-            raise ValueError(f"'delta' is {delta!r}; write a small number, such as 1.0e-5")
+            raise option_error("delta", f"is {delta!r}; write a small number, such as 1.0e-5")
         if together != 1 and at == "server":
-            raise ValueError("'together' is for noise of the clients; remove it, or add 'at: clients'")
+            raise option_error("together", "is for noise of the clients; remove it, or add 'at: clients'")
         self.multiplier = multiplier
         self.budget = epsilon
         self.at = at
@@ -87,13 +88,14 @@ class Noise(Step):
     def connect(self, steps: Sequence[Step]) -> None:
         clip = next((step for step in steps if isinstance(step, Clip)), None)
         if clip is None:
-            raise ValueError(
-                "'noise' cannot hide updates of any size; limit them first, as in "
-                "[delta, {clip: {norm: 1.0}}, noise]"
+            raise option_error(
+                "noise",
+                "cannot hide updates of any size; limit them first, as in "
+                "[delta, {clip: {norm: 1.0}}, noise]",
             )
         if self._alone and clip.quantile is not None:
-            raise ValueError(
-                "'quantile' needs noise that several clients add 'together'; write only a 'norm'"
+            raise option_error(
+                "quantile", "needs noise that several clients add 'together'; write only a 'norm'"
             )
         clip.enforced = self.at == "server"
         self._clip, self._clip_position = clip, list(steps).index(clip)
@@ -180,9 +182,10 @@ class Noise(Step):
 
     def _known_multiplier(self) -> float:
         if self.multiplier is None:
-            raise ValueError(
-                "'noise' has no 'multiplier', and cannot derive one from 'epsilon' without the number of "
-                "rounds; write a 'multiplier', or call Pipeline.end before each round"
+            raise option_error(
+                "noise",
+                "has no 'multiplier', and cannot derive one from 'epsilon' without the number of "
+                "rounds; write a 'multiplier', or call Pipeline.end before each round",
             )
         return self.multiplier
 
@@ -205,9 +208,10 @@ class Noise(Step):
         if self.at == "clients":
             self._check_clients(cohort)
         if self._accountant.delta * cohort.known >= 1:
-            raise ValueError(
-                f"'delta' is {self._accountant.delta:g}, which may give away one of {cohort.known} clients; "
-                f"write {0.01 / cohort.known:.0e} or less"
+            raise option_error(
+                "delta",
+                f"is {self._accountant.delta:g}, which may give away one of {cohort.known} clients; "
+                f"write {0.01 / cohort.known:.0e} or less",
             )
         if self.multiplier is None:
             assert self.budget is not None

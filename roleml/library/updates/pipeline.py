@@ -28,6 +28,7 @@ from roleml.library.updates.secure import SecureSum
 from roleml.library.updates.selection import LowRank, RandomK, TopK
 from roleml.library.updates.step import Cohort, Stage, Step, Transfer
 from roleml.messaging.codec import register_dataclass
+from roleml.shared.errors import option_error
 from roleml.shared.importing import as_class
 from roleml.shared.suggestions import did_you_mean
 
@@ -105,7 +106,9 @@ def read_steps(steps: Sequence[Any]) -> list[StepSpec]:
             its options.
     """
     if not isinstance(steps, list | tuple):
-        raise TypeError(f"'updates' is {steps!r}; write a list of steps, such as [delta, top-k, int8]")
+        raise option_error(
+            "updates", f"is {steps!r}; write a list of steps, such as [delta, top-k, int8]", TypeError
+        )
     specs = [step if isinstance(step, StepSpec) else _read(step) for step in steps]
     for spec in specs if any(spec.cls.stage == Stage.SUM for spec in specs) else ():
         if not spec.cls.summable:

@@ -17,6 +17,7 @@ from roleml.library.updates.gaussian import length
 from roleml.library.updates.layout import Layout
 from roleml.library.updates.noise import Noise
 from roleml.library.updates.step import Array, Cohort, Stage, Step
+from roleml.shared.errors import option_error
 
 __all__ = ["SecureSum"]
 
@@ -51,16 +52,16 @@ class SecureSum(Step):
         """
         require_cryptography()
         if type(threshold) is not int or threshold < 2:
-            raise ValueError(f"'threshold' is {threshold!r}; write a number of clients, at least 2")
+            raise option_error("threshold", f"is {threshold!r}; write a number of clients, at least 2")
         if type(bits) is not int or bits not in BITS:
-            raise ValueError(f"'bits' is {bits!r}; write 16, 32, 48 or 64")
+            raise option_error("bits", f"is {bits!r}; write 16, 32, 48 or 64")
         if limit is None and bits == 16:
             raise ValueError("16 bits need a 'limit'; write the largest change times the number of samples")
         self.limit = 2.0 ** (bits // 2 - 4) if limit is None else limit
         given: dict[str, object] = {"limit": self.limit, "timeout_s": timeout_s}
         for name, value in given.items():
             if not isinstance(value, int | float) or not 0 < value < math.inf:
-                raise ValueError(f"{name!r} is {value!r}; write a positive number")
+                raise option_error(name, f"is {value!r}; write a positive number")
         self.threshold, self.bits, self.timeout_s = threshold, bits, timeout_s
         self.unit = 1.0
         """The smallest power of two with which the sum of a round's clients cannot overflow."""

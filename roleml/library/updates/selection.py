@@ -9,6 +9,7 @@ from typing import Any, ClassVar
 import numpy as np
 
 from roleml.library.updates.step import Array, Stage, Step, Transfer
+from roleml.shared.errors import option_error
 
 __all__ = ["LowRank", "RandomK", "TopK"]
 
@@ -104,7 +105,7 @@ class LowRank(Step):
             feedback: add the numbers that are missing to the next update.
         """
         if rank < 1:
-            raise ValueError(f"'rank' is {rank!r}; write a whole number, such as 4")
+            raise option_error("rank", f"is {rank!r}; write a whole number, such as 4")
         self.rank = rank
         self.feedback = feedback
         #: the second thin matrix of each array in the last update, from which the next search begins
@@ -157,7 +158,7 @@ class LowRank(Step):
 def checked_share(share: Any) -> float:
     """Return a share of numbers. Raises ValueError unless it is more than 0 and at most 1."""
     if not isinstance(share, int | float) or not 0 < share <= 1:
-        raise ValueError(f"'share' is {share!r}; write a number from 0 to 1, such as 0.01")
+        raise option_error("share", f"is {share!r}; write a number from 0 to 1, such as 0.01")
     return float(share)
 
 

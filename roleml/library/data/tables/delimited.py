@@ -21,6 +21,7 @@ from roleml.library.data.options import ReadOptions
 from roleml.library.data.tables.blocks import read_block
 from roleml.library.data.tables.grid import Block, Body, Grid, check_size, grid_of_rows
 from roleml.library.data.tables.values import is_value
+from roleml.shared.errors import option_error
 from roleml.shared.limits import LIMITS, check_limit
 
 __all__ = ["TextFile", "read_delimited"]
@@ -145,7 +146,7 @@ def read_delimited(path: Path, options: ReadOptions) -> Grid:
     delimiter = options.delimiter or (stated[1] if stated else _find_delimiter(top))
     delimiter = "\t" if delimiter in ("tab", "\\t") else delimiter
     if len(delimiter) != 1:
-        raise ValueError(f"'delimiter' is {delimiter!r}; write one character, or 'tab'")
+        raise option_error("delimiter", f"is {delimiter!r}; write one character, or 'tab'")
     csv.field_size_limit(max(csv.field_size_limit(), LIMITS["line length"].most))  # for long texts
     literal = delimiter == "\t" and any(map(_QUOTATION.search, file.lines_with('"')))
     escaped = not literal and _has_escapes(file, delimiter)

@@ -16,6 +16,7 @@ from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.sources import Array, key_of, tidy
 from roleml.library.data.tables.cells import Cells, Words
 from roleml.library.data.tables.values import UNKNOWN, is_value, number_of
+from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
 
 __all__ = [
@@ -143,7 +144,7 @@ def grid_of_rows(
         raise ValueError(f"{name} is empty")
     header, begin = _find_header(top, options)
     if header is None and options.header:
-        raise ValueError(f"'header' is {options.header}, but that line of {name} is empty")
+        raise option_error("header", f"is {options.header}, but that line of {name} is empty")
     cells = [str(number + 1) for number in range(len(top[begin][1]))] if header is None else top[header][1]
     if shifted := header is not None and _lacks_first_name(cells, top[begin:]):
         cells = ["", *cells]

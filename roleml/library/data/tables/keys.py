@@ -13,6 +13,7 @@ from roleml.library.data.sources import Array, name_of
 from roleml.library.data.tables.formats import as_cell
 from roleml.library.data.tables.grid import Grid
 from roleml.library.data.tables.table import Table
+from roleml.shared.errors import option_error
 
 __all__ = ["groups_in", "names_entity", "repeating_identifiers", "times_in"]
 
@@ -45,7 +46,7 @@ def groups_in(table: Table, names: Sequence[str]) -> Array | None:
     for name in names:
         values = table.values(name)
         if values.ndim > 1:
-            raise ValueError(f"'group' is {name!r}, which has lists of numbers; choose another column")
+            raise option_error("group", f"is {name!r}, which has lists of numbers; choose another column")
         if values.dtype != object:
             numbers, places = np.unique(values, return_inverse=True)
             return np.asarray(
@@ -59,9 +60,10 @@ def times_in(table: Table, names: Sequence[str]) -> Array | None:
     """Return the numbers or dates of a column, if one is named."""
     for name in names:
         if table.columns[name].kind not in ("number", "date"):
-            raise ValueError(
-                f"'time_column' is {name!r}, which is not read as dates or numbers; write dates such as "
-                f"2024-03-31, and add 'types: {{{name}: date}}'"
+            raise option_error(
+                "time_column",
+                f"is {name!r}, which is not read as dates or numbers; write dates such as "
+                f"2024-03-31, and add 'types: {{{name}: date}}'",
             )
         return np.array(table.values(name))
     return None

@@ -19,6 +19,7 @@ from roleml.library.data.tables.keys import groups_in, repeating_identifiers, ti
 from roleml.library.data.tables.spellings import hints, rename
 from roleml.library.data.tables.survey import Style
 from roleml.library.data.tables.table import Table, common_names
+from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = ["IMAGE_SUFFIXES", "TARGETS", "TableSource", "read_tables"]
@@ -85,14 +86,14 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     for option in (
         option for option, own in (("group", group), ("time_column", time)) if set(own) & set(target)
     ):
-        raise ValueError(f"{option!r} names the target; choose another column")
+        raise option_error(option, "names the target; choose another column")
     text, files = find("text", options.text), find("files", options.files)
     chosen = find("schema", list(agreed)) or text or files or find("columns", options.columns)
     kinds = {name: "category" for grid in grids for name in grid.categories}
     kinds |= {name: "category" for name in group if name not in chosen + time}
     for name, kind in (options.types or {}).items():
         if isinstance(kind, str) and kind not in ("number", "date", "category", "text"):
-            raise ValueError(f"'types' has {kind!r} for {name!r}; write number, date, category or a list")
+            raise option_error("types", f"has {kind!r} for {name!r}; write number, date, category or a list")
         kinds[find("types", name)[0]] = kind if isinstance(kind, str) else "category"
     kinds |= {name: kind for name, kind in agreed.items() if kind != "vector"}
     kinds |= dict.fromkeys(text + files + (names if names == ["text"] else []), "text")
@@ -153,7 +154,7 @@ def _read_structure(source: TableSource, by: list[str], splits: list[str]) -> No
             source.structure.append(name)
             source.notes.append(f"the column {name!r} names the parts")
     if len(by) > 1:
-        raise ValueError(f"'by' has {len(by)} columns; write one")
+        raise option_error("by", f"has {len(by)} columns; write one")
     for name in by:
         source.structure.append(name)
         source.owners = table.values(name)

@@ -14,6 +14,7 @@ from roleml.library.data.tables.formats import as_cell
 from roleml.library.data.tables.grid import Chunk, Grid
 from roleml.library.data.tables.table import Table
 from roleml.library.data.targets import positions
+from roleml.shared.errors import option_error
 
 __all__ = ["hints", "rename"]
 
@@ -31,8 +32,8 @@ def rename(grids: Sequence[Grid], given: Mapping[Any, Any]) -> list[str]:
         new = {name: names.get(key_of(name), name) for name in grid.names}
         count = Counter(map(key_of, new.values()))
         for old in (old for old in new if new[old] != old and count[key_of(new[old])] > 1):
-            raise ValueError(
-                f"'rename' gives {grid.name} two columns {new[old]!r}; choose another name for {old!r}"
+            raise option_error(
+                "rename", f"gives {grid.name} two columns {new[old]!r}; choose another name for {old!r}"
             )
         found |= {*map(key_of, new), *count}
         grid.names = list(new.values())

@@ -9,6 +9,8 @@ from weakref import WeakSet
 import torch
 from torch.optim import Optimizer
 
+from roleml.shared.errors import option_error
+
 __all__ = ["add_gradients", "backward", "expecting_term"]
 
 _expecting: WeakSet[Optimizer] = WeakSet()
@@ -36,13 +38,16 @@ def add_gradients(term: object) -> None:
     if isinstance(term, int | float) and term == 0:
         return
     if not isinstance(term, torch.Tensor):
-        raise TypeError(f"'loss_term' must return a tensor, or 0 for no term, not {type(term).__name__}")
+        raise option_error(
+            "loss_term", f"must return a tensor, or 0 for no term, not {type(term).__name__}", TypeError
+        )
     if term.numel() != 1:
-        raise ValueError(f"'loss_term' returned the shape {tuple(term.shape)}; use .sum() or .mean()")
+        raise option_error("loss_term", f"returned the shape {tuple(term.shape)}; use .sum() or .mean()")
     if not term.requires_grad:
-        raise ValueError(
-            "'loss_term' returned a constant; compute it from its argument or from outputs of layers, not "
-            "from copies such as local.weights(). For no term, return 0"
+        raise option_error(
+            "loss_term",
+            "returned a constant; compute it from its argument or from outputs of layers, not "
+            "from copies such as local.weights(). For no term, return 0",
         )
     try:
         torch.autograd.backward(term)

@@ -10,6 +10,7 @@ import torch
 from torch import nn
 
 from roleml.library.models.torch.calls import OwnLoss
+from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
 
@@ -53,7 +54,7 @@ def by_name(value: Any, known: Mapping[str, Any], option: str) -> Any:
     if type(value) is not str or "." in value:
         return as_definition(value)
     if value.lower() not in known:
-        raise ValueError(f"{option!r} is {value!r}, which is unknown{did_you_mean(value, known)}")
+        raise option_error(option, f"is {value!r}, which is unknown{did_you_mean(value, known)}")
     return known[value.lower()]
 
 
@@ -83,7 +84,9 @@ def usual_loss(result: Any, task: str, outputs: int, match: str | None) -> str:
     if not isinstance(result, torch.Tensor):
         raise TypeError(f"the model returns a {type(result).__qualname__}; return a tensor, or add a 'loss'")
     if task == "custom":
-        raise ValueError("'loss' is missing, and the target is not one field of classes or numbers; add one")
+        raise option_error(
+            "loss", "is missing, and the target is not one field of classes or numbers; add one"
+        )
     usual = {"classification": "cross-entropy", "multilabel": "binary"}.get(task, "mse")
     if match == "each":
         return "binary" if task == "classification" and outputs == 2 else usual

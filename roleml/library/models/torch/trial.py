@@ -26,6 +26,7 @@ from roleml.library.models.torch.calls import (
     unpacked,
 )
 from roleml.library.models.torch.losses import OWN, criterion_of, usual_loss
+from roleml.shared.errors import option_error
 
 __all__ = ["FAILURES", "Settings", "convert_inputs", "findings_of", "tried"]
 
@@ -190,8 +191,8 @@ def _try_loss(
             errors.append(error)
             continue
         if not isinstance(loss, torch.Tensor) or loss.numel() != 1:
-            raise ValueError(
-                f"'loss' returns {getattr(loss, 'shape', type(loss))}; return one number, as a tensor"
+            raise option_error(
+                "loss", f"returns {getattr(loss, 'shape', type(loss))}; return one number, as a tensor"
             )
         return ({} if given is outputs else {"logits": True}) | ({"crossed": True} if watch.has_seen else {})
     raise ValueError(
@@ -213,9 +214,10 @@ def _predicts_in_place(outputs: Any, y: Any) -> bool:
 def _require_logits(prediction: Any) -> None:
     """Raise ValueError if outputs whose last operation is hidden may be probabilities."""
     if bool(((prediction >= 0) & (prediction <= 1)).all()):
-        raise ValueError(
-            "'loss' is needed, since the model's last operation is hidden, and its outputs may be logits or "
-            "probabilities; pass a loss object, such as nn.BCELoss() or nn.CrossEntropyLoss()"
+        raise option_error(
+            "loss",
+            "is needed, since the model's last operation is hidden, and its outputs may be logits or "
+            "probabilities; pass a loss object, such as nn.BCELoss() or nn.CrossEntropyLoss()",
         )
 
 

@@ -24,6 +24,7 @@ from roleml.library.models.torch.devices import move
 from roleml.library.models.torch.loss_terms import backward
 from roleml.library.models.torch.losses import LOSSES, CrossEntropyOfProbabilities, by_name, criterion_of
 from roleml.library.models.torch.trial import Settings, convert_inputs, findings_of, tried
+from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
@@ -356,8 +357,10 @@ def make_optimizer(
     """
     make = by_name(optimizer, OPTIMIZERS, "optimizer")
     if not callable(make):
-        raise TypeError(
-            f"'optimizer' is one object, and each client needs its own; write {type(make).__name__}"
+        raise option_error(
+            "optimizer",
+            f"is one object, and each client needs its own; write {type(make).__name__}",
+            TypeError,
         )
     options = {**({"lr": SGD_LR} if make is torch.optim.SGD else {}), **(arguments or {})}
     trained = [each for each in module.parameters() if each.requires_grad]

@@ -1,0 +1,111 @@
+"""The compiler's description, the options of its errors, and names that look like templates."""
+
+from __future__ import annotations
+
+import ast
+import json
+import re
+from pathlib import Path
+
+import numpy as np
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from roleml import federated
+from roleml.cli.main import main
+from roleml.core.builders.errors import ConfigError
+from roleml.experiments.experiment import Experiment
+from roleml.experiments.short_form.description import Description
+from roleml.library.conductor.helpers import apply_templates, detect_templates, escaped, unescaped, varies
+from roleml.runs.run import Run
+from tests.imports import ROOT
+
+pytestmark = pytest.mark.usefixtures("in_folder")
+
+
+@pytest.fixture
+def in_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    table("t.csv")
+
+
+def table(name, target="y", classes=("no", "yes")):
+    numbers = np.random.default_rng(0).normal(size=(80, 2))
+    rows = (f"{a:.3f},{b:.3f},{classes[int(a > b)]}\n" for a, b in numbers)
+    Path(name).write_text(f"a,b,{target}\n" + "".join(rows))
+
+
+def experiment(changes=None, **options):
+    section = {"model": "mlp", "data": "t.csv", "clients": 2, "rounds": 1, **options}
+    return Experiment(Path("study.yaml").absolute(), {"federated": section, **(changes or {})})
+
+
+@pytest.mark.parametrize(
+    "options", [{}, {"model": "trees"}, {"algorithm": "fedadam", "updates": "small", "metric": "f1"}]
+)
+@pytest.mark.parametrize("seed", [0, 5])
+def test_the_description_says_what_the_configuration_does(options, seed):
+    compiled = experiment(seed=seed, **options).with_run_seed()
+    read = Description.of_handwritten(compiled.config)
+    assert (compiled.description.model, compiled.description.method) == (read.model, read.method)
+    assert compiled.description.data == read.data
+
+
+def test_the_description_follows_changed_roles():
+    model = {"constructor_args": {"hidden": [3]}}
+    server = {"coordinator": {"options": {"rounds": 7}, "impl": {"model": model}}}
+    found = experiment({"roles": {"server": server}}).description
+    assert (found.method.rounds, found.model.element["constructor_args"]["hidden"]) == (7, [3])
+
+
+@pytest.mark.parametrize(
+    ("option", "value"), [("per_round", 9), ("algorithm", "fedavgg"), ("metric", "auk"), ("delta", 0.1)]
+)
+def test_an_error_stands_at_its_option(option, value):
+    with pytest.raises(ConfigError, match=f"^federated.{option}: "):
+        experiment(**{option: value}).config
+
+
+def test_errors_that_begin_with_an_option_carry_it():
+    wrong = []
+    for folder in ("library", "experiments"):
+        for file in (ROOT / "roleml" / folder).rglob("*.py"):
+            for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
+                if isinstance(node, ast.Call) and getattr(node.func, "id", "") in ("ValueError", "TypeError"):
+                    text = node.args[0] if node.args else None
+                    first = text.values[0] if isinstance(text, ast.JoinedStr) else text
+                    if isinstance(first, ast.Constant) and re.match(r"'\w+' ", first.value):
+                        wrong.append(f"{file}:{node.lineno}")
+    assert not wrong, "raise option_error instead"
+
+
+@given(st.lists(st.sampled_from([*"$@~^[]ctr1-,/", "$c[0-1]", "$t[$]", "$t["]), max_size=7).map("".join))
+def test_an_escaped_name_expands_to_itself(name):
+    written = escaped({"names": [name]})
+    assert apply_templates(written, detect_templates(written)) == unescaped(written) == {"names": [name]}
+    assert not varies(written)
+
+
+@pytest.mark.parametrize("model", ["mlp", "trees"])
+def test_names_that_look_like_templates_are_used_as_they_are(model):
+    table("t$c[0-1].csv", "@[kg]", ("$[1]", "~[x]"))
+    options = {"clients": 2, "rounds": 2, "quiet": True}
+    plain = federated.train(model, "t.csv", target="y", **options)
+    odd = federated.train(model, "t$c[0-1].csv", target="@[kg]", output="try$c[0-1]", **options)
+    assert odd.result == plain.result
+    assert set(federated.load("try$c[0-1]").predict("t$c[0-1].csv")) <= {"$[1]", "~[x]"}
+    assert Run.read(odd.folder).settings["data_checksum"]
+
+    assert main(["simulate", "try$c[0-1]/config.yaml", "-o", "again$e[1-3]"]) == 0
+    assert json.loads(Path("again$e[1-3]/outcome.json").read_text())["result"]["test_loss"] == pytest.approx(
+        plain.result["test_loss"]
+    )
+    assert list(federated.load("again$e[1-3]").classes) == list(odd.classes)
+
+
+def test_the_log_of_an_actor_is_in_a_folder_with_a_dollar_sign():
+    changes = {"experiment": {"actor": {"log_file_path": "$run/logs"}}}
+    Path("study.yaml").write_text(json.dumps(experiment(changes).short))
+    assert main(["simulate", "study.yaml", "-o", "for$seed"]) == 0
+    assert list(Path("for$seed/logs").glob("server-*.log"))
