@@ -29,7 +29,7 @@ from roleml.core.role.elements import Element, ElementImplementation
 from roleml.experiments.device_profiles import DEVICE
 from roleml.experiments.keys import SECTION
 from roleml.experiments.short_form.options import DATA_KEYS, STUDY, TRAINING
-from roleml.experiments.short_form.tables import TREES
+from roleml.experiments.short_form.trees_and_statistics import TREES
 from roleml.hub.settings import DEVICE_FILE, HUB_FILE
 from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.types import COUNTED_PROFILE, TEMPLATE

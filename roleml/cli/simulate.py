@@ -229,7 +229,7 @@ def _introduce(experiment: Experiment, arguments: argparse.Namespace) -> tuple[E
         for line in () if arguments.quiet else first_lines(experiment):
             _say(line)
         return experiment, None
-    from roleml.federated.tables import overview_of
+    from roleml.federated.trees_and_statistics import overview_of
 
     overview = overview_of(validate(experiment, arguments.output), arguments.output)
     if arguments.quiet:

@@ -61,7 +61,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
     # a complete configuration needs no NumPy
     from roleml.experiments.checks.trial import label_warnings, try_model
     from roleml.experiments.short_form.expansion import compile_plan, planning
-    from roleml.experiments.short_form.tables import uses_columns
+    from roleml.experiments.short_form.trees_and_statistics import uses_columns
     from roleml.library.algorithms import make_algorithm
 
     assert experiment.short is not None

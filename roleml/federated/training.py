@@ -16,7 +16,7 @@ from roleml.experiments.notebook import in_notebook, run_as_html
 from roleml.experiments.short_form.options import STUDY, TRAINING
 from roleml.experiments.validation import validate
 from roleml.federated.overview import Overview, rounds_of
-from roleml.federated.tables import overview_of
+from roleml.federated.trees_and_statistics import overview_of
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.recorder.progress import PlainDisplay
 from roleml.runs.report.page import write

@@ -11,7 +11,7 @@ from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.expansion import compile_plan, planning
 from roleml.experiments.short_form.fitting import with_labels
 from roleml.experiments.short_form.options import form_of
-from roleml.experiments.short_form.tables import uses_columns
+from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.experiments.validation import validate_for_devices
 from roleml.hub.submission import CLIENTS, DATA, SCRIPT
 from roleml.shared.usage import CommandError

@@ -17,6 +17,7 @@ from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.description import Description
+from roleml.experiments.validation import validate
 from roleml.library.conductor.helpers import apply_templates, detect_templates, escaped, unescaped, varies
 from roleml.runs.run import Run
 from tests.imports import ROOT
@@ -60,11 +61,11 @@ def test_the_description_follows_changed_roles():
 
 
 @pytest.mark.parametrize(
-    ("option", "value"), [("per_round", 9), ("algorithm", "fedavgg"), ("metric", "auk"), ("delta", 0.1)]
+    ("option", "value"), [("per_round", 9), ("algorithm", "fedavgg"), ("script_args", ["x"]), ("delta", 0.1)]
 )
 def test_an_error_stands_at_its_option(option, value):
     with pytest.raises(ConfigError, match=f"^federated.{option}: "):
-        experiment(**{option: value}).config
+        validate(experiment(**{option: value}))
 
 
 def test_errors_that_begin_with_an_option_carry_it():

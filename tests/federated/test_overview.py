@@ -15,8 +15,8 @@ from roleml.core.logs import logged_warnings
 from roleml.experiments.short_form.options import STUDY
 from roleml.federated.loading import description_in
 from roleml.federated.overview import as_table, rounds_of
-from roleml.federated.tables import overview_of
 from roleml.federated.training import experiment_of
+from roleml.federated.trees_and_statistics import overview_of
 from roleml.runs.folder import PREDICTOR
 from roleml.shared.usage import CommandError
 

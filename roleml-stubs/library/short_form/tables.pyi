@@ -1,4 +1,4 @@
-from roleml.experiments.short_form.tables import *
+from roleml.experiments.short_form.trees_and_statistics import *
 from roleml.experiments.short_form.compat import table_roles as _table_roles
 
 table_roles = _table_roles

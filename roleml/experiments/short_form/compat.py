@@ -8,7 +8,7 @@ from typing import Any
 
 from roleml.experiments.short_form.description import Description
 from roleml.experiments.short_form.plan import Plan
-from roleml.experiments.short_form.tables import compile_tables
+from roleml.experiments.short_form.trees_and_statistics import compile_tables
 from roleml.library.prediction.saved import model_fingerprint, predictor_description
 
 __all__ = ["described", "fingerprint_of", "table_roles"]

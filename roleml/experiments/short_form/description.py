@@ -95,7 +95,9 @@ class Description:
         """Return the model and the data as a run with this seed has them: see `with_run_seed`."""
         model = self.model
         if model is not None:
-            model = replace(model, element=with_run_seed({"impl": {"model": model.element}}, seed)["impl"]["model"])
+            model = replace(
+                model, element=with_run_seed({"impl": {"model": model.element}}, seed)["impl"]["model"]
+            )
         return replace(
             self,
             model=model,

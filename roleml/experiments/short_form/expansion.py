@@ -19,7 +19,7 @@ from roleml.experiments.short_form.methods import Method, method_of, record_opti
 from roleml.experiments.short_form.models import model_of, trial_in
 from roleml.experiments.short_form.options import STUDY, check_options, form_of, is_short, run_section
 from roleml.experiments.short_form.plan import Plan
-from roleml.experiments.short_form.tables import compile_tables, uses_columns
+from roleml.experiments.short_form.trees_and_statistics import compile_tables, uses_columns
 from roleml.library.algorithms import make_algorithm
 from roleml.library.conductor.helpers import Template, escaped
 from roleml.library.data.data import not_warning

@@ -18,7 +18,9 @@ def short_options(short: Mapping[str, Any] | None) -> dict[str, Any] | None:
     """
     if short is None:
         return None
-    from roleml.experiments.short_form.tables import uses_columns  # a complete configuration needs no NumPy
+    from roleml.experiments.short_form.trees_and_statistics import (
+        uses_columns,  # a complete configuration needs no NumPy
+    )
 
     form = form_of(short)
     given = {name: value for name, value in short[form.name].items() if value is not None}

@@ -10,7 +10,7 @@ from typing import Any
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.options import STUDY, form_of
-from roleml.experiments.short_form.tables import uses_columns
+from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.experiments.validation import Validated
 from roleml.federated.overview import Line, Overview, as_table
 from roleml.library.analytics.table import ClientTable

@@ -1,0 +1,1 @@
+from roleml.federated.trees_and_statistics import *
