@@ -62,6 +62,8 @@ class Aggregation(ServerStep):
         self.pool = pool or ClientPool(role)
         is_made = optimizer is None or isinstance(optimizer, ServerOptimizer)
         self.optimizer: ServerOptimizer | None = optimizer if is_made else make_optimizer(optimizer)
+        if merger is not None and not callable(merger):
+            raise option_error("merger", f"is {merger!r}; pass a class, such as CoordinateMedian", TypeError)
         self._merger, self._weighted = merger, weighted
         self._refuse_conflicts()
         step = self.updates.secure

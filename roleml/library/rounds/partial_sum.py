@@ -20,6 +20,7 @@ from roleml.library.rounds.metrics import as_number, failed_loss, sample_count
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.server_step import ServerStep
 from roleml.library.updates.pipeline import Packed
+from roleml.shared.errors import option_error
 
 __all__ = ["PartialSum"]
 
@@ -82,7 +83,8 @@ class PartialSum:
         counts as a change of this round's model.
 
         Raises:
-            ValueError: the client is in the sum already, or the aggregation has no `late_answers`.
+            ValueError: the client is in the sum already; the answer is to another model and has no
+                `late_weight`; or that weight is invalid, or the aggregation has no `late_answers`.
             RuntimeError: the sum has become a model.
         """
         this, client = self.round, answer.client
@@ -93,6 +95,13 @@ class PartialSum:
             )
         if late_weight is not None and not self._step.late_answers:
             raise ValueError("this sum takes no late answers; make its Aggregation with 'late_answers=True'")
+        if late_weight is not None and not 0 <= late_weight < math.inf:
+            raise option_error("late_weight", f"is {late_weight}; write a finite number of at least 0")
+        if late_weight is None and self._is_to_other_model(answer):
+            raise ValueError(
+                f"{client} has trained another model than that of this sum; leave its answer out, or give "
+                "a 'late_weight'"
+            )
         if answer.lost:
             this.lost.add(client)
             return False
@@ -206,6 +215,13 @@ class PartialSum:
     def _require_open(self) -> None:
         if self._is_closed:
             raise RuntimeError("this sum has become a model already; begin a new one for the next round")
+
+    def _is_to_other_model(self, answer: Answer) -> bool:
+        """Tell whether an answer is to the request of another sum, which has another model."""
+        if answer.lost or answer.error is not None or answer.client in self.round.asked:
+            return False
+        before, sent = answer.message.payloads.get("update"), self.round.sent
+        return before is not None and before is not sent and digest_of(before) != digest_of(sent)
 
     def _mean(self) -> LocalAggregator:
         """Return the aggregator, if another sum can be added to it."""

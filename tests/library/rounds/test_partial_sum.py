@@ -116,6 +116,27 @@ def test_a_bad_answer_is_recorded_and_not_added():
     assert total.next_model()["w"].tolist() == update_of(0)["w"].tolist()
 
 
+def test_an_answer_to_an_earlier_model_needs_a_valid_late_weight():
+    aggregation = Aggregation(ROLE, late_answers=True)
+    (message,) = aggregation.begin({"w": np.zeros(1)}).requests(CLIENTS[:1]).values()
+    answer = Answer(CLIENTS[0], message, {"update": {"w": np.full(1, 2.0)}, "data_size": 1})
+    assert aggregation.begin({"w": np.zeros(1)}).add(answer)
+    total = aggregation.begin({"w": np.full(1, 10.0)})
+    with pytest.raises(ValueError, match="c0/trainer has trained another model"):
+        total.add(answer)
+    for weight in (-1, np.nan, np.inf):
+        with pytest.raises(ValueError, match=f"'late_weight' is {weight}"):
+            total.add(answer, late_weight=weight)
+    assert total.add(answer, late_weight=0.5)
+    assert total.next_model()["w"] == 11
+
+
+@pytest.mark.parametrize("merger", ["median", CoordinateMedian()])
+def test_a_merger_that_is_not_a_class_is_refused(merger):
+    with pytest.raises(TypeError, match="pass a class"):
+        Aggregation(ROLE, merger=merger)
+
+
 def test_a_robust_merger_replaces_the_mean():
     found = filled(Aggregation(ROLE, merger=CoordinateMedian), range(5)).next_model()
     assert found["w"].tolist() == np.median([update_of(n)["w"] for n in range(5)], axis=0).tolist()
