@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import logging
 import sys
 from collections.abc import Sequence
 from typing import Any
@@ -27,7 +28,7 @@ from roleml.cli.status import command as status
 from roleml.cli.sweep import command as sweep
 from roleml.hosting.foreground import tell
 from roleml.shared.interruptions import Interruption
-from roleml.shared.output import fitted, showing_progress, surviving_its_reader
+from roleml.shared.output import PrintedLines, fitted, showing_progress, surviving_its_reader
 from roleml.shared.printable import without_passwords
 from roleml.shared.usage import CommandError
 
@@ -134,6 +135,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _run(options: argparse.Namespace) -> int:
+    # Python's own handler would print the cells that a warning quotes as they are.
+    last_resort, logging.lastResort = logging.lastResort, PrintedLines(logging.WARNING)
     try:
         with showing_progress(not getattr(options, "quiet", False)):
             code: int = options.run(options)
@@ -146,6 +149,8 @@ def _run(options: argparse.Namespace) -> int:
     except KeyboardInterrupt as error:
         print(f"\nroleml {options.command}: interrupted", file=sys.stderr)
         return error.exit_code if isinstance(error, Interruption) else INTERRUPTED
+    finally:
+        logging.lastResort = last_resort
     return code
 
 

@@ -17,6 +17,7 @@ from roleml.shared.printable import printable
 
 __all__ = [
     "NOBODY_READS",
+    "PrintedLines",
     "can_draw",
     "drop",
     "fitted",
@@ -43,7 +44,9 @@ def fitted(text: str, stream: TextIO) -> str:
     """Return a text whose lines break between words, if the stream is a terminal that is too narrow.
 
     The row of a table continues in its second column. A command continues after a backslash.
+    Control characters are escaped.
     """
+    text = printable(text, indent="")
     if not stream.isatty():
         return text
     width = shutil.get_terminal_size().columns
@@ -68,15 +71,17 @@ def _broken(line: str, width: int) -> str:
     return f"{end}\n".join(lines)
 
 
-class _ProgressLines(logging.Handler):
+class PrintedLines(logging.Handler):
+    """A handler that prints messages to standard error, with their control characters escaped."""
+
     def emit(self, record: logging.LogRecord) -> None:
-        sys.stderr.write(f"{printable(record.getMessage())}\n")
+        sys.stderr.write(f"{printable(self.format(record), indent='')}\n")
 
 
 @contextmanager
 def showing_progress(shown: bool = True) -> Iterator[None]:
     """Print the progress of reading large tables to standard error, instead of logging it."""
-    logger, handler = logging.getLogger("roleml.data.progress"), _ProgressLines()
+    logger, handler = logging.getLogger("roleml.data.progress"), PrintedLines()
     if not shown or logger.handlers:
         yield
         return

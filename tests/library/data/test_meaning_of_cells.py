@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import json
+import logging
 from datetime import date
 from decimal import Decimal
 from pathlib import Path
@@ -20,6 +21,7 @@ from roleml import federated
 from roleml.cli.main import main
 from roleml.library.data.data import read
 from roleml.shared.printable import write_rows
+from roleml.shared.usage import CommandError
 
 
 @pytest.fixture(autouse=True)
@@ -176,3 +178,20 @@ def test_the_statistics_have_no_formulas() -> None:
 def test_rows_keep_numbers_and_guard_texts() -> None:
     write_rows(file := io.StringIO(), [[-1.5, np.float32(-2), "-3", None, "-x", Path("=a"), "a,b"]])
     assert file.getvalue() == "-1.5,-2.0,-3,,'-x,'=a,\"a,b\"\n"
+
+
+@pytest.mark.parametrize(("first", "notes"), [("870", 1), ("8,700", 0), ("8,7", 0)])
+def test_a_decimal_sign_among_whole_numbers_gets_a_note_if_only_other_columns_prove_it(first, notes) -> None:
+    Path("t.csv").write_text(f"x;y\n{first};0,5\n3,120;1,5\n")
+    found = read("t.csv", target=False, test=0, validation=0).source.notes
+    assert sum("'3,120' in 'x' is read as a fraction" in each for each in found) == notes
+
+
+def test_a_command_escapes_the_cells_that_its_warnings_and_errors_quote(monkeypatch, capsys) -> None:
+    def run(_):
+        logging.Logger("without handlers").warning("a\x1b[2Jb")  # noqa: LOG001
+        raise CommandError("c\x1b[2Jd")
+
+    monkeypatch.setattr("roleml.cli.data.run", run)
+    assert main(["data", "t.csv"]) == 2
+    assert capsys.readouterr().err.startswith("a\\x1b[2Jb\nroleml data: error: c\\x1b[2Jd")

@@ -70,6 +70,8 @@ class Survey:
         self._typed = self._percent = False
         #: True if the file or an option tells the style
         self._told = False
+        #: True if a number has only digits
+        self._whole = False
 
     def add(self, cells: Any) -> None:
         """Count some cells."""
@@ -82,6 +84,7 @@ class Survey:
         words = cells.sample if isinstance(cells, Numbers) else cells.words
         if len(self.distinct) <= FEW:
             self.distinct.update(words[: 2 * FEW])
+        self._whole = self._whole or any(map(str.isdecimal, words))
         if isinstance(cells, Numbers):
             self._signs.add(cells.sign)
             self.counts["number"] += int(np.count_nonzero(np.isfinite(cells.values)))
@@ -147,6 +150,11 @@ class Survey:
             self._style = given
         elif len(found) == 1 or cell is None:
             self._style = (found or both)[0]
+            if cell and self._whole and self._style in cell and self._style not in self.styles:
+                self.grid.note(
+                    f"{cell!r} in {self.name!r} is read as a fraction, like the other columns; if its sign "
+                    "separates thousands, remove it"
+                )
         elif not found and (earlier := (trained or {}).get(option)) in both:
             self._style = str(earlier)
             if kind == "number" and earlier not in cell:
