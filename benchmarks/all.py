@@ -27,7 +27,7 @@ PAGE = HERE.parent / "docs" / "measurements.md"
 MARK = "<!-- made by make bench, {name}: {place} -->"
 
 #: the benchmarks with targets, and their arguments
-BENCHMARKS: dict[str, list[str]] = {"simulation": [], "broker": ["--targets"]}
+BENCHMARKS: dict[str, list[str]] = {"simulation": [], "broker": ["--targets"], "reading": []}
 WORSE = 1.15
 
 
@@ -130,7 +130,7 @@ def main() -> int:
     with HISTORY.open("a", encoding="utf-8") as file:
         file.write(json.dumps(run) + "\n")
     print(f"\n{table(run)}\n\nmeasured in {(time.monotonic() - begin_s) / 60:.1f} minutes")
-    if not options.quick and not options.only:
+    if not options.quick:
         write_page(run)
     worse = [(name, row, factor) for name, row, factor in compared(run, before) if factor and factor > WORSE]
     since = before["date"] if before else ""

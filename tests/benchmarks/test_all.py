@@ -74,11 +74,16 @@ def test_the_table_marks_missed_targets(bench: Any) -> None:
     ]
 
 
-def test_the_manual_has_the_figures_of_the_last_complete_run(bench: Any, tmp_path: Path) -> None:
-    runs = [each for each in bench.read_history() if each["rows"].keys() == bench.BENCHMARKS.keys()]
+def test_the_manual_has_the_figures_of_the_last_full_run_of_each_benchmark(
+    bench: Any, tmp_path: Path
+) -> None:
+    runs = [each for each in bench.read_history() if not each["quick"]]
+    assert {name for each in runs for name in each["rows"]} >= bench.BENCHMARKS.keys()
     page = tmp_path / "page.md"
     page.write_bytes(bench.PAGE.read_bytes())
-    bench.write_page([each for each in runs if not each["quick"]][-1], page)
+    for each in runs:
+        known = {name: rows for name, rows in each["rows"].items() if name in bench.BENCHMARKS}
+        bench.write_page({**each, "rows": known}, page)
     assert page.read_bytes() == bench.PAGE.read_bytes()
 
 
