@@ -105,6 +105,24 @@ def test_names_that_look_like_templates_are_used_as_they_are(model):
     assert list(federated.load("again$e[1-3]").classes) == list(odd.classes)
 
 
+@pytest.mark.parametrize("model", ["mlp", "trees"])
+def test_names_in_the_data_are_not_paths_in_the_run(model):
+    table("odd.csv", "$run/y", ("$run/no", "$run/yes"))
+    options = {"clients": 2, "rounds": 1, "quiet": True}
+    plain = federated.train(model, "t.csv", target="y", **options)
+    odd = federated.train(model, "odd.csv", target="$run/y", classes=["$run/no", "$run/yes"], **options)
+    assert odd.result == plain.result
+    assert list(federated.load(odd.folder).classes) == ["$run/no", "$run/yes"]
+
+
+def test_a_script_gets_paths_in_the_run_only_as_its_arguments():
+    table("odd.csv", "$run/y")
+    Path("train.py").touch()
+    found = experiment(data="odd.csv", target="$run/y", script="train.py", script_args=["$run/out"])
+    given = found.config["roles"]["client.*"]["trainer"]["impl"]["model"]["constructor_args"]
+    assert (given["arguments"], given["data"]["target"]) == (["$run/out"], "$t[$]run/y")
+
+
 def test_the_log_of_an_actor_is_in_a_folder_with_a_dollar_sign():
     changes = {"experiment": {"actor": {"log_file_path": "$run/logs"}}}
     Path("study.yaml").write_text(json.dumps(experiment(changes).short))

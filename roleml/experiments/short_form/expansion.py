@@ -31,6 +31,8 @@ from roleml.library.rounds.metrics import CLIENTS, plain_name
 from roleml.library.rounds.scores import SCORES
 from roleml.library.rounds.stopping import Goal
 from roleml.library.updates.pipeline import Pipeline
+from roleml.runs.folder import IN_RUN
+from roleml.runs.settings import replaced, settings
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error, option_of
 from roleml.shared.extras import missing_extra
@@ -63,7 +65,7 @@ def compile_plan(plan: Plan, config: Mapping[str, Any]) -> Compiled:
         roles, description = compile_tables(plan) if uses_columns(config) else _compile_training(plan)
         template = {
             "profiles": [{"name": "client", "count": plan.clients}, {"name": "server"}],
-            "roles": escaped(roles),
+            "roles": _verbatim(roles),
             "relationship_rules": {
                 "server": {"client": "client.*/trainer"},
                 "conductor": {"coordinator": "server"},
@@ -78,6 +80,18 @@ def compile_plan(plan: Plan, config: Mapping[str, Any]) -> Compiled:
         if value_at(changes, "roles", "server", "coordinator", "options", "mode") is None:
             Goal(metric if isinstance(metric, str) else None)  # refuses to guess
         return Compiled(result, description)
+
+
+def _verbatim(roles: Config) -> Config:
+    """Escape all that looks like a template, and the names in the data that look like paths in the run."""
+    roles = escaped(roles)
+    for each in list(settings(roles)):
+        if isinstance(each.value, str) and each.value.startswith(IN_RUN):
+            inner = each.names[3:]  # after the actor, the role and `impl`
+            is_of_script = roles["client.*"]["trainer"]["class"] == "script" and inner[2:3] == ("data",)
+            if inner[0].startswith("dataset") or is_of_script:
+                roles = replaced(roles, each.path, f"$t[$]{each.value[1:]}")
+    return roles
 
 
 def complete(config: Any, folder: Path, marks: Marks | None = None, *, schema: Config | None = None) -> Any:
