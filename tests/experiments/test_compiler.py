@@ -123,6 +123,19 @@ def test_a_script_gets_paths_in_the_run_only_as_its_arguments():
     assert (given["arguments"], given["data"]["target"]) == (["$run/out"], "$t[$]run/y")
 
 
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [
+        ({"target": "a", "scores": ["auc"]}, "'scores' has 'auc'; for a regression, choose from mae"),
+        ({"target": "a", "metric": "f1"}, "'metric' is 'f1'; for a regression"),
+        ({"target": "y", "scores": ["mae"]}, "'scores' has 'mae'; for a classification"),
+    ],
+)
+def test_a_score_of_another_task_is_refused(options, error):
+    with pytest.raises(ConfigError, match=error):
+        federated.train("mlp", "t.csv", quiet=True, **options)
+
+
 def test_the_log_of_an_actor_is_in_a_folder_with_a_dollar_sign():
     changes = {"experiment": {"actor": {"log_file_path": "$run/logs"}}}
     Path("study.yaml").write_text(json.dumps(experiment(changes).short))

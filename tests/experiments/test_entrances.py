@@ -93,6 +93,7 @@ WRONG = [
     ({"algorithm": "fedavk"}, "did you mean 'fedavg'"),
     ({"updates": "secure-sum", "per_round": 1}, "secure"),
     ({"updates": "int9"}, "'int9'"),
+    ({"metric": "r2"}, "'metric' is 'r2'; for a classification, choose from f1"),
     ({"metric": "acuracy"}, "did you mean 'accuracy'"),
     ({"model": "sklearn.linear_model.SGDClassifier", "metric": "brier_loss"}, "brier_loss"),
     ({"model": "sklearn.linear_model.SGDClassifier", "model_args": {"loss": "nonsense"}}, "nonsense"),

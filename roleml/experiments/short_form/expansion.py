@@ -28,7 +28,7 @@ from roleml.library.data.sources import some
 from roleml.library.models.elements import with_restoring
 from roleml.library.models.files import model_file
 from roleml.library.rounds.metrics import CLIENTS, plain_name
-from roleml.library.rounds.scores import SCORES
+from roleml.library.rounds.scores import OF_NUMBERS, SCORES
 from roleml.library.rounds.stopping import Goal
 from roleml.library.updates.pipeline import Pipeline
 from roleml.runs.folder import IN_RUN
@@ -284,6 +284,7 @@ def _choice(plan: Plan, method: Method, updates: Pipeline, model: Config) -> Con
     scores = list(usual.get(plan.schema.task, []) if options.scores is None else options.scores)
     if metric and plain_name(metric) in set(SCORES) - set(scores) and may_add:
         scores.append(plain_name(metric))
+    _refuse_unfit_scores(plan, model, scores)
     return {
         "metric": metric,
         "patience": options.patience,
@@ -291,6 +292,19 @@ def _choice(plan: Plan, method: Method, updates: Pipeline, model: Config) -> Con
         "evaluate_every": 1 if str(metric).startswith(CLIENTS) else None,
         "test_at_clients": (may_ask and plan.has("test")) or None,
     }
+
+
+def _refuse_unfit_scores(plan: Plan, model: Config, scores: list[str]) -> None:
+    """Raise ValueError for a score of another task. One output of a user's model may serve both tasks."""
+    task = plan.schema.task
+    is_clear = model["class"] in ("mlp", "estimator", "pretrained") or len(plan.schema.classes) > 2
+    if task not in ("classification", "regression") or not is_clear:
+        return
+    possible = [name for name in SCORES if (name in OF_NUMBERS) == (task == "regression")]
+    for name in scores:
+        if name in SCORES and name not in possible:
+            option, verb = ("scores", "has") if name in listed(plan.options.scores) else ("metric", "is")
+            raise option_error(option, f"{verb} {name!r}; for a {task}, choose from {', '.join(possible)}")
 
 
 def _server_model(plan: Plan, model: Config) -> ModelDescription:
