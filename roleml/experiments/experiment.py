@@ -42,6 +42,7 @@ from roleml.experiments.short_form.options import (
     refuse_misplaced,
     run_section,
 )
+from roleml.library.compat import declared
 from roleml.library.conductor.expansion import expand, outline
 from roleml.library.conductor.helpers import escaped, one_by_one
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
@@ -53,7 +54,6 @@ from roleml.shared.importing import importing_from
 if TYPE_CHECKING:
     from roleml.experiments.short_form.expansion import Compiled
     from roleml.shared.yaml_files import Marks
-from roleml.library.compat import declared
 
 __all__ = ["CONDUCTOR", "SECTION", "Experiment"]
 
@@ -85,7 +85,7 @@ class Experiment:
     if TYPE_CHECKING:  # at run time, these are not fields
         #: the section `experiment`, until `config` is made
         _short_section: Mapping[str, Any] = field(init=False)
-        _pending: bool = field(init=False)
+    _pending = False  # a subclass with its own constructor does not set it, and older pickles lack it
 
     def __init__(
         self,
@@ -109,6 +109,7 @@ class Experiment:
         }
         if pending := is_short(config):
             check_options(config, marks)
+            config = _own_copy(config)  # the caller may change it before it is expanded
             short, usual = config, {"experiment": run_section(config[form_of(config).name])}
             section = changed(usual, {"experiment": config.get("experiment")})["experiment"]
             section = _with_values(section, settings)
@@ -453,6 +454,13 @@ def _check_form(config: Any, marks: Marks | None) -> None:
         validate_run_spec(config, marks, conductor=CONDUCTOR)
     else:
         validate_run_spec_template(config, marks)
+
+
+def _own_copy(config: Any) -> Any:
+    """Copy the dicts and lists of a configuration, but not its objects, such as data."""
+    if type(config) is dict:
+        return {key: _own_copy(value) for key, value in config.items()}
+    return [_own_copy(each) for each in config] if type(config) is list else config
 
 
 def _with_values(section: Any, values: Mapping[str, Any]) -> Any:

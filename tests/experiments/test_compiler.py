@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import dataclasses
 import json
 import re
 from pathlib import Path
@@ -141,3 +142,19 @@ def test_the_log_of_an_actor_is_in_a_folder_with_a_dollar_sign():
     Path("study.yaml").write_text(json.dumps(experiment(changes).short))
     assert main(["simulate", "study.yaml", "-o", "for$seed"]) == 0
     assert list(Path("for$seed/logs").glob("server-*.log"))
+
+
+def test_an_experiment_keeps_the_options_that_it_was_made_with():
+    config, made = {"federated": {"model": "mlp", "data": "t.csv", "clients": 2}}, []
+    for config["federated"]["rounds"] in (1, 2):
+        made.append(Experiment(Path("study.yaml").absolute(), config))
+    assert [each.description.method.rounds for each in made] == [1, 2]
+
+
+def test_a_subclass_with_further_fields_can_be_changed():
+    @dataclasses.dataclass(frozen=True)
+    class Noted(Experiment):
+        note: str = ""
+
+    changed = Noted(Path("study.yaml"), experiment().config, note="first").changed(seed=2)
+    assert (changed.seed, changed.note, changed.needs_validation) == (2, "first", False)
