@@ -383,7 +383,7 @@ class FLCoordinator(Role):
         else:
             self.logger.info("continuing with round %d", progress.rounds_done + 1)
         self.__roles.ask()
-        self._merging.algorithm = self.algorithm  # a subclass may have replaced it
+        self._merging.change(self.algorithm, late_answers=bool(self.late_weight))  # a subclass may set them
         self._merging.describe(self.model())
         if self.dataset.implemented and self.algorithm.partial is True and not self.evaluate_every:
             self.logger.warning(

@@ -71,6 +71,11 @@ class Aggregation(ServerStep):
         """The secure sums of the role, if the clients reveal values only in them."""
         self._described: Any = None
 
+    def change(self, algorithm: Algorithm, *, late_answers: bool) -> None:
+        """Use other options between two runs. Raises as the constructor."""
+        self.algorithm, self.late_answers = algorithm, late_answers
+        self._refuse_conflicts()
+
     def _refuse_conflicts(self) -> None:
         algorithm, updates = self.algorithm, self.updates
         name = algorithm.spec["type"]

@@ -166,8 +166,11 @@ class Evaluation(Measuring):
         They use their data for validation if they have any, unless `part` is `test`.
 
         Raises:
+            ValueError: the updates have noise, which would not hide the tests.
             RuntimeError: the tests of all clients have failed.
         """
+        if self._aggregation.updates.private:
+            raise ValueError("a test would reveal more of a client than the noise hides; use 'at_server'")
         pool, sums, logger = self._aggregation.pool, self._aggregation.sums, self._role.logger
         message = Message(self.request(part), {"update": self._aggregation.sent(model.get_params())})
         messages = {client: message for client in pool.online() if client not in without}

@@ -39,6 +39,11 @@ class MaskedSum(PartialSum):
         super().begin()
         self._secure.max_weight = self._aggregator.weighting()
 
+    def add(self, answer: Answer, *, late_weight: float | None = None) -> bool:
+        if self._is_complete:
+            raise RuntimeError("this secure sum is complete; add all answers before 'complete'")
+        return super().add(answer, late_weight=late_weight)
+
     def _take(self, answer: Answer, late_weight: float | None) -> dict[str, Any] | None:
         self.round.lost.discard(answer.client)
         given = named(answer.result())
@@ -49,11 +54,13 @@ class MaskedSum(PartialSum):
 
     def next_model(self, known: int | None = None) -> Any:
         """Work like `PartialSum.next_model`. Raises TooFewClientsError if too many clients have left."""
-        if not (self._is_complete or self.complete()):
+        if not self.complete():
             raise TooFewClientsError("too many clients have left the secure sum; begin the round again")
         return super().next_model(known)
 
     def complete(self) -> bool:
+        if self._is_complete:
+            return True
         this = self.round
         answers = {client: dict(answer) for client, answer in this.answers.items()}
         receipts = {client: answer.pop("update") for client, answer in answers.items()}

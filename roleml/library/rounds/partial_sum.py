@@ -46,7 +46,9 @@ class PartialSum:
         self._algorithm, self._updates = step.algorithm, step.updates
         self.count = 0
         """The number of updates in the sum."""
-        self._is_closed = False
+        #: the late answers that `round.late_answers` lacks, since it has another one of the same client
+        self._repeated: list[Mapping[str, Any]] = []
+        self._is_closed = self._is_passed_on = False
 
     def begin(self) -> None:
         """Let the aggregator begin a new model. `Aggregation` calls this."""
@@ -116,12 +118,14 @@ class PartialSum:
             self._step.leave_out(client, this)
             return False
         self._step.empty.discard(client)
+        if late_weight is not None and client in this.late_answers:
+            self._repeated.append(this.late_answers[client])
         (this.answers if late_weight is None else this.late_answers)[client] = rest
         self.count += 1
         return True
 
     def add_sum(self, other: PartialSum | Mapping[str, Any]) -> None:
-        """Add another sum for the same model, or its `to_message()`. The other sum does not change.
+        """Add another sum for the same model, or its `to_message()`. The other sum keeps its updates.
 
         Raises:
             ValueError: the sums are for different models or have a client in common; or see `to_message`.
@@ -144,6 +148,10 @@ class PartialSum:
             this.votes.add({name: value}, count)
         if given["forms"] is not None:
             this.forms = integers_in(given["forms"], this.forms)
+        self._repeated += given["repeated"]
+        self._repeated += (
+            rest for client, rest in this.late_answers.items() if client in given["late_answers"]
+        )
         for name in _BY_CLIENT:
             getattr(this, name).update(given[name])
         self._step.empty.difference_update(given["answers"])
@@ -155,16 +163,22 @@ class PartialSum:
     def to_message(self) -> dict[str, Any]:
         """Return the sum as values that can be sent, with 16 bytes for each parameter.
 
-        It lacks the server's noise. So send it only to the role that makes the next model.
+        It lacks the server's noise. So send it only to the role that makes the next model. With noise, a sum
+        is either passed on or becomes a model, since no privacy budget would count both models.
 
         Raises:
             ValueError: the merger or a step needs all updates in one place.
+            RuntimeError: the sum has noise, and has become a model.
         """
         this, mean = self.round, self._mean()
+        if self._updates.private:
+            self._require_open()
+            self._is_passed_on = True
         return {
             "terms": self._terms,
             "sum": mean.sum.parts(),
             "weights": list(mean.weights),
+            "repeated": list(self._repeated),
             "votes": this.votes.counts(),
             "forms": this.forms,
             "nbytes": this.nbytes,
@@ -202,15 +216,21 @@ class PartialSum:
 
         Raises:
             RuntimeError: this was called before. A second call would draw new noise, and take another step.
+                Or the sum has noise, and was passed on: see `to_message`.
         """
         self._require_open()
+        if self._is_passed_on:
+            raise RuntimeError(
+                "this sum was passed on, and a second model from its updates would reveal more than the "
+                "noise hides; call 'next_model' only on the sum of all clients"
+            )
         self._is_closed = True
         if known is None:
             known = max(self.round.cohort.known - len(self._step.empty), len(self.round.answers))
         return self._step.next_model(self.round, known, self._aggregator)
 
     def _answers(self) -> list[Mapping[str, Any]]:
-        return [*self.round.answers.values(), *self.round.late_answers.values()]
+        return [*self.round.answers.values(), *self.round.late_answers.values(), *self._repeated]
 
     def _require_open(self) -> None:
         if self._is_closed:
@@ -218,9 +238,13 @@ class PartialSum:
 
     def _is_to_other_model(self, answer: Answer) -> bool:
         """Tell whether an answer is to the request of another sum, which has another model."""
-        if answer.lost or answer.error is not None or answer.client in self.round.asked:
+        if answer.lost or answer.error is not None:
+            return False
+        if answer.client in self.round.asked and not self._updates.private:  # noise needs certainty
             return False
         before, sent = answer.message.payloads.get("update"), self.round.sent
+        if before is not sent and isinstance(before, Mapping) and isinstance(sent, Mapping):
+            before = {name: before.get(name) for name in sent}  # without second names of tied weights
         return before is not None and before is not sent and digest_of(before) != digest_of(sent)
 
     def _mean(self) -> LocalAggregator:

@@ -108,13 +108,14 @@ class Federation:
             elements["dataset"] = SimpleDataset([1])
         elements |= options.pop("data", {})
         self.caller = Caller()
+        self.coordinator = FLCoordinator(**{"clients": 1.0, "rounds": 1, **options})
         self.server = host(
             "server",
             {
                 "client-selector": ClientSelector(),
                 "configurator": configurator,
                 "aggregator": (aggregator, {"merger": merger}),
-                "coordinator": (FLCoordinator(**{"clients": 1.0, "rounds": 1, **options}), elements),
+                "coordinator": (self.coordinator, elements),
                 "caller": self.caller,
             },
             relationships={"client": [client(number) for number in range(len(trainers))]},
@@ -333,7 +334,8 @@ def test_the_time_of_late_clients_counts_for_the_next_deadline(
     assert max(times) >= 0.5
 
 
-def test_a_late_answer_may_count_in_the_next_round(federation: Start) -> None:
+@pytest.mark.parametrize("by_option", [True, False])
+def test_a_late_answer_may_count_in_the_next_round(federation: Start, by_option: bool) -> None:
     slow, next_round = Gate(), Gate()
 
     def answer(client: Client, update: Any) -> Any:
@@ -342,8 +344,9 @@ def test_a_late_answer_may_count_in_the_next_round(federation: Start) -> None:
         return plus(1.0)(client, update)
 
     app = federation(
-        Client(waiting_for(slow, 9.0)), Client(answer), Client(answer), enough=2, late_weight=0.5
+        Client(waiting_for(slow, 9.0)), Client(answer), Client(answer), enough=2, late_weight=0.5 * by_option
     )
+    app.coordinator.late_weight = 0.5  # as a subclass may do
     run = app.begin(num_rounds=2)
     next_round.entered()
     slow.open()

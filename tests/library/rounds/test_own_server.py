@@ -111,6 +111,9 @@ def test_a_server_of_ones_own_can_use_secure_sums(start):
     total = aggregation.begin(server.model(), cohort=Cohort(server, 4, 4, 2, 1))
     for answer in server.pool.ask("train2", total.requests(server.pool.online(), lr=2.0)):
         total.add(answer)
+    assert (total.complete(), total.complete()) == (True, True)
+    with pytest.raises(RuntimeError, match="is complete"):
+        total.add(answer)
     server.model().set_params(total.next_model())
     right = 2 * np.mean(np.concatenate(DATA)) * 0.1
     assert (total.count, server.model().w[0]) == (3, pytest.approx(right, abs=1e-5))

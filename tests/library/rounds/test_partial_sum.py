@@ -14,6 +14,7 @@ from roleml.core.role.exceptions import HandlerError
 from roleml.library.mergers.robust import CoordinateMedian
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.answers import Answer
+from roleml.library.rounds.evaluation import Evaluation
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
 from roleml.messaging.codec import Codec
@@ -182,3 +183,49 @@ def test_a_restored_aggregation_continues_with_the_momentum_of_its_optimiser():
     second.load_state_dict(first.state_dict())
     right = update_of(1)["w"] + 0.9 * update_of(0)["w"]
     assert filled(second, [1]).next_model()["w"] == pytest.approx(right)
+
+
+def noisy(numbers, model=MODEL):
+    return filled(Aggregation(ROLE, updates=NOISE), numbers, model, cohort=Cohort(ROLE, 5, 4, 1, 1))
+
+
+def test_with_noise_a_sum_that_was_passed_on_does_not_become_a_second_model():
+    total, other = noisy([0]), noisy([1])
+    total.add_sum(other)
+    with pytest.raises(RuntimeError, match="was passed on"):
+        other.next_model()
+    total.next_model()
+    with pytest.raises(RuntimeError, match="has become a model"):
+        noisy([2]).add_sum(total)
+
+
+def test_with_noise_the_earlier_answer_of_a_client_that_was_asked_again_is_refused():
+    total = noisy([])
+    total.requests(CLIENTS[:1])
+    (message,) = noisy([], MODEL | {"w": np.full(50, 1e6)}).requests(CLIENTS[:1]).values()
+    update = Pipeline(NOISE).pack(MODEL, message.payloads["update"], ROLE)[0]
+    with pytest.raises(ValueError, match="another model"):
+        total.add(Answer(CLIENTS[0], message, {"update": update, "data_size": 1}))
+    (equal,) = noisy([]).requests(CLIENTS[:1]).values()
+    assert total.add(Answer(CLIENTS[0], equal, {"update": update, "data_size": 1}))
+
+
+def test_with_noise_the_clients_do_not_test_the_model():
+    with pytest.raises(ValueError, match="more of a client than the noise hides"):
+        Evaluation(Aggregation(ROLE, updates=NOISE)).at_clients(SimpleNamespace(get_params=lambda: MODEL))
+
+
+def late(losses):
+    total = Aggregation(ROLE, late_answers=True).begin(MODEL)
+    for loss in losses:
+        (message,) = total.requests(CLIENTS[:1]).values()
+        value = {"update": update_of(loss), "data_size": 2, "metrics": {"loss": loss}}
+        total.add(Answer(CLIENTS[0], message, value), late_weight=1.0)
+    return total
+
+
+def test_several_late_answers_of_a_client_all_count_in_any_grouping():
+    grouped = late([6])
+    grouped.add_sum(late([2, 1]))
+    for total in (late([1, 2, 6]), grouped):
+        assert (total.count, total.samples, total.metrics) == (3, 6, {"loss": 3})
