@@ -26,6 +26,7 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     "trains_as_usual": (("train",), False),
     "can_drop_gradients": (("drop_gradients",), False),
     "params_are_state_dict": (("get_params",), False),
+    "test_metrics": (("test",), ()),
     # datasets
     "has_plain_items": (("__getitem__",), False),
     # trainers
@@ -35,6 +36,7 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     # aggregators, mergers and steps for updates
     "accepts_mean": (("add",), False),
     "merges_with_weights": (("make_merger",), True),
+    "needs_numbers": (("push", "_push", "merge"), False),
     "merges_only_models": ((), False),
     "is_plain_mean": (("push", "_push"), False),
     "is_only_mean_and_step": (("push", "merge"), False),

@@ -290,13 +290,8 @@ def _can_test(hosted: Hosted) -> bool:
 def _metrics(hosted: Hosted) -> Collection[str]:
     """Return the names of the metrics that a role's model reports, if the class that tests lists them."""
     model = hosted.impls.get("model")
-    for cls in getattr(model.cls, "__mro__", ()) if model else ():
-        if "test_metrics" in vars(cls):
-            names: Collection[str] = vars(cls)["test_metrics"]
-            return names
-        if "test" in vars(cls):
-            break  # its own test may report more than the inherited list
-    return ()
+    names: Collection[str] = declared(model.cls, "test_metrics") if model else ()
+    return names
 
 
 def _plan(coordinator: FLCoordinator, clients: Any, known: int, rounds: int) -> Cohort:

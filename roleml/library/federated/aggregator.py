@@ -291,8 +291,7 @@ class CollectiveAggregator(Role):
             RoundMerger.model.put(merger, update)
         elif isinstance(merger, RobustMerger):
             merger.untrained = self.__untrained
-        is_mean = declared(merger, "is_plain_mean") or isinstance(merger, DefaultWeightedMerger)
-        needs_numbers = self.__coordinated and is_mean  # a single NaN would spoil the result
+        needs_numbers = self.__coordinated and declared(merger, "needs_numbers")
         if self.updates:
             merger = UnpackingMerger(merger, self.updates, update, self)
             steps = {"updates": self.updates.request(self.__entries_of(sources).untrained(update))}

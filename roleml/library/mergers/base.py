@@ -42,6 +42,8 @@ class WeightedMerger(KeyValueMerger[Key, Value, Merged], Generic[Key, Value, Mer
 class DefaultWeightedMerger(WeightedMerger[Key, Value, dict[Key, Value]]):
     """A merger that collects the values in a dict, and does not apply the weights."""
 
+    needs_numbers = True
+
     def __init__(self, weights: Mapping[Key, Any]) -> None:
         super().__init__(weights)
         self._values: dict[Key, Value] = {}

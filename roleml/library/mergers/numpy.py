@@ -103,6 +103,8 @@ class ArrayDictAverager(ValueMerger[Arrays, dict[str, npt.NDArray[Any]]]):
     """True if this very class needs dicts of arrays. Others get whatever a trainer returns."""
     is_plain_mean = True
     """True if one mean of all models may replace the single ones, as it does with `secure-sum`."""
+    needs_numbers = True
+    """True if a single NaN would spoil the result, so that a model with one is left out."""
 
     new_sum: ClassVar[type[ArrayDictSum]] = ArrayDictSum
 
@@ -154,6 +156,7 @@ class WeightedArrayDictAverager(WeightedMerger[Key, Arrays, dict[str, npt.NDArra
 
     merges_only_models = True
     is_plain_mean = True
+    needs_numbers = True
     new_sum: ClassVar[type[ArrayDictSum]] = ArrayDictSum
 
     def __init__(self, weights: Mapping[Key, float]) -> None:

@@ -308,6 +308,21 @@ def test_a_subclass_of_the_aggregator_is_asked_by_what_it_overrides(
     assert run(aggregator=cls()) == pytest.approx(20)
 
 
+class OwnNewMerger(CollectiveAggregator):
+    def new_merger(self, sources: list[rml.RoleInstanceID]) -> Any:
+        return self.merger()
+
+
+class NanAsZero(ArrayDictAverager):
+    def merge(self) -> Any:
+        return {"w": np.nan_to_num(super().merge()["w"])}
+
+
+@pytest.mark.parametrize(("merger", "right"), [(ArrayDictAverager, 1.5), (NanAsZero, 0)])
+def test_a_merger_with_its_own_merge_also_gets_nan(run: Run, merger: type, right: float) -> None:
+    assert run(aggregator=OwnNewMerger(), merger=merger, data=lambda n: [np.nan if n == 3 else n]) == right
+
+
 class OneOfAny(rml.Role):
     @rml.Service(expand=True)
     def select_client(self, _: Any, **options: Any) -> Any:
