@@ -106,11 +106,11 @@ def moments(blocks: Iterable[Array]) -> tuple[list[int], list[float], list[float
     """Return the count, mean and deviation of each column of some blocks of rows, without NaN."""
     count, mean, std = np.zeros(1, int), [0.0], [0.0]
     for block in blocks:
-        finite = np.isfinite(block)
-        whole = finite.all()  # `sum` is much faster
-        own = np.full(block.shape[1:], len(block)) if whole else finite.sum(axis=0)
+        total = block.sum(axis=0, dtype=float)
+        whole = np.isfinite(total).all()  # `sum` is much faster
+        own = np.full(block.shape[1:], len(block)) if whole else np.isfinite(block).sum(axis=0)
         add: Any = np.sum if whole else np.nansum
-        centre = add(block, axis=0, dtype=float) / np.maximum(own, 1)
+        centre = (total if whole else np.nansum(block, axis=0, dtype=float)) / np.maximum(own, 1)
         spread = np.sqrt(add((block - centre) ** 2, axis=0) / np.maximum(own, 1))
         mean, std = _pooled(
             *(np.broadcast_arrays(a, b) for a, b in ((count, own), (mean, centre), (std, spread)))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import cache
 from typing import Any
 
@@ -71,7 +72,7 @@ def _with_arrow(
         arrow.BufferReader(data),
         arrow.csv.ReadOptions(use_threads=False, block_size=len(data) + 1, column_names=names),
         arrow.csv.ParseOptions(delimiter=delimiter, quote_char=quotes and '"'),
-        arrow.csv.ConvertOptions(column_types=dict.fromkeys(names, arrow.string())),
+        arrow.csv.ConvertOptions(column_types=dict.fromkeys(names, arrow.string()), check_utf8=False),
     )
     return [_ArrowCells(arrow, each.chunk(0)) for each in table.columns] if len(table) == shape[0] else None
 
@@ -82,6 +83,7 @@ class _ArrowCells(Cells):
     def __init__(self, arrow: Any, array: Any) -> None:
         super().__init__()
         self._arrow, self._array = arrow, array
+        self._sample: list[str] = []
 
     def __len__(self) -> int:
         return len(self._array)
@@ -90,9 +92,11 @@ class _ArrowCells(Cells):
         return list(map(str.strip, self._array.to_pylist()))
 
     def sample(self) -> Sequence[str]:
-        places = np.arange(0, len(self._array), max(1, len(self._array) // SAMPLE), dtype=np.int64)
-        taken = self._array.take(self._of(self._arrow.int64(), len(places), places))
-        return list(map(str.strip, taken.to_pylist()))
+        if not self._sample:
+            places = np.arange(0, len(self._array), max(1, len(self._array) // SAMPLE), dtype=np.int64)
+            taken = self._array.take(self._of(self._arrow.int64(), len(places), places))
+            self._sample = list(map(str.strip, taken.to_pylist()))
+        return self._sample
 
     def words(self) -> Words:
         encoded = self._array.dictionary_encode()
@@ -106,6 +110,10 @@ class _ArrowCells(Cells):
         return sign.encode() in self._array.buffers()[2].to_pybytes()
 
     def floats(self, sign: str, gaps: frozenset[str]) -> Array | None:
+        if sign == "." and gaps.isdisjoint(map(str.lower, self.sample())):
+            with suppress(ValueError):  # most columns need nothing else
+                if np.isfinite(found := np.from_dlpack(self._array.cast(self._arrow.float64()))).all():
+                    return found
         array = self._arrow.compute.ascii_trim_whitespace(self._array) if self.has(" ") else self._array
         _, offsets, data = array.buffers()
         ends = np.frombuffer(offsets, np.int32, len(array) + 1)

@@ -202,6 +202,8 @@ class _Reader:
 
             reader = self._reader(lines())
             for text in texts:
+                if body and line == 1 and len(text) < self.size:
+                    body = body._replace(first=body.first + body.small)
                 if body and line >= body.first and (block := self._block(text, line, body)):
                     yield block
                     line = block.lines.stop

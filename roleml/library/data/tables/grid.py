@@ -75,6 +75,8 @@ class Body(NamedTuple):
     """The lines of a file, from `first` on, that its reader may return in blocks instead of rows."""
 
     first: int
+    #: so many lines after `first` are still rows if the file is small, so that it needs no library
+    small: int
     width: int
     header: list[str] | None
 
@@ -151,8 +153,10 @@ def grid_of_rows(
 
     def chunks() -> Iterator[Chunk]:
         size, names = chunk_rows(len(cells)), None if header is None else cells
-        first = top[min(begin, len(top) - 1)][0] + size  # a small table does not need a library
-        with closing(in_blocks(Body(first, len(cells), names)) if in_blocks else rows()) as reading:
+        first = top[min(begin, len(top) - 1)][0] + size // 5
+        with closing(
+            in_blocks(Body(first, size - size // 5, len(cells), names)) if in_blocks else rows()
+        ) as reading:
             found: Any
             for kind, found in groupby(_body(islice(reading, begin, None), names, grid), type):
                 if kind is Block:

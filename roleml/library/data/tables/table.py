@@ -101,7 +101,7 @@ class Table:
         column = self.columns[name]
         found: Array = self.rows[indices, column.place].reshape(-1, *column.shape)
         if column.kind == "category":
-            found = np.array([*column.categories, None], object)[np.nan_to_num(found, nan=-1).astype(int)]
+            found = np.array([*column.categories, None], object)[np.fmax(found, -1).astype(int)]
         if column.kind == "text":
             places = np.nan_to_num(found).astype(int).tolist()
             return np.array(
@@ -137,7 +137,9 @@ class Table:
 
     def _convert(self, surveyed: _Surveyed, rows: Store, texts: Store) -> None:
         for lines, columns in surveyed.chunks():
-            block = np.full((self._width, len(lines)), np.nan)
+            block = np.empty((self._width, len(lines)))
+            if len(surveyed.surveys) < len(self.columns):
+                block.fill(np.nan)
             for (name, survey), cells in zip(surveyed.surveys.items(), columns, strict=True):
                 column = self.columns[name]
                 if column.kind in ("category", "text"):
