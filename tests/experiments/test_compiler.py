@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 from roleml import federated
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
+from roleml.core.role.exceptions import HandlerError
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.description import Description
 from roleml.experiments.validation import validate
@@ -135,6 +136,16 @@ def test_a_script_gets_paths_in_the_run_only_as_its_arguments():
 def test_a_score_of_another_task_is_refused(options, error):
     with pytest.raises(ConfigError, match=error):
         federated.train("mlp", "t.csv", quiet=True, **options)
+
+
+def test_a_start_from_a_failed_run_gets_a_warning(monkeypatch, capsys):
+    options = {"clients": 2, "rounds": 1}
+    with monkeypatch.context() as patched:
+        patched.setattr("roleml.library.rounds.partial_sum.PartialSum.next_model", lambda *_: 1 / 0)
+        with pytest.raises(HandlerError):
+            federated.train("mlp", "t.csv", output="first", quiet=True, **options)
+    federated.train("mlp", "t.csv", start_from="first", **options)
+    assert "the run of 'start_from' is not complete, but failed" in capsys.readouterr().out
 
 
 def test_the_log_of_an_actor_is_in_a_folder_with_a_dollar_sign():

@@ -6,6 +6,7 @@ import copy
 import os
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -19,8 +20,10 @@ from roleml.library.data.options import DIVISION
 from roleml.library.data.schema import Schema
 from roleml.library.models.files import model_file
 from roleml.names import SHORT_NAMES
+from roleml.runs.run import Run
 from roleml.shared.errors import option_error
 from roleml.shared.named import with_objects
+from roleml.shared.usage import CommandError
 
 __all__ = ["Plan"]
 
@@ -152,7 +155,13 @@ class Plan:
                 "trained on the test part; for an honest score, use a 'test' that no run has trained on"
             )
             return [*self.earlier.warnings, *[doubt] * (self.has("test") and self.test_checksum == _MIXED)]
-        text = "the file of 'start_from' has only weights, so its columns, classes and scales are not checked"
+        unchecked = "its columns, classes and scales are not checked"
+        with suppress(CommandError):  # there is no run
+            state = Run.read(model_file(self.located(self.options.start_from)).parent).state
+            if state != "complete":
+                text = f"the run of 'start_from' is not complete, but {state}"
+                return [f"{text}, so its model may be untrained, and {unchecked}"]
+        text = f"the file of 'start_from' has only weights, so {unchecked}"
         return [f"{text}; name the folder of its run, if there is one"]
 
     @cached_property
