@@ -60,6 +60,11 @@ def test_a_setting_is_shown_in_its_shortest_form(value: Any, text: str) -> None:
     assert shown(value) == text
 
 
+def test_a_name_is_shown_without_its_escapes() -> None:
+    assert labels(["$t[@][kg]", ["a$t[$]c[0-1]"]]) == ["@[kg]", "a$c[0-1]"]
+    assert len(set(labels(["$t[$]c[0-1]", "$c[0-1]"]))) == 2
+
+
 def test_different_values_never_have_the_same_label() -> None:
     assert (labels([1, "a", 1]), labels([1, "1"])) == (["1", "a", "1"], ["1", '"1"'])
 

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from roleml.library.conductor.helpers import unescaped
 from roleml.runs.settings import Setting
 from roleml.runs.values import plain
 
@@ -121,6 +122,7 @@ def shown(value: Any) -> str:
     if value is None or value == []:
         return "none"
     if isinstance(value, str):
+        value = str(unescaped(value))
         return value if value and value.isprintable() and value == value.strip() else identity(value)
     if isinstance(value, Mapping):
         name, options = next(iter(value.items())) if len(value) == 1 else (None, None)
