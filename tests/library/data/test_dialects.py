@@ -189,3 +189,17 @@ def test_a_slow_read_reports_its_rows(tmp_path: Path, monkeypatch, caplog) -> No
     monkeypatch.setattr("roleml.library.data.tables.progress._INTERVAL_S", 0)
     table_of(file)
     assert caplog.messages == [f"reading {file}: 300 rows", f"converting {file}: 300 of 300 rows"]
+
+
+@pytest.mark.parametrize("mark", ["-999,9", "9,999"])
+def test_a_number_with_a_decimal_comma_stands_for_a_missing_one(way, tmp_path: Path, mark: str) -> None:
+    cells = [mark if at in (7, 222) else f"{at},5" for at in range(300)]
+    (file := tmp_path / "t.csv").write_text("x;y\n" + "".join(f"{cell};a\n" for cell in cells))
+    wanted = [np.nan if at in (7, 222) else at + 0.5 for at in range(300)]
+    np.testing.assert_array_equal(table_of(file, missing=[mark]).values("x"), wanted)
+
+
+def test_a_number_that_stands_for_a_missing_one_shows_the_decimal_sign(way, tmp_path: Path) -> None:
+    changes = {line: f"{line}.125;1;a" for line in range(3, 302)} | {2: "-999.0;1;a"}
+    found = table_of(plain(tmp_path, changes, ";"), missing=["-999.0"]).values("x")
+    np.testing.assert_array_equal(found, [np.nan, *np.arange(3, 302) + 0.125])

@@ -89,7 +89,9 @@ class Survey:
             self._signs.add(cells.sign)
             self.counts["number"] += int(np.count_nonzero(np.isfinite(cells.values)))
             self.bare = True
-            for cell in words if self.words else words[: 1 if cells.sign else 3]:
+            if cells.sign:  # its proof may be a number that stands for a missing one
+                self._classify(words[0])
+            for cell in words if self.words else () if cells.sign else words[:3]:
                 if cell.lower() not in self.gaps:
                     self._classify(cell)
         elif set(map(type, words)) == {str} and (plain := floats(words)) is not None:
@@ -215,6 +217,8 @@ class Survey:
         found[np.isinf(found)] = np.nan
         for mark in self.missing:
             found[found == number_of(mark)[0].get(".", np.nan)] = np.nan
+            if self._style == "," and (number := floats([mark], ",")) is not None:
+                found[found == number] = np.nan
         return found
 
     def _of_words(self, kind: str, cells: Words, lines: Sequence[int]) -> Array:
