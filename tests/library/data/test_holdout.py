@@ -118,6 +118,15 @@ def test_a_client_with_only_late_rows_is_held_out():
     assert (data.clients, data.parts.held_out) == (list("abcde"), ["new"])
 
 
+@pytest.mark.parametrize("form", ["{:.1f}", "{:06d}"])
+def test_files_may_spell_the_number_of_a_group_in_two_ways(tmp_path, form):
+    first, second = ROWS[:500], ROWS[500:]
+    first.to_csv(tmp_path / "a.csv", index=False)
+    second.assign(patient=second.patient.map(form.format)).to_csv(tmp_path / "b.csv", index=False)
+    data = read([tmp_path / "a.csv", tmp_path / "b.csv"], target="label", group="patient")
+    assert are_apart(in_parts(data, "patient"))
+
+
 def test_with_both_options_the_groups_that_begin_last_are_tested():
     rows = ROWS.assign(first=ROWS.groupby("patient").day.transform("min"))
     data = read(ROWS, group="patient", time_column="day")

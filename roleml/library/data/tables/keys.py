@@ -22,6 +22,8 @@ _ENTITY = re.compile(
     r"client|account|household|student|speaker|author|driver|animal|device|machine|session|case|firm|company)"
     r"( ?(id|no|nr|num|number|code|key|name))?"
 )
+#: Files may have one identifier as 7, 007 and 7.0.
+_WHOLE = re.compile(r"^0*(\d+)(?:[.,]0)?$")
 
 
 def names_entity(name: str) -> bool:
@@ -52,7 +54,8 @@ def groups_in(table: Table, names: Sequence[str]) -> Array | None:
             return np.asarray(
                 group_keys(None if np.isnan(each) else name_of(each) for each in numbers)[places]
             )
-        return group_keys(values)
+        plain = {each: each and _WHOLE.sub(r"\1", each) for each in set(values)}
+        return group_keys(map(plain.__getitem__, values))
     return None
 
 
