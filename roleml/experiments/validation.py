@@ -47,9 +47,10 @@ class Validated:
     warnings: Sequence[str] = ()
 
     def log_warnings(self) -> None:
-        """Log the `warnings`, for an entrance that prints no summary."""
+        """Log the `warnings` and the notes on leaks, for an entrance that prints no summary."""
         for text in self.warnings:
             logger.warning("%s", text)
+        _log_leaks(self.plan.data)
 
 
 def validate(experiment: Experiment, output: Path | None = None) -> Validated:
@@ -115,7 +116,6 @@ def require_valid(experiment: Experiment, output: Path | None = None) -> Experim
         return experiment.as_validated()
     valid = validate(experiment, output)
     valid.log_warnings()
-    _log_leaks(valid.plan.data)
     return valid.experiment
 
 

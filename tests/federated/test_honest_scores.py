@@ -89,6 +89,11 @@ def test_an_entrance_without_a_summary_logs_the_notes(caplog):
     assert "'group: pupil_id'" in caplog.text
 
 
+def test_a_quiet_run_logs_the_notes_once(caplog):
+    train("trees", PATIENTS.rename(columns={"patient": "cow_id"}), quiet=True)
+    assert caplog.text.count("'group: cow_id'") == 1
+
+
 def test_a_study_has_no_parts_to_split():
     with pytest.raises(ConfigError, match="group"):
         federated.statistics(PATIENTS, group="patient")
