@@ -186,6 +186,8 @@ def is_code(word: str) -> bool:
 
 def key_of(name: object) -> str:
     """Return the form in which the names of columns are compared: `Sale Price` is `sale_price`."""
+    if (text := str(name)).isascii() and text.isalnum():  # a table may have 100,000 such names
+        return text.lower()
     return re.sub(r"(?<=\w)[ _-]+(?=\w)", " ", tidy(as_typed(str(name))).casefold())
 
 
