@@ -195,3 +195,16 @@ def test_a_command_escapes_the_cells_that_its_warnings_and_errors_quote(monkeypa
     monkeypatch.setattr("roleml.cli.data.run", run)
     assert main(["data", "t.csv"]) == 2
     assert capsys.readouterr().err.startswith("a\\x1b[2Jb\nroleml data: error: c\\x1b[2Jd")
+
+
+@pytest.mark.parametrize("target", ["due", None])
+def test_months_as_the_target_are_classes_with_their_names(target) -> None:
+    rows = {"since": ["2020-01", "2020-02", "2020-03"] * 20, "due": ["2021-01", "2021-02"] * 30}
+    schema = read(rows, target=target).schema
+    assert (schema.classes, schema.inputs[0].kind) == (["2021-01", "2021-02"], "date")
+    assert read(rows, schema=schema.to_dict()).targets.y.tolist() == [0, 1] * 30
+
+
+def test_a_whole_number_beyond_all_floats_is_missing() -> None:
+    table = read({"a": [10**400, *range(59)], "y": ["a", "b"] * 30}, target="y").source.table
+    np.testing.assert_array_equal(table.values("a"), [np.nan, *range(59)])

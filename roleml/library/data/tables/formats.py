@@ -91,7 +91,8 @@ def as_cell(value: Any) -> str:
         return value
     if type(value) is str:
         return unicodedata.normalize("NFC", value).strip()
-    if isinstance(value, _NUMBERS) and not isinstance(value, bool | np.timedelta64) and math.isfinite(value):
+    is_number = isinstance(value, _NUMBERS) and not isinstance(value, bool | np.timedelta64)
+    if is_number and (isinstance(value, int) or math.isfinite(value)):  # an int may be too large for a float
         return Typed(name_of(value))
     if isinstance(value, list | tuple | set | np.ndarray):
         return "|".join(map(name_of, value)) + "|"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -120,6 +120,10 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     files = files or ([] if chosen else [name for name in free if _names_images(table, name)][:1])
     if not target and options.target is None and "text" not in (options.task, schema.get("task")):
         target = _guess_target(source, _without(free, chosen + files + time), bool(text))
+    months = [name for name in target if table.columns[name].has_months and name not in kinds]
+    if months and "regression" not in (options.task, schema.get("task")):  # classes keep their names
+        types = {**(options.types or {}), **dict.fromkeys(months, "category")}
+        return read_tables(pieces, replace(options, types=types))
     source.target, source.labels = target, _labels(table, target)
     source.classes = grids[0].categories.get(target[0]) if len(target) == 1 else None
     if files:

@@ -18,7 +18,7 @@ from roleml.library.data.tables.formats import as_cell
 from roleml.library.data.tables.grid import Chunk, Grid, check_size
 from roleml.library.data.tables.progress import Progress
 from roleml.library.data.tables.survey import Style, Survey, kind_of
-from roleml.library.data.tables.values import MISSING
+from roleml.library.data.tables.values import MISSING, is_value
 
 __all__ = ["Column", "Table", "common_names"]
 
@@ -39,6 +39,8 @@ class Column:
     filled: int = 0
     #: how its numbers or dates are written, where all files agree
     style: Style = field(default_factory=dict)
+    #: True if its first dates have no day, as in 2021-03
+    has_months: bool = False
 
     @property
     def place(self) -> slice:
@@ -118,7 +120,8 @@ class Table:
             kind = kinds.get(name) or kind_of(own)
             shapes = (shape for each in own for shape in each.shapes)
             shape = next(shapes) if kind == "vector" else (2,) if kind == "text" else ()
-            columns[name] = Column(kind, at, shape)
+            months = kind == "date" and not any(is_value(cell) for each in own for cell in each.distinct)
+            columns[name] = Column(kind, at, shape, has_months=months)
             at += math.prod(shape)
         return columns
 
