@@ -188,9 +188,9 @@ class Experiment:
         config, compiled = with_run_seed(self.config, self.seed), vars(self).get("_description")
         return self.with_config(config)._with(_description=compiled and compiled.with_seed(self.seed))
 
-    def as_validated(self) -> Experiment:
-        """Return an experiment that does not need another validation."""
-        return self._with(_pending=False)
+    def as_validated(self, description: Description | None = None) -> Experiment:
+        """Return an experiment that does not need another validation, with the description that it found."""
+        return self._with(_pending=False, _description=description or vars(self).get("_description"))
 
     @property
     def is_expanded(self) -> bool:
@@ -349,11 +349,11 @@ class Experiment:
         All random choices are then new: initial weights, shares of the data, the order of batches, and who
         is selected.
         """
-        config = self.config
+        result = self
         if number and self.written_seeds():  # otherwise, the modules of the application are not needed
             with importing_from(self.sources):
-                config = with_shared_seeds(config)
-        return replace(self, config=_reseeded(config, number)).changed(seed=_higher(self.seed, number))
+                result = replace(self, config=_reseeded(with_shared_seeds(self.config), number))
+        return result.changed(seed=_higher(self.seed, number))
 
     def written_seeds(self) -> list[str]:
         """Return the names of the seeds that the configuration gives to actors, roles and elements."""

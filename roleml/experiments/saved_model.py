@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.experiments.experiment import Experiment
+from roleml.experiments.short_form.description import WRITE_NPZ
 from roleml.library.conductor.helpers import unescaped
 from roleml.runs.folder import PREDICTOR
 from roleml.runs.settings import replaced, settings
@@ -24,7 +25,6 @@ __all__ = ["describe_model", "save_predictor", "saved_in", "with_model_files"]
 
 logger = logging.getLogger("roleml.simulation")
 
-_WRITE_NPZ = "roleml.library.recorder.model_file.write_npz"
 #: the errors of a model that has no `scores`, or refuses made-up samples
 _OF_MODELS = (
     *(ArithmeticError, AssertionError, AttributeError, ImportError, LookupError),
@@ -38,7 +38,7 @@ def saved_in(folder: Path, element: str | Mapping[str, Any]) -> dict[str, Any]:
     An element that is only a name is imported, to tell a class from a function.
     """
     keys = {"serializer_mode": "binary", "serializer_destination": str(folder / "model.npz")}
-    return {**replaced(element, ("serializer",), _WRITE_NPZ), **keys}
+    return {**replaced(element, ("serializer",), WRITE_NPZ), **keys}
 
 
 def with_model_files(
@@ -91,8 +91,8 @@ def save_predictor(
     from roleml.library.prediction.saved import model_fingerprint  # needs NumPy
 
     content = {**description, "short_form": plain(experiment.short)}
-    if checksum := experiment.description.test_checksum:
-        content["test_checksum"] = checksum
+    if experiment.description.changes_test:
+        content["test_checksum"] = "mixed"  # no later run has this one
     try:
         with importing_from(experiment.sources):
             model = experiment.description.model if experiment.short else None

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -75,12 +75,12 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
             experiment = experiment.expanded_to(compile_plan(plan, short))
         found = _check_roles(experiment, experiment.short)
         model, partial, warnings = None, False, plan.warnings
+        described = replace(experiment.description, changes_test=plan.changes_test)
         if not uses_columns(short):
-            described = experiment.description
             model = try_model(plan, described, None if short.get("roles") else plan.data, output)
             partial = make_algorithm(described.method.algorithm).partial is True
             warnings = [*warnings, *label_warnings(plan, described, model)]
-    return Validated(experiment.as_validated(), plan, model, partial, found, warnings)
+    return Validated(experiment.as_validated(described), plan, model, partial, found, warnings)
 
 
 def validate_for_devices(experiment: Experiment, sample: Data | None) -> Experiment:

@@ -146,6 +146,17 @@ def test_only_a_model_with_another_test_part_is_doubted(capsys):
     assert is_doubted(more, first)
 
 
+def test_a_run_of_a_saved_configuration_knows_its_test_part(capsys):
+    ROWS[:400].to_csv("rows.csv", index=False)
+    first = train("mlp", "rows.csv", rounds=1)
+    assert main(["simulate", str(first.folder / "config.yaml"), "-o", "again"]) == 0
+    ROWS[:400].assign(a=ROWS.a[400:0:-1].values).to_csv("other.csv", index=False)
+    train("mlp", "other.csv", rounds=1, start_from="again")
+    assert DOUBT in capsys.readouterr().out
+    saved = [json.loads(Path(each, "predictor.json").read_text()) for each in (first, "again")]
+    assert saved[0]["test_checksum"] == saved[1]["test_checksum"]
+
+
 def test_more_training_rows_beside_the_same_test_part_are_not_doubted(capsys):
     first = train("mlp", ROWS[:300], test=ROWS[500:], rounds=1)
     train("mlp", pd.concat([ROWS[300:400], ROWS[:300]]), test=ROWS[500:], rounds=1, start_from=first)

@@ -11,7 +11,10 @@ from roleml.library.conductor.helpers import unescaped, varies
 from roleml.runs.defaults import with_run_seed
 from roleml.shared.collections.nested import value_at
 
-__all__ = ["Description", "MethodDescription", "ModelDescription"]
+__all__ = ["WRITE_NPZ", "Description", "MethodDescription", "ModelDescription"]
+
+#: the serializer of models that are not torch modules
+WRITE_NPZ = "roleml.library.recorder.model_file.write_npz"
 
 
 @dataclass(frozen=True)
@@ -60,8 +63,8 @@ class Description:
     #: the `source` of all clients' data, and the options to read them
     data: Mapping[str, Any] | None
     method: MethodDescription
-    #: tells a run that continues the model whether it has the same test part
-    test_checksum: str | None = None
+    #: True if the model continues one whose run had another test part
+    changes_test: bool = False
 
     @staticmethod
     def of_handwritten(config: Any) -> Description:

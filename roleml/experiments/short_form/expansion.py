@@ -13,7 +13,12 @@ from typing import TYPE_CHECKING, Any
 from roleml.core.builders.errors import ConfigError, Problems, places_in_code
 from roleml.core.builders.value_types import without_empty
 from roleml.experiments.short_form.changes import changed
-from roleml.experiments.short_form.description import Description, MethodDescription, ModelDescription
+from roleml.experiments.short_form.description import (
+    WRITE_NPZ,
+    Description,
+    MethodDescription,
+    ModelDescription,
+)
 from roleml.experiments.short_form.fitting import fitted
 from roleml.experiments.short_form.methods import Method, method_of, record_options, steps_of, takes_optimizer
 from roleml.experiments.short_form.models import model_of, trial_in
@@ -46,7 +51,6 @@ __all__ = ["Compiled", "compile_plan", "complete", "planning"]
 
 Config = dict[str, Any]
 
-_WRITE_NPZ = "roleml.library.recorder.model_file.write_npz"
 _WEIGHTS = "roleml.library.scripts.roles.Weights"
 
 
@@ -137,7 +141,7 @@ def planning(
         if isinstance(error, ModuleNotFoundError) and error.name in ("peft", "transformers"):
             text = "a pretrained model needs peft and transformers; install RoleML with the extra 'lora'"
         elif extra := missing_extra(error):
-            text = extra
+            text = text if "install" in text else extra  # another package may have better advice
         elif isinstance(error, ModuleNotFoundError) and not own and (error.name or "").isidentifier():
             text += f" (RoleML looks for {error.name}.py in {folder}, and for an installed package)"
         path = (form.name, option) if option in config[form.name] else (form.name,)
@@ -164,7 +168,6 @@ def _compile_training(plan: Plan) -> tuple[Config, Description]:
         _server_model(plan, model or {"class": _WEIGHTS}),
         None if model is None else plan.reading,
         _rounds(plan, method, model),
-        None if model is None else plan.test_checksum,
     )
     roles = {
         "client.*": {"trainer": trainer},
@@ -310,7 +313,7 @@ def _refuse_unfit_scores(plan: Plan, model: Config, scores: list[str]) -> None:
 def _server_model(plan: Plan, model: Config) -> ModelDescription:
     """Return the server's model, which is saved in the folder of the run."""
     is_torch = hasattr(as_definition(model["class"]), "build_model")
-    writer, suffix = ("safetensors", "safetensors") if is_torch else (_WRITE_NPZ, "npz")
+    writer, suffix = ("safetensors", "safetensors") if is_torch else (WRITE_NPZ, "npz")
     if plan.options.start_from is not None:
         model = with_restoring(model, file=str(model_file(plan.located(plan.options.start_from))))
     file = f"$run/model.{suffix}"

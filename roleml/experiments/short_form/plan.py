@@ -31,8 +31,6 @@ __all__ = ["Plan"]
 CLIENTS = 10
 #: the size of the images that most pretrained models have seen, in pixels
 PRETRAINED_SIZE = 224
-#: the `test_checksum` of a model whose runs had different test parts
-_MIXED = "mixed"
 
 
 class Plan:
@@ -154,7 +152,7 @@ class Plan:
                 "these data or their parts differ from those of 'start_from', so its model may have been "
                 "trained on the test part; for an honest score, use a 'test' that no run has trained on"
             )
-            return [*self.earlier.warnings, *[doubt] * (self.has("test") and self.test_checksum == _MIXED)]
+            return [*self.earlier.warnings, *[doubt] * (self.has("test") and self.changes_test)]
         unchecked = "its columns, classes and scales are not checked"
         with suppress(CommandError):  # there is no run
             state = Run.read(model_file(self.located(self.options.start_from)).parent).state
@@ -165,16 +163,16 @@ class Plan:
         return [f"{text}; name the folder of its run, if there is one"]
 
     @cached_property
-    def test_checksum(self) -> str | None:
-        """The checksum of the test part, if that has been the same in all runs of the model."""
-        if self.data is None:
-            return None
-        own, earlier = self.data.test_checksum, self.earlier
-        if earlier is None or earlier.test_checksum == own:
-            return own
-        has_same_scales = self.reading.get("schema") == self.given.get("schema")
-        is_same = has_same_scales and earlier.schema.samples == self.data.size("train")
-        return own if earlier.test_checksum is None and is_same else _MIXED  # earlier versions saved none
+    def changes_test(self) -> bool:
+        """True if an earlier run of the model of `start_from` has had another test part."""
+        if self.data is None or (earlier := self.earlier) is None:
+            return False
+        if earlier.test_checksum is not None:
+            return earlier.test_checksum != self.data.test_checksum
+        has_same_scales = self.reading.get("schema") == self.given.get(
+            "schema"
+        )  # earlier versions saved none
+        return not has_same_scales or earlier.schema.samples != self.data.size("train")
 
     def _for_model(self) -> dict[str, Any]:
         """Return the defaults for the data that depend on the model."""

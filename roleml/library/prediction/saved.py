@@ -100,8 +100,10 @@ def predictor_description(
     given = dict(reading)
     found = {"format": FORMAT, "model": _described_model(element)}
     with suppress(OSError, ValueError):  # with a schema, and for trees, the data may be elsewhere
-        if read and (styles := _data_of(given).preparation.styles):
-            found["styles"] = styles
+        if read:
+            data = _data_of(given)
+            found |= {"styles": styles} if (styles := data.preparation.styles) else {}
+            found |= {} if element["class"] == "trees" else {"test_checksum": data.test_checksum}
     if element["class"] == "trees":
         return {**found, "options": _data_options(given)}
     if read or (value_at(algorithm, "type") or algorithm) in tuple(ALGORITHMS):  # no import for a folder
