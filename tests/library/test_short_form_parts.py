@@ -109,7 +109,7 @@ def test_an_algorithm_is_a_merger_an_optimiser_or_a_training(
         (model_of, {"model": "math.pi", "model_args": {"a": 1}}, "on a model that is already made"),
         (model_of, {"model": "mlp", "model_args": {"depth": 1}}, "'model_args' do not fit"),
         (model_of, {"model": "mlp", "loss": "mse"}, "which has no such argument"),
-        (model_of, {"model": "mlp", "data": "numbers.csv"}, "and the task is regression"),
+        (model_of, {"model": "lenet5", "data": "numbers.csv"}, "which needs images"),
         (model_of, {"model": "mlp", "data": "texts.csv"}, "the data are texts"),
         (model_of, {"model": LINEAR, "data": "texts.csv"}, "the data are texts"),
         (model_of, {"model": LINEAR, "lr": 0.1}, "on an estimator"),

@@ -139,7 +139,8 @@ class _Rounds:
             self._error(aggregator, text)
             return False
         if coordinator.updates.private and not issubclass(cls, ArrayDictAverager | WeightedArrayDictAverager):
-            text = f"noise protects clients in a mean, and the merger is {cls.__name__}; use 'average'"
+            text = f"noise protects clients in a mean, and the merger is {cls.__name__}; use "
+            text += "the algorithm 'fedavg'" if self._check.is_short else "'average'"
             self._error(aggregator, text)
             return False
         if coordinator.updates.scattered and issubclass(cls, RobustMerger):

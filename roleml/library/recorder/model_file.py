@@ -1,4 +1,4 @@
-"""The file of a model for trackers, if its configuration does not say how to save it."""
+"""The serializer that writes the weights of a run's model as `model.npz`."""
 
 from __future__ import annotations
 
