@@ -32,7 +32,8 @@ def begin():
 {}
 print(time.process_time() - began_s)
 """
-ONLY_READ = "from roleml.library.data.data import read; begin(); read(file)"
+# NumPy imports `ma` on first use, and pandas does so at once.
+ONLY_READ = "import numpy.ma; from roleml.library.data.data import read; begin(); read(file)"
 READ = f"import pyarrow.compute, pyarrow.csv; {ONLY_READ}"
 READ_CSV = "import pandas as pd; begin(); pd.read_csv(file)"
 RUN = "from roleml import federated; federated.{}, clients=4, output='run', quiet=True)"

@@ -74,6 +74,12 @@ def test_each_order_and_grouping_gives_the_same_bits(weighted):
         assert bits(total.next_model()) == right
 
 
+@pytest.mark.parametrize("value", [None, {"sum": {}}])
+def test_only_a_sum_can_be_added_as_one(value):
+    with pytest.raises(ValueError, match="this is not a sum"):
+        filled(Aggregation(ROLE), [0], {"w": np.zeros(2)}, lambda _: {"w": np.ones(2)}).add_sum(value)
+
+
 def test_the_infinities_of_a_mask_survive_the_grouping():
     model = {"mask": np.array([-np.inf, 1.0])}
     total, other = (filled(Aggregation(ROLE), [n], model, lambda _: model) for n in (0, 1))
