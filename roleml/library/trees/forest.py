@@ -17,7 +17,7 @@ from roleml.library.analytics.search import Columns
 from roleml.library.data.opening import open_source
 from roleml.library.data.options import DataOptions
 from roleml.library.data.sources import Quoting, extra, key_of, some
-from roleml.library.data.tables.formats import as_rows
+from roleml.library.data.tables.formats import as_rows, with_index
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import positions
 from roleml.library.models.arrays import as_labels
@@ -107,7 +107,8 @@ class Forest:
             if rows.shape[1:] != (len(inputs),):
                 raise ValueError(f"the rows have the shape {rows.shape}, and the model {len(inputs)} columns")
             rows = {name: column.tolist() for name, column in zip(inputs, rows.T, strict=True)}
-        rows, options = as_rows(rows), {**self.reading, "target": False, "test": 0, "validation": 0}
+        rows = with_index(as_rows(rows), inputs)
+        options = {**self.reading, "target": False, "test": 0, "validation": 0}
         styles = options.pop("schema", {}).get("styles", {})
         given = {key_of(name): name for name in _column_names(rows, options)}
         names = {name: given[key_of(name)] for name in inputs if key_of(name) in given}

@@ -34,7 +34,17 @@ from roleml.library.data.tables.records import Records, flat, json_records
 from roleml.library.data.tables.values import Typed
 from roleml.library.data.tables.workbook import sheet_rows
 
-__all__ = ["FORMATS", "as_cell", "as_rows", "columns_of", "grid_of", "has_images", "is_frame", "suffix_of"]
+__all__ = [
+    "FORMATS",
+    "as_cell",
+    "as_rows",
+    "columns_of",
+    "grid_of",
+    "has_images",
+    "is_frame",
+    "suffix_of",
+    "with_index",
+]
 
 _NUMBERS = (float, int, np.floating, np.integer, Decimal)
 
@@ -203,7 +213,27 @@ def _named(numbers: Any, classes: Sequence[str], column: str) -> list[str | None
         ) from None
 
 
-def _frame(frame: Any, options: ReadOptions) -> Grid:
+def with_index(table: Any, names: Iterable[Any], *, dates: bool = False) -> Any:
+    """Add the levels of a pandas index that have these names, or `dates`, as the last columns."""
+    if not hasattr(table, "iloc") or not is_frame(table):
+        return table
+    wanted = set(map(key_of, names))
+    for level in map(table.index.get_level_values, range(table.index.nlevels)):
+        key = key_of(name := "index" if level.name is None else name_of(level.name))
+        if (key in wanted or (dates and level.dtype.kind == "M")) and key not in map(key_of, table.columns):
+            table = table.set_axis(table.columns.to_flat_index(), axis=1).assign(**{name: level})
+    return table
+
+
+def _named_columns(options: ReadOptions) -> list[Any]:
+    schema = options.schema or {}
+    given = (options.target, options.by, options.group, options.time_column, options.columns, options.text)
+    named = [name for each in (*given, options.files, schema.get("target")) for name in listed(each)]
+    return [*named, *(each["name"] for each in schema.get("inputs", ()))]
+
+
+def _frame(given: Any, options: ReadOptions) -> Grid:
+    frame = with_index(given, _named_columns(options), dates=options.target is not False)  # for `leaks`
     plain = isinstance(frame, Mapping)
     names = columns_of(frame)
     sizes = {len(frame[name]) for name in names} if plain else {len(frame)}
@@ -224,7 +254,7 @@ def _frame(frame: Any, options: ReadOptions) -> Grid:
     step = chunk_rows(len(names))
     slices = [slice(begin, begin + step) for begin in range(0, sizes.pop(), step)]
     grid = Grid("the table", unique_names(names), lambda: _numbered(map(block, slices)))
-    index = _index_of(frame.schema) if hasattr(type(frame), "schema") else []
+    index = _index_of(frame.schema) if hasattr(type(frame), "schema") else names[len(columns_of(given)) :]
     grid.index = [at for at, name in enumerate(names) if name in index]
     types = zip(grid.names, getattr(frame, "dtypes", ()), strict=False)
     grid.categories = {name: [] for name, kind in types if str(kind).lower().startswith("categor")} | labels
