@@ -248,6 +248,8 @@ class Overview:
             )
             where = "in their last answers" if self.plan.options.script else "on their own data"
             if data is not None and data.parts.held_out:
+                if result[f"{name}.best"] == result[f"{name}.worst"]:  # one client has tested all samples
+                    break
                 where = "on the samples that each has tested, with those of the held-out clients"
             yield "clients", f"{plain_name(name)} {where}: {ends}"
         if "epsilon" in result:

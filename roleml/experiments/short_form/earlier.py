@@ -12,6 +12,7 @@ from roleml.library.data.data import Data
 from roleml.library.data.options import DataOptions, listed
 from roleml.library.data.schema import Input, Schema
 from roleml.library.data.sources import key_of, name_of, some
+from roleml.library.data.tables.survey import Style
 from roleml.library.data.targets import positions
 from roleml.shared.errors import option_error
 from roleml.shared.named import as_plain, with_objects
@@ -35,6 +36,7 @@ class EarlierModel:
         """The differences that `reading` has found, and that the run cannot avoid."""
         self.test_checksum: str | None = description.get("test_checksum")
         self._options: Mapping[str, Any] = description["options"]
+        self._styles: Mapping[str, Style] = description.get("styles", {})
 
     @staticmethod
     def beside(file: Path) -> EarlierModel | None:
@@ -96,6 +98,17 @@ class EarlierModel:
         if other_target and self.schema.target:
             self._warn(f"has learnt to predict {some(self.schema.target)}, not {some(own.target)}")
         return {**given, "schema": self._adapted(own, given, has_loss=has_loss).to_dict()}
+
+    def other_units(self, data: Data) -> list[str]:
+        """Return a warning for each input that has another unit in these data."""
+        units = {key_of(name): style.get("unit") for name, style in self._styles.items()}
+        return [
+            f"the model of 'start_from' has learnt {name!r} with {_in_words(earlier)}, and these data have "
+            f"{_in_words(own)}; convert the values if their scale differs"
+            for name, style in data.preparation.styles.items()
+            if (earlier := units.get(key_of(name))) is not None
+            and (own := style.get("unit", earlier)) != earlier
+        ]
 
     def _of_raw(self, given: Mapping[str, Any], own: Schema) -> dict[str, Any]:
         """Return the options for raw batches. Their numbers stay as they are, so only classes are added."""
@@ -205,6 +218,10 @@ class EarlierModel:
         known = {key_of(each.name) for each in self.schema.inputs} | set(map(key_of, self.schema.target))
         if unused := [each.name for each in own.inputs if key_of(each.name) not in known]:
             self._warn(f"has no input for the columns {some(unused)}")
+
+
+def _in_words(unit: str) -> str:
+    return f"the unit {unit!r}" if unit else "no unit"
 
 
 def _meaning(schema: Schema) -> Schema:

@@ -152,7 +152,8 @@ class Plan:
                 "these data or their parts differ from those of 'start_from', so its model may have been "
                 "trained on the test part; for an honest score, use a 'test' that no run has trained on"
             )
-            return [*self.earlier.warnings, *[doubt] * (self.has("test") and self.changes_test)]
+            differences = [*self.earlier.warnings, *self.earlier.other_units(self.data)]
+            return [*differences, *[doubt] * (self.has("test") and self.changes_test)]
         unchecked = "its columns, classes and scales are not checked"
         with suppress(CommandError):  # there is no run
             state = Run.read(model_file(self.located(self.options.start_from)).parent).state

@@ -146,11 +146,14 @@ class Data:
 
     def describe(self) -> list[tuple[str, str]]:
         """Return labelled lines that say what was understood, guessed and left out."""
+        schema = self.schema
+        if self.options.schema and len(schema.target_mean) == 1 and self.size():  # its mean is of other data
+            schema = replace(schema, target_mean=[float(self.targets.y[self.indices()].mean(dtype=float))])
         notes = [*self.source.notes[:10], *self.targets.notes, *self._of_datasets(), *self.leaks]
         if (own := self.source.batch_size) not in (None, self.options.batch_size):
             notes.append(f"the loader's batch size is not used; for its batches, add 'batch_size: {own}'")
         return [
-            *describe(Path(self.name).name or self.name, self.source, self.schema, self.parts),
+            *describe(Path(self.name).name or self.name, self.source, schema, self.parts),
             *(("note", note) for note in notes),
             *(
                 ("warning", warning)

@@ -208,3 +208,24 @@ def test_months_as_the_target_are_classes_with_their_names(target) -> None:
 def test_a_whole_number_beyond_all_floats_is_missing() -> None:
     table = read({"a": [10**400, *range(59)], "y": ["a", "b"] * 30}, target="y").source.table
     np.testing.assert_array_equal(table.values("a"), [np.nan, *range(59)])
+
+
+def test_a_continued_run_names_another_unit_and_shows_its_own_mean(capsys) -> None:
+    def rows(unit, factor):
+        return {"weight": [f"{50 + at % 7} {unit}" for at in range(40)], "y": np.sin(np.arange(40)) * factor}
+
+    federated.train("mlp", rows("kg", 1), clients=2, rounds=1, output="first", quiet=True)
+    for unit in ("kg", "lb"):
+        run = federated.train("mlp", rows(unit, 100), clients=2, rounds=1, start_from="first", output=unit)
+        shown = " ".join(capsys.readouterr().out.split())
+        assert ("'weight' with the unit 'kg', and these data have the unit" in shown) == (unit == "lb")
+        mean = rows(unit, 100)["y"][run.data.indices("train")].mean()
+        assert float(shown.split("y, mean ")[1].split()[0]) == pytest.approx(mean, rel=1e-4)
+
+
+def test_one_held_out_client_has_no_spread_of_scores(capsys) -> None:
+    rows = {"site": list("abcde") * 12, "x": np.sin(np.arange(60)), "y": ["u", "v"] * 30}
+    federated.train("mlp", rows, by="site", group="site", rounds=1, output="run")
+    shown = capsys.readouterr().out
+    assert "held out" in shown
+    assert "median" not in shown
