@@ -215,7 +215,7 @@ def test_the_derivatives_are_those_of_xgboost(problem: Problem, margins: Any, y:
     ("problem", "counts", "weight", "base"),
     [
         (TWO, [2, 6], 1, [3]),
-        (TWO, [2, 6], 5, [15]),
+        (TWO, [2, 6], 5, [np.exp((30 - 2) * 0.5 / (32 * 0.25))]),  # a step of Newton from 0, as in XGBoost
         (TWO, [4, 0], 1, [1 / 8]),
         (THREE, [1, 2, 4], 1, [0.5, 1, 2]),
     ],

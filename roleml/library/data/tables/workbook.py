@@ -95,7 +95,7 @@ def _copy_values(path: Path, target: IO[bytes]) -> dict[str, dict[str, list[str]
 
 
 def _rest_of_row(source: IO[bytes]) -> bytes:
-    """Read to the end of a row, so that a block has whole cells. Stop if there is none nearby."""
+    """Read to the end of a row, so that a block has whole cells. Stop if no row ends nearby."""
     rest = bytearray()
     while len(rest) < 1 << 16 and not rest.endswith(b"row>") and (sign := source.read(1)):
         rest += sign
