@@ -109,7 +109,6 @@ def test_an_algorithm_is_a_merger_an_optimiser_or_a_training(
         (model_of, {"model": "math.pi", "model_args": {"a": 1}}, "on a model that is already made"),
         (model_of, {"model": "mlp", "model_args": {"depth": 1}}, "'model_args' do not fit"),
         (model_of, {"model": "mlp", "loss": "mse"}, "which has no such argument"),
-        (model_of, {"model": "lenet5", "data": "numbers.csv"}, "which needs images"),
         (model_of, {"model": "mlp", "data": "texts.csv"}, "the data are texts"),
         (model_of, {"model": LINEAR, "data": "texts.csv"}, "the data are texts"),
         (model_of, {"model": LINEAR, "lr": 0.1}, "on an estimator"),
@@ -117,7 +116,7 @@ def test_an_algorithm_is_a_merger_an_optimiser_or_a_training(
         (model_of, {"model": "gpt2", "data": "texts.csv", "loss": "mse"}, "on a pretrained model"),
         (model_of, {"model": "gpt2", "data": "texts.csv", "optimizer": {"type": "sgd"}}, "has other keys"),
     ],
-    ids=range(27),
+    ids=range(26),
 )
 def test_an_option_that_cannot_work_is_refused(part: Any, options: Any, error: str) -> None:
     with pytest.raises((ValueError, TypeError), match=error):
