@@ -132,7 +132,7 @@ class PartialSum:
         """
         self._require_open()
         this, mean = self.round, self._mean()
-        given = other.to_message() if isinstance(other, PartialSum) else other
+        given: Any = other.to_message() if isinstance(other, PartialSum) else other
         if not isinstance(given, Mapping) or "terms" not in given:
             raise ValueError("this is not a sum; pass a PartialSum, or the result of its 'to_message'")
         if given["terms"] != self._terms:

@@ -1,0 +1,1 @@
+from roleml.monitoring.backlog import *

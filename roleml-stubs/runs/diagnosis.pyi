@@ -1,0 +1,1 @@
+from roleml.monitoring.diagnosis import *
