@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from roleml.experiments.experiment import Experiment
 from roleml.names import SHORT_NAMES
-from roleml.runs.defaults import with_run_seed
 from roleml.shared.importing import as_definition, importing_from
 
 if TYPE_CHECKING:
@@ -79,10 +78,8 @@ def _mentions_reader(value: Any) -> bool:
 
 def _datasets(experiment: Experiment) -> list[_Dataset]:
     """Return the datasets of all roles. Those of clients come first, since they have the division."""
-    if experiment.seed:
-        experiment = Experiment(experiment.path, with_run_seed(experiment.config, experiment.seed))
     found = []
-    for actor, config in experiment.complete_configs().items():
+    for actor, config in experiment.with_run_seed().complete_configs().items():
         for role, spec in (config.get("roles") or {}).items():
             elements = spec.get("impl") if isinstance(spec, Mapping) else None
             for name, given in (elements or {}).items():

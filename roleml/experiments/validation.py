@@ -68,7 +68,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
     assert experiment.short is not None
     short, name = experiment.short, form_of(experiment.short).name
     if experiment.seed != (short[name].get("seed") or 0):  # it divides the data, and leaves the roles
-        experiment = experiment.with_config(experiment.config)
+        experiment = experiment.with_config(experiment.config)  # compiles it with the written seed
         short = {**short, name: {**short[name], "seed": experiment.seed}}
     with planning(short, experiment.path.parent, experiment.marks) as plan:
         if not experiment.is_expanded:

@@ -51,6 +51,7 @@ __all__ = ["Compiled", "compile_plan", "complete", "planning"]
 
 Config = dict[str, Any]
 
+#: the released name, which stored runs have and earlier hubs know
 _WEIGHTS = "roleml.library.scripts.roles.Weights"
 
 
@@ -233,7 +234,6 @@ def _rounds(plan: Plan, method: Method, model: Config | None) -> MethodDescripti
             "share such as 0.1",
         )
     own = {"rounds": options.rounds, "clients": options.per_round or 1.0, "algorithm": method.algorithm}
-    # the released name, which stored runs have and earlier hubs know
     if model is None:
         plan.refuse({"scores", "loss", "evaluate", "model_args", "device", "scale_target"}, "without 'model'")
         plan.refuse({"metric", "patience"}, "without 'model' and 'data', with which the server tests")

@@ -170,9 +170,8 @@ class Plan:
             return False
         if earlier.test_checksum is not None:
             return earlier.test_checksum != self.data.test_checksum
-        has_same_scales = self.reading.get("schema") == self.given.get(
-            "schema"
-        )  # earlier versions saved none
+        # earlier versions saved no checksum
+        has_same_scales = self.reading.get("schema") == self.given.get("schema")
         return not has_same_scales or earlier.schema.samples != self.data.size("train")
 
     def _for_model(self) -> dict[str, Any]:

@@ -46,7 +46,7 @@ class Peers(Role):
 
     def known(self) -> set[RoleInstanceID]:
         """Return all peers, including this one and those that are offline."""
-        return {self.id, *self.ctx.relationships.get_relationship_view("peer")}
+        return {self.id, *self.ctx.members("peer")}
 
     def greet_all(self) -> dict[RoleInstanceID, Any]:
         """Introduce this role to all peers, and to the peers that they know. Return their answers."""

@@ -55,7 +55,7 @@ class Partner(PluginAttribute):
     @property
     def instances(self) -> Collection[RoleInstanceID]:
         """A snapshot of the members of the relationship."""
-        return self.role.ctx.relationships.get_relationship_view(self.relationship_name)
+        return self.role.ctx.members(self.relationship_name)
 
     def service(
         self,
