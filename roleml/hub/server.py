@@ -25,6 +25,7 @@ from roleml.hub.journal import data_checksums, last_entries
 from roleml.hub.messages import HUB
 from roleml.hub.submission import RECORDER, Study
 from roleml.hub.supervisor import Job
+from roleml.library.analytics.server import TableServer
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.recorder.logs import LOGS
 from roleml.library.recorder.progress import OnProgress
@@ -95,6 +96,9 @@ class Server(ExitStack):
         for coordinator in self._coordinators():
             if not assignment.waits and coordinator.wait_for_lost is None:
                 coordinator.wait_for_lost = False
+        for role in (role for actor in actors.values() for role in actor.roles.values()):
+            if isinstance(role, TableServer):
+                role.rely_on_devices(study.fleet.at_least or len(study.actors), waits=assignment.waits)
 
     def _add_details(self, configs: Mapping[str, Any], run: Run) -> None:
         assignment = self._assignment

@@ -34,6 +34,8 @@ T = TypeVar("T")
 
 #: A client is left out after it has failed so often in a row. A restarted one fails once.
 ATTEMPTS = 2
+#: the pause before a client that cannot be reached, and cannot be left out, is asked again
+RETRY_S = 0.1
 
 
 class _Incomplete(Exception):
@@ -44,6 +46,9 @@ class TableServer(Role):
     """The base class of roles that calculate with sums over the members of the relationship `client`."""
 
     metrics = Metrics()
+
+    #: see `rely_on_devices`
+    __least, __waits_for_all = 0, False
 
     def __init__(
         self,
@@ -87,6 +92,10 @@ class TableServer(Role):
         self._failures: Counter[RoleInstanceID] = Counter()
         self._reasons: dict[RoleInstanceID, str] = {}
         self._running = threading.Lock()
+
+    def rely_on_devices(self, at_least: int, *, waits: bool) -> None:
+        """Never go on with fewer clients than `at_least`. With `waits`, wait for each one that is offline."""
+        self.__least, self.__waits_for_all = at_least, waits
 
     @MemberHandler(CLIENT)
     def on_client(self, client: RoleInstanceID, change: MemberChange) -> None:
@@ -161,13 +170,18 @@ class TableServer(Role):
         values, reasons = {}, dict.fromkeys(self.members, "it has not answered before the deadline")
         self.nbytes += len(self.members) * size_of(payloads)
         messages = dict.fromkeys(self.members, Message({}, payloads))
-        for answer in self.clients.ask(task, messages, timeout_s=self.deadline_s, waits=self.waits):
+        some = some and (self.waits or not self.__waits_for_all)  # a restarted client fails once
+        waits = self.waits or self.__waits_for_all
+        for answer in self.clients.ask(task, messages, timeout_s=self.deadline_s, waits=waits):
             try:
                 values[answer.client] = read(answer.result())
                 self.nbytes += size_of(answer.value)
                 del reasons[answer.client]
             except (ValueError, RoleInteractionError) as error:
                 reasons[answer.client] = str(error)
+                if answer.lost and len(self.members) <= self.__least:  # its presence may be reported later
+                    self._failures[answer.client] -= 1
+                    self.clients.wait(self.clients.arrivals, RETRY_S)
         if reasons and not (some and len(values) >= self._needed()):
             raise self._without(reasons)
         for client, reason in reasons.items():
@@ -184,9 +198,9 @@ class TableServer(Role):
         return self._reasons.get(client, "it is offline")
 
     def _needed(self) -> int:
-        if isinstance(self.at_least, float):
-            return max(share_of(len(self.clients.all()), self.at_least, up=True), self._threshold)
-        return max(self.at_least, self._threshold)
+        size, own = len(self.clients.all()), self.at_least
+        own = share_of(size, own, up=True) if isinstance(own, float) else own
+        return max(own, self._threshold, min(self.__least, size))
 
     def _available(self) -> list[RoleInstanceID]:
         """Return the clients to ask. Wait while too many are offline, and raise if too many have failed."""
@@ -195,7 +209,7 @@ class TableServer(Role):
             arrivals, known, needed = self.clients.arrivals, self.clients.all(), self._needed()
             away = set() if self.waits else self.clients.away() & known
             failed = {client for client in known - away if self._failures[client] >= ATTEMPTS}
-            if len(members := known - away - failed) >= needed:
+            if len(members := known - away - failed) >= needed and not (away and self.__waits_for_all):
                 return sorted(members)
             if len(known - failed) < needed:
                 why = f"; {min(failed)} failed: {self._why(min(failed))}" if failed else ""
