@@ -8,12 +8,14 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from roleml.experiments.notebook import run_as_html
+from roleml.library.recorder.entries import RECORD, TOTAL_BYTES, RecordReader
 from roleml.messaging.stats import Sent
 from roleml.runs.report.data import Reader
 from roleml.runs.report.result import result_of
 from roleml.runs.run import Run
 from roleml.runs.values import plain
 from roleml.shared.printable import printable
+from roleml.shared.units import size
 
 __all__ = ["Outcome", "total", "total_in"]
 
@@ -45,6 +47,15 @@ class Outcome:
     #: the run, if it was recorded
     run: Run | None = field(default=None, repr=False, compare=False)
 
+    @property
+    def total_bytes(self) -> int | None:
+        """The bytes that were sent for the learning, if a role logs them: see `Cost`."""
+        rows: Iterable[Mapping[str, Any]] = self.metrics
+        if not rows and self.run is not None and (record := self.run.folder / RECORD).exists():
+            rows = (entry.values for entry in RecordReader(record).new())
+        found = [row[TOTAL_BYTES] for row in rows if isinstance(row.get(TOTAL_BYTES), int)]
+        return found[-1] if found else None
+
     def to_json(self) -> str:
         """Return everything except the metrics, as one line of JSON. Of the run, it has the id."""
         content = {**vars(self), "metrics": None, "run": None if self.run is None else self.run.id}
@@ -55,8 +66,9 @@ class Outcome:
 
     def summary(self) -> str:
         """Return lines with the statistics, the result, and the first warnings."""
+        learning = "" if (nbytes := self.total_bytes) is None else f"{size(nbytes)} for the learning, "
         lines = [
-            f"{self.roles} roles on {self.actors} actors, {self.seconds:.1f} s, "
+            f"{self.roles} roles on {self.actors} actors, {self.seconds:.1f} s, {learning}"
             f"{self.bytes_sent / 1e6:.1f} MB in {self.messages_sent} messages through the broker"
         ]
         if isinstance(self.result, Mapping):

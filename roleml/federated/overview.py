@@ -297,7 +297,11 @@ class Overview:
                 return None
 
     def _cost(self, outcome: Outcome) -> Iterator[Line]:
-        yield "cost", f"{size(outcome.bytes_sent)} sent, {outcome.seconds:.1f} s"
+        nbytes = outcome.total_bytes
+        yield (
+            "cost",
+            f"{size(outcome.bytes_sent if nbytes is None else nbytes)} sent, {outcome.seconds:.1f} s",
+        )
         new = [text for text in outcome.warnings if text not in self._told]
         yield from (("warning", text) for text in new[:5])
 

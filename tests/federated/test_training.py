@@ -374,3 +374,14 @@ def test_an_error_of_all_clients_is_not_printed_for_each(capsys: Any) -> None:
     log, error = capsys.readouterr()
     assert (log.count("no luck"), log.count("continues without")) == (1, 2)
     assert "6 of 6 clients failed" in error
+
+
+def test_the_totals_count_the_learning_and_continue_after_a_resume() -> None:
+    first = train(SGDClassifier(), rounds=2, checkpoint="state")
+    resumed = train(SGDClassifier(), rounds=4, checkpoint="state", resume=True)
+    rows = [*first.metrics, *resumed.metrics]
+    model = resumed.model.coef_.nbytes + resumed.model.intercept_.nbytes
+    assert [row["total_bytes"] for row in rows] == [2 * 3 * model * number for number in (1, 2, 3, 4)]
+    assert [row["total_seconds"] for row in rows] == pytest.approx(
+        np.cumsum([row["seconds"] for row in rows])
+    )

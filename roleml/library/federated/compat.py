@@ -206,6 +206,7 @@ class Neighbours(ServerRoles):
         params = role.model().get_params()  # trainers of one's own may need all names of tied weights
         this.nbytes += len(options) * size_of(params)
         merged = self.aggregate(options, params, key)
+        this.unseen_nbytes += len(options) * size_of(merged)
         if merged is not None:  # else nobody has samples
             if not_finite(merged) - not_finite(params):
                 raise RuntimeError(

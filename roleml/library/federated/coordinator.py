@@ -364,9 +364,9 @@ class FLCoordinator(Role):
 
     def __count(self, this: Round, progress: Progress) -> None:
         """Add a round to the progress, and keep its model if it is the best so far."""
-        progress.add(
-            this.seconds, this.nbytes, this.measured if self.algorithm.partial is True else this.result
-        )
+        result = this.measured if self.algorithm.partial is True else this.result
+        progress.add(this.seconds, this.nbytes + this.unseen_nbytes, result)
+        this.totals = progress.totals()
         progress.clients_validate |= self.__evaluation.clients_validate
         if self.goal.metric is not None:
             self.goal.record(progress, this.measured, self.model().get_params())

@@ -19,6 +19,8 @@ __all__ = [
     "RECORD",
     "SECONDS",
     "STEPS",
+    "TOTAL_BYTES",
+    "TOTAL_SECONDS",
     "Entry",
     "RecordReader",
     "checked_time",
@@ -31,8 +33,10 @@ RECORD = "record.jsonl"
 SECONDS, PARTICIPANTS, STEPS = "seconds", "participants", "steps"
 #: An entry with this value has the test of the model of that step, and does not describe its own step.
 CHOSEN_STEP = "chosen_step"
+#: The cost of the learning from the start of the run to the end of a step.
+TOTAL_BYTES, TOTAL_SECONDS = "total_bytes", "total_seconds"
 #: Numbers about the work itself, which say nothing about its quality.
-OF_THE_WORK = (SECONDS, STEPS, "bytes", "update_bytes", "model_bytes")
+OF_THE_WORK = (SECONDS, STEPS, "bytes", "update_bytes", "model_bytes", TOTAL_BYTES, TOTAL_SECONDS)
 #: The time at the end of the year 9999, the last valid date, and the largest integer that floats count to.
 LAST_TIME, MOST_STEPS = 253_370_764_800, 2**53
 #: The keys for values that have the name of another part of their line.

@@ -267,7 +267,7 @@ class PartialSum:
     def _take(self, answer: Answer, late_weight: float | None) -> dict[str, Any] | None:
         """Merge an update. Return the rest of the answer, or None if the client has no samples."""
         this = self.round
-        update, rest, nbytes = self._checked(answer)
+        update, rest = self._checked(answer)
         if update is not None:
             merged, others = (update, {}) if self._is_own(rest) else self._split(update, answer, late_weight)
             weight = 1.0 if self._updates.private else rest["data_size"]
@@ -275,8 +275,6 @@ class PartialSum:
             if rest["weight"] and late_weight is None:
                 this.votes.add(others)
                 this.forms = integers_in(merged, this.forms)
-        this.nbytes += nbytes
-        this.update_nbytes += nbytes
         return rest if update is not None and rest["weight"] else None
 
     def _fail(self, client: RoleInstanceID, reason: str | Exception) -> None:
@@ -309,8 +307,8 @@ class PartialSum:
         merged, others = self._entries.split(update)
         return merged, others | whole
 
-    def _checked(self, given: Answer) -> tuple[Any, dict[str, Any], int]:
-        """Return the parameters in a client's answer, the rest of the answer, and the size of both.
+    def _checked(self, given: Answer) -> tuple[Any, dict[str, Any]]:
+        """Return the parameters in a client's answer, and the rest. Count their bytes, even if invalid.
 
         The parameters are None if the client has no samples.
 
@@ -324,12 +322,14 @@ class PartialSum:
         rest["data_size"] = sample_count(answer)
         update = answer["update"]
         if update is None and not rest["data_size"]:
-            return None, rest, 0
-        self._algorithm.check(rest, this.params)
+            return None, rest
         nbytes = (update.nbytes if isinstance(update, Packed) else size_of(update)) + size_of(rest)
+        this.nbytes += nbytes
+        this.update_nbytes += nbytes
+        self._algorithm.check(rest, this.params)
         update = self._updates.unpack(update, given.message.payloads["update"], self._role, given.client)
         if self._is_own(rest):
-            return update, rest, nbytes
+            return update, rest
         # a trainer's own `train` may return only a part of the model
         if rest.get("own_form") is True and isinstance(update, Mapping) and update.keys() & named(this.sent):
             update = {name: update.get(name, value) for name, value in named(this.sent).items()}
@@ -337,9 +337,9 @@ class PartialSum:
         update = fitted(self._entries.sent(update), this.sent, unchecked=unchecked)
         # for a trainer of one's own, the size 0 alone may mean that it is unknown
         if not rest["data_size"] and is_unchanged(update, given.message.payloads["update"]):
-            return None, rest, nbytes
+            return None, rest
         self._check_training(rest)
-        return update, rest, nbytes
+        return update, rest
 
     def _check_training(self, answer: Mapping[str, Any]) -> None:
         """Raise ValueError if a client's training has diverged. Warn if it may have ignored the algorithm."""

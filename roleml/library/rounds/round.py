@@ -96,6 +96,10 @@ class Round:
     result: dict[str, Any] | None = None
     #: the results of the tests at the clients, if they tested the model
     evaluation: dict[str, float] | None = None
+    #: the size of answers that only the aggregator has seen, which `nbytes` lacks
+    unseen_nbytes: int = 0
+    #: the cost of the run up to the end of this round: see `Cost.totals`
+    totals: dict[str, Any] = field(default_factory=dict)
 
     @property
     def shown(self) -> int:
@@ -127,6 +131,7 @@ class Round:
             "failed": self.failed,
             "seconds": self.seconds,
             "bytes": self.nbytes,
+            **self.totals,
         }
         tests = {"result": self.result, "evaluation": self.evaluation}
         return args | {name: test for name, test in tests.items() if test is not None}
@@ -137,5 +142,5 @@ class Round:
         named = {name: [str(client) for client in sorted(each)] for name, each in clients.items() if each}
         failed = {str(client): reason for client, reason in self.failed.items()}
         why = {"failed": failed} if failed else {}
-        transferred = {"bytes": self.nbytes, "update_bytes": self.update_nbytes}
+        transferred = {"bytes": self.nbytes, "update_bytes": self.update_nbytes, **self.totals}
         return {**self.training, **self.measured, **named, **why, "seconds": self.seconds, **transferred}

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from roleml.library.rounds.cost import Cost
 from roleml.library.rounds.metrics import (
     CLIENTS,
     MODES,
@@ -36,7 +37,7 @@ class Best:
 
 
 @dataclass
-class Progress:
+class Progress(Cost):
     """The progress of a run."""
 
     run: str = field(default_factory=lambda: uuid.uuid4().hex)
@@ -65,8 +66,7 @@ class Progress:
     def add(self, seconds: float, nbytes: int, result: dict[str, Any] | None) -> None:
         """Count a completed round."""
         self.rounds_done += 1
-        self.seconds += seconds
-        self.nbytes += nbytes
+        self.spend(seconds, nbytes)
         self.result = result
 
     def best_result(self, *, private: bool) -> dict[str, Any]:

@@ -152,6 +152,8 @@ def test_each_client_gets_the_model_in_one_task(federation: Start) -> None:
     assert first["participants"] == first["answered"] == [client(0), client(1)]
     assert (first["late"], first["lost"], first["failed"]) == ([], [], {})
     assert first["bytes"] == 2 * 2 * 16
+    assert (first["total_bytes"], second["total_bytes"]) == (2 * 2 * 16, 2 * 2 * 2 * 16)
+    assert second["total_seconds"] == first["seconds"] + second["seconds"]
     assert (second["round"], second["result"]) == (1, {"accuracy": 4.0})
 
 

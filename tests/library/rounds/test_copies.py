@@ -91,7 +91,7 @@ def behaviour(host, module, options):
     caller.listen("coordinator", "round-completed")
     seen = {
         "result": caller.call_task("coordinator", "run").result(DEADLINE_S),
-        "events": [caller.next_event() | {"seconds": 0} for _ in range(3)],
+        "events": [caller.next_event() | {"seconds": 0, "total_seconds": 0} for _ in range(3)],
         "weights": models[3].w.tobytes(),
         "dropped": [model.dropped for model in models],
         "state": [

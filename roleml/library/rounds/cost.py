@@ -1,0 +1,34 @@
+"""The cost of the learning so far, which gives each point of a curve its place in bytes and seconds."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from roleml.library.recorder.entries import TOTAL_BYTES, TOTAL_SECONDS
+
+__all__ = ["Cost"]
+
+
+class Cost:
+    """A running total of bytes and seconds. The `Progress` of a run is one.
+
+    Count the bytes that clients and aggregators send and receive for the learning, a model once for each
+    receiver. Do not count validation and tests: measuring is not a cost of the algorithm.
+    """
+
+    seconds: float = 0.0
+    nbytes: int = 0
+
+    def spend(self, seconds: float, nbytes: int) -> None:
+        """Add the cost of a round, or of any other piece of the learning."""
+        self.seconds += seconds
+        self.nbytes += nbytes
+
+    def totals(self) -> dict[str, Any]:
+        """Return `total_bytes` and `total_seconds`, for the metrics of a round or for a checkpoint."""
+        return {TOTAL_BYTES: self.nbytes, TOTAL_SECONDS: self.seconds}
+
+    def restore(self, totals: Mapping[str, Any]) -> None:
+        """Continue from the `totals` of a checkpoint."""
+        self.nbytes, self.seconds = totals[TOTAL_BYTES], totals[TOTAL_SECONDS]
