@@ -169,6 +169,8 @@ class FLCoordinator(Role):
         self._progress: Progress | None = None
         #: the progress of a run that an earlier process did not complete
         self._interrupted: Progress | None = None
+        #: the progress of the last run, even if it was cancelled
+        self.__last = Progress()
         #: the last complete run, which a later process with a larger option `rounds` continues
         self.__finished: dict[str, Any] | None = None
         #: the arguments of the last run; None if an earlier version began it
@@ -257,8 +259,12 @@ class FLCoordinator(Role):
             return self._run(rounds, clients)
         finally:
             self._answers.cancel()
-            self._progress = None
+            self.__last, self._progress = self._progress or Progress(), None
             self._running.release()
+
+    def _leave_best_so_far(self) -> dict[str, Any] | None:
+        """See `leave_best_so_far`."""
+        return (self._progress or self.__last).leave_best(self.model(), private=self.updates.private)
 
     def __find_earlier_run(self, arguments: list[Any], rounds: int) -> None:
         """Prepare to continue the run with these arguments, if it was interrupted or had fewer rounds."""
@@ -369,7 +375,9 @@ class FLCoordinator(Role):
         this.totals = progress.totals()
         progress.clients_validate |= self.__evaluation.clients_validate
         if self.goal.metric is not None:
-            self.goal.record(progress, this.measured, self.model().get_params())
+            self.goal.record(
+                progress, this.measured, self.model().get_params(), tests=self.__evaluation.tests
+            )
 
     def _tell(self, this: Round) -> None:
         self.round_completed.emit(args=this.to_args())

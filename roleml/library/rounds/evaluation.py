@@ -19,7 +19,7 @@ from roleml.library.rounds.metrics import CLIENTS, as_number, checked_test, fail
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.scores import Tally, check_scores
 from roleml.library.rounds.secure_sums import SecureSums, checked_receipt
-from roleml.library.rounds.stopping import Goal, Progress
+from roleml.library.rounds.stopping import Goal, Progress, Tests
 from roleml.library.secure.means import means_of
 from roleml.library.secure.messages import TooFewClientsError
 
@@ -34,6 +34,8 @@ class Measuring:
         check_scores(self.scores)
         #: True once a client has measured a model on its part for validation
         self.clients_validate = False
+        #: the last tests at the clients, with which `Goal.record` compares rounds on the same clients
+        self.tests: Tests = {}
         self._passes = Passes()
         #: a client for each digest of a schema
         self._schemas: dict[str, object] = {}
@@ -56,17 +58,19 @@ class Measuring:
         Raises:
             RuntimeError: the tests of all clients have failed.
         """
-        tests = []
+        tests: dict[str | None, dict[str, Any]] = {}
         tallies: dict[str | None, Tally] = {}
 
         def take(answer: Answer, part: str | None) -> None:
             size, metrics = checked_test(answer.value)
+            tally = answer.value.get("tally") if self.scores and size else None
             if self.scores and size:
-                tallies.setdefault(part, Tally(self.scores)).add(answer.value.get("tally"))
-            tests.append((size, of_part(part, metrics)))
+                tallies.setdefault(part, Tally(self.scores)).add(tally)
+            tests.setdefault(part, {})[str(answer.client)] = size, of_part(part, metrics), tally
 
         self._read(answers, take, logger)
-        found = summary(tests, goal.mode_of)
+        self.tests = tests
+        found = summary([test[:2] for each in tests.values() for test in each.values()], goal.mode_of)
         for part, tally in tallies.items():
             found |= of_part(part, {CLIENTS + name: value for name, value in tally.scores().items()})
         return found
@@ -81,6 +85,7 @@ class Measuring:
 
         self._read(answers, take, logger)
         found: dict[str, Any] = {}
+        self.tests = tests = dict[str | None, dict[str, None]]()
         for part, held in receipts.items():
             try:
                 total = sums.add_up(held)
@@ -89,6 +94,7 @@ class Measuring:
                 continue
             for client, reason in total.failed.items():
                 logger.warning("the test of %s is not in the sum: %s", client, reason)
+            tests[part] = dict.fromkeys(map(str, total.clients))
             values = Tally(self.scores).add_terms(total.values).scores()
             for name, (mean, count) in means_of(total.values).items():
                 values = {name: mean, f"{name}.count": count, **values}

@@ -5,25 +5,31 @@ from __future__ import annotations
 import copy
 import math
 import uuid
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from roleml.library.rounds.cost import Cost
 from roleml.library.rounds.metrics import (
     CLIENTS,
+    DETAILS,
     MODES,
     USUAL,
     Mode,
     as_number,
     mode_of,
     of_part,
+    part_of,
     plain_name,
+    summary,
 )
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["Best", "Goal", "Progress"]
+__all__ = ["Best", "Goal", "Progress", "Tests", "leave_best_so_far"]
+
+Tests = Mapping[str | None, Mapping[str, Any]]
+"""The tests of one model, by part and by client: `(samples, metrics, tally)`, or None within a secure sum."""
 
 
 @dataclass
@@ -34,6 +40,16 @@ class Best:
     value: float
     metrics: dict[str, Any]
     params: Any
+    #: the test of each client that has measured `value`; None if these clients are unknown
+    tests: dict[str, Any] | None = None
+    #: their number; 0 if the server has measured it
+    clients: int = 0
+
+    def covers(self, other: Best) -> bool:
+        """Tell whether all clients that have measured the other round have also measured this one."""
+        if self.tests is None or other.tests is None:
+            return self.clients >= other.clients
+        return self.tests.keys() >= other.tests.keys()
 
 
 @dataclass
@@ -56,6 +72,13 @@ class Progress(Cost):
     clients_validate: bool = False
     #: the largest epsilon that a client has reported for its records
     epsilon: float = 0.0
+    #: while clients are missing in the tests, the candidate that is not `best`: see `Goal.record`
+    runner_up: Best | None = None
+    #: the number of tests with all clients, and of those with fewer clients since the last of them
+    full_tests: int = 0
+    partial_tests: int = 0
+    #: the last round that has won a comparison, even if it did not stay the best
+    last_better: int | None = None
 
     def add_epsilons(self, answers: Iterable[Mapping[str, Any]]) -> float:
         """Count the privacy that clients report as spent, and return `epsilon`: see `RecordTrainer`."""
@@ -77,15 +100,34 @@ class Progress(Cost):
         spent = {"epsilon": self.epsilon, **spent} if self.epsilon else spent
         return {**self.best.metrics, **spent, "round": self.best.round}
 
+    def leave_best(self, model: Any, *, private: bool) -> dict[str, Any] | None:
+        """Give a model the parameters of the best round, if there is one. Return the metrics of the model."""
+        if self.best is None:
+            return (self.result or {}) if self.rounds_done else None
+        model.set_params(self.best.params)
+        return self.best_result(private=private)
+
     def to_state(self) -> dict[str, Any]:
         """Return the state for a checkpoint."""
-        return {**vars(self), "best": self.best and dict(vars(self.best))}
+        return {
+            name: dict(vars(each)) if isinstance(each, Best) else each for name, each in vars(self).items()
+        }
 
     @staticmethod
     def of_state(state: Mapping[str, Any]) -> Progress:
         """Restore the progress from a checkpoint."""
-        best = state.get("best")
-        return Progress(**{**state, "best": best and Best(**best)})
+        rounds = {name: Best(**state[name]) for name in ("best", "runner_up") if state.get(name)}
+        return Progress(**{**state, **rounds})
+
+
+def leave_best_so_far(role: object) -> dict[str, Any] | None:
+    """Let a role whose run was cancelled put its best model into its element `model`. Return its metrics.
+
+    A role declares this ability with the method `_leave_best_so_far`, which usually calls
+    `Progress.leave_best`. The result is None for other roles, and before the end of the first round.
+    """
+    result: dict[str, Any] | None = getattr(role, "_leave_best_so_far", lambda: None)()
+    return result
 
 
 @dataclass(frozen=True)
@@ -125,10 +167,16 @@ class Goal:
             return self.mode
         return mode_of(metric)
 
-    def record(self, progress: Progress, measured: Mapping[str, Any], params: Any) -> None:
+    def record(
+        self, progress: Progress, measured: Mapping[str, Any], params: Any, *, tests: Tests | None = None
+    ) -> None:
         """Keep the model of the last round if it is the best so far.
 
         A metric that was reported in an earlier round may be missing in this one, as if it were NaN.
+
+        Rounds are compared only on the same clients. `tests` are those of `Measuring.tests`; without them,
+        only the numbers of clients are known. The best round is one that all clients have measured. Only if
+        clients have been missing for more tests than they have attended, it may be one of those later rounds.
 
         Raises:
             ValueError: the metric has never been reported.
@@ -136,10 +184,8 @@ class Goal:
         if self.metric is None:
             return
         (validated,) = of_part("validation", {self.metric: None})
-        value, number = (
-            as_number(measured.get(validated, measured.get(self.metric))),
-            progress.rounds_done - 1,
-        )
+        key = validated if validated in measured else self.metric
+        value, number = as_number(measured.get(key)), progress.rounds_done - 1
         if not self.metric.startswith(CLIENTS) or any(name.startswith(CLIENTS) for name in measured):
             progress.last_test = number  # clients do not test in every round
         if not isinstance(value, int | float):
@@ -155,15 +201,56 @@ class Goal:
             raise ValueError(f"no role reports the metric {self.metric!r} of the coordinator's options{hint}")
         if progress.first_test is None:
             progress.first_test = number
-        if not math.isnan(value) and (progress.best is None or self._is_better(value, progress.best.value)):
-            progress.best = Best(number, value, dict(measured), copy.deepcopy(params))
+        if not math.isnan(value):
+            own = _tests_with(key, tests or {}) or None
+            clients = len(own) if own else _count(measured, key)
+            self._choose(progress, Best(number, value, dict(measured), params, own, clients), key)
+
+    def _choose(self, progress: Progress, new: Best, key: str) -> None:
+        """Compare a round with the candidates: the best with all clients, and a later one with fewer."""
+        candidates = sorted(filter(None, [progress.best, progress.runner_up]), key=lambda each: each.round)
+        full, leader = (candidates[0], candidates[-1]) if candidates else (new, new)
+        if new.covers(full):
+            is_first = full is new or not full.covers(new)
+            wins = is_first or self._is_better(new.value, full.value)
+            progress.full_tests, progress.partial_tests = 1 if is_first else progress.full_tests + 1, 0
+            full = leader = _kept(new, key) if wins else full
+        else:
+            progress.partial_tests += 1
+            wins = self._beats(new, leader, key)
+            leader = _kept(new, key) if wins else leader
+        progress.last_better = new.round if wins else progress.last_better
+        best, other = (leader, full) if progress.partial_tests > progress.full_tests else (full, leader)
+        progress.best, progress.runner_up = best, None if other is best else other
+
+    def _beats(self, new: Best, old: Best, key: str) -> bool:
+        """Compare two rounds on their common clients. If their numbers are unknown, the later round wins."""
+        if new.covers(old) and old.covers(new):
+            return self._is_better(new.value, old.value)
+        ours, theirs = new.tests or {}, old.tests or {}
+        common = sorted(ours.keys() & theirs.keys())
+        value, than = (self._value([tests[client] for client in common], key) for tests in (ours, theirs))
+        return self._is_better(value, than)
+
+    def _value(self, tests: Collection[Any], key: str) -> float:
+        """Return a metric of some clients' tests, or NaN if they do not tell it."""
+        from roleml.library.rounds.scores import Tally
+
+        if None in tests:
+            return math.nan
+        if _is_score(key) and (tallies := [tally for _, _, tally in tests if tally is not None]):
+            total = Tally([plain_name(key)])
+            for tally in tallies:
+                total.add(tally)
+            return float(total.scores().get(plain_name(key), math.nan))
+        return summary([(size, metrics) for size, metrics, _ in tests], self.mode_of).get(key, math.nan)
 
     def reached(self, progress: Progress) -> str | None:
         """Return why the run ends now, or None if it continues."""
         best = progress.best
         if best is not None and self.target is not None and not self._is_better(self.target, best.value):
             return f"{self.metric} is {best.value:g}, and the target {self.target:g}"
-        last_better = progress.first_test if best is None else best.round
+        last_better = progress.first_test if best is None else max(best.round, progress.last_better or 0)
         if last_better is not None and self.patience is not None:
             last_test = progress.rounds_done - 1 if progress.last_test is None else progress.last_test
             since = last_test - last_better
@@ -181,3 +268,39 @@ class Goal:
         if math.isnan(than):
             return True
         return value < than if self.mode_of(self.metric or "") == "min" else value > than
+
+
+def _tests_with(key: str, tests: Tests) -> dict[str, Any]:
+    """Return the tests that count in a metric. A client's value may be missing, or NaN."""
+    if not key.startswith(CLIENTS):
+        return {}
+    (name,) = of_part(part_of(key), {plain_name(key): None})
+    return {
+        client: test
+        for client, test in tests.get(part_of(key), {}).items()
+        if test is None or _is_score(key) or not math.isnan(test[1].get(name, math.nan))
+    }
+
+
+def _count(measured: Mapping[str, Any], key: str) -> int:
+    """Return the number of clients that have measured a metric. A score has no number of its own."""
+    if not key.startswith(CLIENTS):
+        return 0
+    counts = (
+        each for name, each in measured.items() if name.endswith(".count") and part_of(name) == part_of(key)
+    )
+    return int(max(counts, default=0))
+
+
+def _is_score(key: str) -> bool:
+    from roleml.library.rounds.scores import SCORES
+
+    return plain_name(key) in SCORES and not key.endswith(DETAILS)
+
+
+def _kept(best: Best, key: str) -> Best:
+    """Return a round with its own copy of the parameters, and without the tallies that it does not need."""
+    tests = best.tests
+    if tests and not _is_score(key):
+        tests = {client: test and (*test[:2], None) for client, test in tests.items()}
+    return replace(best, params=copy.deepcopy(best.params), tests=tests)
