@@ -21,11 +21,12 @@ from roleml.hub.messages import HUB, Assignment
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.signatures import is_signed_by
 from roleml.hub.submission import DATA, SCRIPT, SCRIPT_FILE, Study, Submission
+from roleml.hub.use import Use, columns_in, data_at, noise_of, readings_in, steps_in
 from roleml.names import SHORT_NAMES, released_name
 from roleml.runs.folder import IN_RUN
 from roleml.runs.settings import settings as values_in
 
-__all__ = ["Allowed", "is_trusted", "localised", "refusal", "require_sums", "runs_script"]
+__all__ = ["Allowed", "is_trusted", "localised", "refusal", "require_sums", "runs_script", "use_of"]
 
 _CLASSES = (
     "roleml.library.*",
@@ -109,6 +110,37 @@ def refusal(settings: DeviceSettings, assignment: Assignment, submission: Submis
             return f"{error}, and the signature does not match its key of {owner}"
         return f"{error}, and it has no key of {owner} under 'trusts'"
     return ""
+
+
+def use_of(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> Use:
+    """Return the things that a run would do at this site. Raises ValueError if the site lacks its data."""
+    study, name = submission.study, settings.name or HUB
+    signed = is_trusted(settings, assignment.owner, submission)
+    settings = replace(settings, script=settings.script or SCRIPT_FILE)
+    configs = [
+        localised(each, settings, study, "") for each in study.configs_for(name, assignment.hosts).values()
+    ]
+    own = [role for config in configs for role in config["roles"].values()]
+    every = [
+        *own,
+        *(r for c in study.configs_for(HUB, assignment.hosts).values() for r in c["roles"].values()),
+    ]
+    named, noise = list(map(columns_in, readings_in(own))), noise_of(own, every)
+    protection = [
+        "secure-sum" if any(step == "secure-sum" for step, *_ in steps_in(every)) else "",
+        str(noise or ""),
+        f"min_count {settings.least_rows}" if settings.least_rows > 1 else "",
+    ]
+    return Use(
+        list(dict.fromkeys(str(role.get("class") if isinstance(role, Mapping) else role) for role in own)),
+        data_at(own, settings.data),
+        list({name: None for names, _ in named for name in names})
+        if named and all(whole for _, whole in named)
+        else None,
+        list(filter(None, protection)),
+        noise.epsilon if noise and noise.is_own else None,
+        signed,
+    )
 
 
 def require_sums(roles: Mapping[str, type | None]) -> None:

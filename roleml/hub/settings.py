@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -22,6 +23,9 @@ from roleml.core.builders.value_types import (
     without_empty,
 )
 from roleml.hub.login import with_host
+from roleml.hub.messages import HUB
+from roleml.hub.rules import ANY, MIN_COUNT_WITH_KEYS, Rules, read_rules
+from roleml.library.secure import KEYS
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
 
@@ -32,8 +36,6 @@ S = TypeVar("S", bound="Settings")
 _DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 _DAY, _TIME = f"({'|'.join(_DAYS)})", r"((?:[01]\d|2[0-3]):[0-5]\d|24:00)"
 _HOURS = re.compile(rf"(?=.)(?:{_DAY}(?:-{_DAY})?)? ?(?:{_TIME}-{_TIME})?")
-#: the name of the data that a device gives to all runs
-ANY = "*"
 #: The lists of who is admitted. Only a missing key admits everybody; an empty one admits nobody.
 _ADMITTING = ("works_for", "users", "devices")
 
@@ -98,7 +100,7 @@ class Settings:
 
 
 @dataclass(frozen=True)
-class DeviceSettings(Settings):
+class DeviceSettings(Rules, Settings):
     """The file of `roleml join`."""
 
     name: Annotated[str | None, Field(_NAME, "the device's name; by default the broker user")] = None
@@ -108,6 +110,21 @@ class DeviceSettings(Settings):
         Field(_NAMES, "the users whose runs it takes; all without this key, and nobody if it is empty"),
     ] = None
     script: Annotated[str | None, "the device's training script, for runs with 'script'"] = None
+
+    @property
+    def own_folder(self) -> Path:
+        """The folder with the device's files."""
+        return Path(self.folder or f"roleml-{self.name}").absolute()
+
+    @property
+    def has_keys(self) -> bool:
+        """True if the runs of this device get signing keys."""
+        return self.name != HUB and bool({**os.environ, **self.environment}.get(KEYS))
+
+    @property
+    def least_rows(self) -> int:
+        """The `min_count` that holds, with its default."""
+        return self.min_count or (MIN_COUNT_WITH_KEYS if self.has_keys else 1)
 
 
 @dataclass(frozen=True)
@@ -172,6 +189,8 @@ def _checked(
         problems.add(("hours",), "it has no period; name one, or remove the key to work at all times")
     problems.raise_if_any()
     values = without_empty(document)
+    values |= read_rules(values, problems)
+    problems.raise_if_any()
     if is_file:
         values = {key: [] for key in _ADMITTING if key in document} | values
     if "data" in values:
