@@ -11,7 +11,7 @@ from roleml.core.actor.actor import BaseActor
 from roleml.core.context import ActorProfile, Context
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import CallerError, HandlerError, TaskResultTimeoutError
-from roleml.hub.login import login
+from roleml.hub.login import user_login
 from roleml.hub.messages import HUB_ROLE, OPEN, Overview, RunView, parsed
 from roleml.hub.submission import Submission
 from roleml.messaging.exceptions import MsgConnectionError
@@ -96,8 +96,8 @@ def _translated() -> Iterator[None]:
 
 @contextmanager
 def connect(broker: str | None = None, name: str | None = None) -> Iterator[HubClient]:
-    """Connect to the broker of a hub. `login` describes the arguments."""
-    user, url = login(broker, name)
+    """Connect to the broker of a hub. `user_login` describes the arguments."""
+    user, url = user_login(broker, name)
     actor, client = BaseActor(Context.build(ActorProfile(new_session(user))), broker=url), HubClient()
     try:
         actor.add_role(OBSERVER_ROLE, client)

@@ -13,6 +13,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import EventHandler, MemberChange, MemberHandler
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Args, Payloads
+from roleml.hub.keys import Keyring
 from roleml.hub.messages import HUB_ROLE, Assignment, CheckIn, Orders, parsed
 from roleml.hub.policy import refusal
 from roleml.hub.settings import DeviceSettings
@@ -31,8 +32,11 @@ BUSY_S, IDLE_S = 1.0, 10.0
 class Device(Role, Runnable):
     """A role that passes the hub's orders to the `Supervisor` of its machine."""
 
-    def __init__(self, settings: Callable[[], DeviceSettings], parts: Supervisor) -> None:
+    def __init__(
+        self, settings: Callable[[], DeviceSettings], parts: Supervisor, *, keys: Keyring | None = None
+    ) -> None:
         super().__init__()
+        self._keys = keys or Keyring()
         self._settings, self._parts = settings, parts
         self._submissions: dict[str, bytes] = {}
         self._verdicts: dict[str, str] = {}
@@ -73,8 +77,11 @@ class Device(Role, Runnable):
             parts.paused(),
             self._verdicts,
             parts.activities(),
+            **self._keys.told(settings),
         )
         orders = parsed(Orders, self.call(HUB_ROLE, "check-in", {"told": asdict(told)}))
+        if not orders.refusal and self._keys.update(settings, orders.keys):
+            self._judged = {}
         found = {each.token: self._submission(each.token) for each in orders.runs}
         self._submissions = {token: packed for token, packed in found.items() if packed}
         runs = [each for each in orders.runs if each.token in self._submissions]
@@ -97,6 +104,7 @@ class Device(Role, Runnable):
             return self._verdicts[run.token]
         try:
             reason = refusal(settings, run, Submission.unpack(self._submissions[run.token]))
+            reason = reason or self._keys.refusal(run.hosts.values())
         except Exception as error:  # noqa: BLE001  # no submission may end the thread of a device
             reason = f"RoleML {roleml.__version__} cannot read the run: {error}"
         if reason:

@@ -70,6 +70,9 @@ class CheckIn:
     #: the reason for refusing each run; empty if the device accepts it
     verdicts: dict[str, str] = field(default_factory=dict)
     parts: dict[str, Activity] = field(default_factory=dict)
+    #: its public key, if it has made one, and the fingerprint of the last `Orders.keys`
+    key: str = ""
+    keys_seen: str = ""
 
 
 @dataclass(frozen=True)
@@ -97,6 +100,8 @@ class Orders:
     runs: list[Assignment] = field(default_factory=list)
     #: the reason why the hub does not admit the device
     refusal: str = ""
+    #: the public keys of all devices, unless the device has seen them
+    keys: dict[str, str] | None = None
 
 
 @dataclass(frozen=True)

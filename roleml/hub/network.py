@@ -11,6 +11,7 @@ import hashlib
 from collections.abc import Callable, Iterable, Sequence
 
 from roleml.experiments.experiment import CONDUCTOR
+from roleml.hub.login import with_option
 from roleml.hub.messages import HUB, Assignment
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
@@ -45,7 +46,8 @@ class Network:
         actors: Iterable[str],
         on_declared: Callable[[str, str, str], object] = lambda *_: None,
     ) -> None:
-        self._broker, self._assignment = broker, assignment
+        self._broker = with_option(broker, "label", f"run {assignment.number} of {assignment.owner}")
+        self._assignment = assignment
         self.on_declared = on_declared
         self.suffix = f"-{self._secret('')[:24]}"
         self._sessions: dict[str, str] = {}

@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, MemberChange, MemberHandler, Service, Task
 from roleml.core.role.exceptions import CallerError
+from roleml.hub.keys import KeyDirectory
 from roleml.hub.messages import CHUNK_BYTES, HUB, OPEN, CheckIn, Orders, Overview, parsed
 from roleml.hub.schedule import Schedule, Ticket
 from roleml.hub.settings import HubSettings
@@ -52,6 +53,7 @@ class Hub(Role, Runnable):
         self._submissions: dict[str, bytes] = {}
         self._announced: dict[int, tuple[str, bool]] = {}
         self._ended = threading.Event()
+        self._keys = KeyDirectory(runs.with_name("keys.json"))
 
     def restore(self) -> None:
         """Continue with the stored queue. Raises the errors of `Store.load`."""
@@ -111,9 +113,12 @@ class Hub(Role, Runnable):
             )
         if not self.ctx.relationships.instance_belongs_to_relationship(caller, "device"):
             self.ctx.relationships.add_to_relationship("device", caller)
+        if self._keys.record(name, state.key):
+            self.changed.emit({})
         with self._lock:
             self._schedule.check_in(name, state, time.time())
-            return asdict(self._schedule.orders(name))
+            orders = self._schedule.orders(name)
+        return asdict(replace(orders, keys=self._keys.news_for(state, self._settings())))
 
     @MemberHandler("device", "lost")
     def on_lost(self, device: RoleInstanceID, _: MemberChange) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import os
 import re
+import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -29,13 +30,23 @@ from roleml.library.secure import KEYS
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
 
-__all__ = ["DEVICE_FILE", "HUB_FILE", "DeviceSettings", "HubSettings", "Settings", "read_settings"]
+__all__ = [
+    "DEVICE_FILE",
+    "HUB_FILE",
+    "OWN_KEYS",
+    "DeviceSettings",
+    "HubSettings",
+    "Settings",
+    "read_settings",
+]
 
 S = TypeVar("S", bound="Settings")
 
 _DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 _DAY, _TIME = f"({'|'.join(_DAYS)})", r"((?:[01]\d|2[0-3]):[0-5]\d|24:00)"
 _HOURS = re.compile(rf"(?=.)(?:{_DAY}(?:-{_DAY})?)? ?(?:{_TIME}-{_TIME})?")
+#: The folder, within that of a device, with the keys of `sites`.
+OWN_KEYS = "keys"
 #: The lists of who is admitted. Only a missing key admits everybody; an empty one admits nobody.
 _ADMITTING = ("works_for", "users", "devices")
 
@@ -56,10 +67,24 @@ def _check_key(text: str) -> None:
         raise ValueError("expected a public key of 64 hexadecimal digits, as `roleml key` prints it")
 
 
+def _check_certificate(text: str) -> None:
+    try:
+        ssl.create_default_context(cadata=text or "none")
+    except (ssl.SSLError, TypeError) as error:
+        raise ValueError("expected the lines from BEGIN CERTIFICATE to END CERTIFICATE, unchanged") from error
+
+
+def _check_fingerprint(text: str) -> None:
+    if not re.fullmatch("[0-9a-f]{4}(-[0-9a-f]{4}){9}", text):
+        raise ValueError("expected ten groups of four hexadecimal digits, as `roleml join` prints them")
+
+
 _NAME = ACTOR.fields["name"].kind
 _NAMES = ListOf(_NAME, "names")
 _PERIODS = ListOf(Name("a period", lambda text: _includes(text, datetime.datetime.min)), "periods")
 _KEYS = MappingOf(_NAME, Name("a public key", _check_key), "users to public keys")
+_CERTIFICATE = Name("a certificate", _check_certificate)
+_FINGERPRINT = Name("a fingerprint", _check_fingerprint)
 _PATHS = MappingOf(Text("a name"), Text("a path"), "names to paths")
 
 
@@ -90,6 +115,12 @@ class Settings:
     environment: Annotated[dict[str, str], "variables for its runs, such as CUDA_VISIBLE_DEVICES"] = field(
         default_factory=dict
     )
+    password: Annotated[
+        str | None, "the password for 'broker', which ROLEML_BROKER then does not replace"
+    ] = field(default=None, kw_only=True, repr=False)
+    authority: Annotated[
+        str | None, Field(_CERTIFICATE, "the certificate that has signed that of the broker, as PEM text")
+    ] = field(default=None, kw_only=True)
 
     def is_free(self, moment: datetime.datetime) -> bool:
         return not self.hours or any(_includes(each, moment) for each in self.hours)
@@ -110,6 +141,13 @@ class DeviceSettings(Rules, Settings):
         Field(_NAMES, "the users whose runs it takes; all without this key, and nobody if it is empty"),
     ] = None
     script: Annotated[str | None, "the device's training script, for runs with 'script'"] = None
+    sites: Annotated[
+        list[str],
+        Field(_NAMES, "the devices of its secure sums; it makes a signing key, and the hub passes on theirs"),
+    ] = field(default_factory=list, kw_only=True)
+    accept_keys: Annotated[
+        str | None, Field(_FINGERPRINT, "accept new and changed keys, if all keys have this fingerprint")
+    ] = field(default=None, kw_only=True)
 
     @property
     def own_folder(self) -> Path:
@@ -119,7 +157,7 @@ class DeviceSettings(Rules, Settings):
     @property
     def has_keys(self) -> bool:
         """True if the runs of this device get signing keys."""
-        return self.name != HUB and bool({**os.environ, **self.environment}.get(KEYS))
+        return self.name != HUB and bool(self.sites or {**os.environ, **self.environment}.get(KEYS))
 
     @property
     def least_rows(self) -> int:

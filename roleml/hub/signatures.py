@@ -20,9 +20,9 @@ __all__ = ["is_signed_by", "public_key", "require_cryptography", "sign"]
 _PURPOSE = b"roleml submission\n"
 
 
-def require_cryptography() -> None:
+def require_cryptography(subject: str = "signed runs") -> None:
     if find_spec("cryptography") is None:
-        raise CommandError("signed runs need the package cryptography: pip install 'roleml[secure]'")
+        raise CommandError(f"{subject} need the package cryptography: pip install 'roleml[secure]'")
 
 
 def public_key(folder: Path, user: str) -> str:

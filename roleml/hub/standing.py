@@ -19,6 +19,7 @@ from roleml.hosting.foreground import FAILED, run_gracefully, start
 from roleml.hosting.launch import chosen_broker
 from roleml.hosting.ready_file import prepare_ready_file, present_while
 from roleml.hub.device import Device
+from roleml.hub.keys import Keyring
 from roleml.hub.login import login
 from roleml.hub.messages import HUB, HUB_ROLE, parsed
 from roleml.hub.role import Hub
@@ -27,7 +28,10 @@ from roleml.hub.signatures import require_cryptography
 from roleml.hub.store import Folder, Store
 from roleml.hub.submission import RESERVED
 from roleml.hub.supervisor import Supervisor
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.messaging.rabbitmq.admin import sync_connection
 from roleml.messaging.rabbitmq.admin.shelf import Shelf
+from roleml.messaging.rabbitmq.errors import may_pass
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.shared.interruptions import StopSignals
 from roleml.shared.system_errors import require_writable
@@ -40,6 +44,8 @@ logger = logging.getLogger("roleml.hub")
 
 S = TypeVar("S", bound=Settings)
 TEND_S = 0.25
+#: The pauses between attempts to reach a broker that is not up yet.
+FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.25, 5.0
 #: An editor may remove or empty a file for this long while it saves.
 SAVING_S = 1.0
 _EMPTY = "it has no keys; to use all defaults, write {}"
@@ -100,7 +106,7 @@ class _Current(Generic[S]):
 def run_device(file: Path | None, ready_file: Path | None = None, **given: Any) -> int:
     """Stand by until a signal, and return the exit code. ``given`` has keys of `DeviceSettings`."""
     current = _Current(DeviceSettings, file, given)
-    name, url = login(chosen_broker(given.get("broker"), current().broker or ""), current().name)
+    name, url = _login(current(), given.get("broker"), current().name)
     if name in RESERVED:
         raise CommandError(f"a device cannot be named {name}; choose another name with --name")
     return _stand_by(
@@ -111,7 +117,7 @@ def run_device(file: Path | None, ready_file: Path | None = None, **given: Any) 
 def run_hub(file: Path | None, ready_file: Path | None = None, **given: Any) -> int:
     """Keep the queue until a signal, and return the exit code. ``given`` has keys of `HubSettings`."""
     current = _Current(HubSettings, file, given)
-    _, url = login(chosen_broker(given.get("broker"), current().broker or ""), HUB)
+    _, url = _login(current(), given.get("broker"), HUB)
 
     def add_hub(actor: BaseActor, folder: Path) -> None:
         broker = BrokerURL.parse(url, HUB)
@@ -133,6 +139,28 @@ def run_hub(file: Path | None, ready_file: Path | None = None, **given: Any) -> 
     )
 
 
+def _login(settings: Settings, broker: str | None, name: str | None) -> tuple[str, str]:
+    """Return the name and the URL. ROLEML_BROKER does not replace a broker that comes with its password."""
+    url = chosen_broker(broker or (settings.password and settings.broker), settings.broker or "")
+    return login(url, name, password=settings.password, authority=settings.authority)
+
+
+def _wait_for_broker(url: BrokerURL) -> None:
+    """Return when the broker accepts the login. Raises MsgConnectionError if it refuses."""
+    said, pause_s = "", FIRST_PAUSE_S
+    while True:
+        try:
+            sync_connection.connect(url, "login").close()
+        except MsgConnectionError as error:
+            if not may_pass(error):
+                raise
+            if str(error) != said:
+                logger.warning("waiting for the broker: %s", said := str(error))
+        else:
+            return
+        time.sleep(pause_s := min(2 * pause_s, LONGEST_PAUSE_S))
+
+
 def _stand_by(
     name: str,
     url: str,
@@ -148,18 +176,20 @@ def _stand_by(
     if ready_file is not None:
         prepare_ready_file(ready_file)
     configure_logging(name)
+    (keys := Keyring()).open(settings())
     parts, failed = Supervisor(name, url, folder, settings, fault), threading.Event()
     if not parts.paused():
         require_writable(folder)
 
     def connect() -> BaseActor:
         """Make an actor without a native role, so that nobody can deploy to it, or read its log."""
+        _wait_for_broker(BrokerURL.parse(url, name))
         context = Context.build(ActorProfile(name), initial_relationships={"hub": [HUB_ROLE]})
         return BaseActor(context, broker=url, log_remote=False)
 
     def serve(actor: BaseActor, signals: StopSignals) -> None:
         add_roles(actor, folder)
-        actor.add_role("device", Device(settings, parts))
+        actor.add_role("device", Device(settings, parts, keys=keys))
         actor.when_returned(lambda *_: failed.set())
         start(actor, signals)
         try:

@@ -21,7 +21,7 @@ from pathlib import Path
 from roleml.hosting.foreground import NO_BROKER
 from roleml.hub.checksums import machine_secret
 from roleml.hub.messages import HUB, Activity, Assignment, parsed
-from roleml.hub.settings import DeviceSettings
+from roleml.hub.settings import OWN_KEYS, DeviceSettings
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.admin.cleanup import delete_actors
 from roleml.messaging.rabbitmq.url import BrokerURL
@@ -170,11 +170,11 @@ class Supervisor:
             part.kill()
 
     def _start(self, part: _Part, packed: bytes) -> None:
-        run, settings = part.assignment, replace(self._settings(), broker=None)
+        run, settings = part.assignment, replace(self._settings(), broker=None, password=None)
         folder, results = self._folder / "parts" / run.token, self._folder / "runs" / str(run.number)
         environment = {"ROLEML_SHARE": "none", **os.environ, **settings.environment, BROKER: self._broker}
         environment.pop("ROLEML_BROKER", None)
-        if keys := environment.get("ROLEML_KEYS"):
+        if keys := str(self._folder / OWN_KEYS) if settings.sites else environment.get("ROLEML_KEYS"):
             environment["ROLEML_KEYS"] = os.path.abspath(keys)
         if settings.threads:
             environment |= {

@@ -50,6 +50,11 @@ def register(commands: Any) -> None:
     add("--name", metavar="NAME", help="name of this device, or {host} (default: the user in the URL)")
     add("--label", metavar="WORD", dest="labels", action="append", help="a word that runs can ask for")
     add("--script", metavar="FILE", help="train with this script, which uses federated.rounds()")
+    add(
+        "--accept-keys",
+        metavar="FINGERPRINT",
+        help="accept new and changed keys of other sites, if all keys have this fingerprint",
+    )
     hub.set_defaults(run=run_hub)
     join.set_defaults(run=run_join)
 
@@ -67,7 +72,7 @@ def run_hub(arguments: argparse.Namespace) -> int:
 def run_join(arguments: argparse.Namespace) -> int:
     from roleml.hub import standing
 
-    return standing.run_device(**_options(arguments, "name", "labels", "script"))
+    return standing.run_device(**_options(arguments, "name", "labels", "script", "accept_keys"))
 
 
 def _options(arguments: argparse.Namespace, *more: str) -> dict[str, Any]:

@@ -44,7 +44,7 @@ def add_login(parser: argparse.ArgumentParser) -> None:
         metavar="URL",
         nargs="?",
         const="",
-        help="the hub's broker, amqp[s]://NAME@host/vhost; without a URL, that of ROLEML_BROKER",
+        help="your invitation, or amqp[s]://NAME@host/vhost; by default ROLEML_INVITATION or ROLEML_BROKER",
     )
     add("--name", metavar="NAME", help="your name at the hub (default: the user in the URL)")
 

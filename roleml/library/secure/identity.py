@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from roleml.library.secure.messages import KEY_BYTES, ForgeryError
 from roleml.shared.text_files import read_text
 
-__all__ = ["PUBLIC", "Identity", "read_identity", "write_keys"]
+__all__ = ["PUBLIC", "Identity", "read_identity", "read_public", "write_keys", "write_public"]
 
 PUBLIC = "public.txt"
 
@@ -53,7 +53,7 @@ def read_identity(folder: Path, actor: str) -> Identity:
     """Read the keys of an actor. Raises ValueError if they are missing or damaged."""
     file = folder / f"{actor}.key"
     try:
-        private, trusted = _key(read_text(file), file), _read_public(folder)
+        private, trusted = _key(read_text(file), file), read_public(folder)
     except OSError as error:
         raise ValueError(
             f"cannot read {error.filename}: {error.strerror}; copy it from the folder that "
@@ -75,7 +75,7 @@ def write_keys(
         OSError, ValueError: the folder cannot be written, or `public.txt` is damaged.
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    trusted = _read_public(folder) if (folder / PUBLIC).exists() else {}
+    trusted = read_public(folder) if (folder / PUBLIC).exists() else {}
     new = [actor for actor in actors if actor not in trusted or actor in rotate]
     for actor in (*remove, *new):
         trusted.pop(actor, None)
@@ -86,13 +86,17 @@ def write_keys(
         with os.fdopen(descriptor, "w", encoding="utf-8") as file:
             file.write(f"{private.hex()}\n")
         trusted[actor] = _public(private)
-    draft = folder / f".{PUBLIC}"
-    draft.write_text("".join(f"{actor}:{key.hex()}\n" for actor, key in trusted.items()), encoding="utf-8")
-    draft.replace(folder / PUBLIC)
+    write_public(folder, trusted)
     return new
 
 
-def _read_public(folder: Path) -> dict[str, bytes]:
+def write_public(folder: Path, trusted: Mapping[str, bytes]) -> None:
+    draft = folder / f".{PUBLIC}"
+    draft.write_text("".join(f"{actor}:{key.hex()}\n" for actor, key in trusted.items()), encoding="utf-8")
+    draft.replace(folder / PUBLIC)
+
+
+def read_public(folder: Path) -> dict[str, bytes]:
     file = folder / PUBLIC
     lines = (line.rpartition(":") for line in read_text(file).splitlines() if line.strip())
     return {actor: _key(key, file) for actor, _, key in lines}

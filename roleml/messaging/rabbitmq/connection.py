@@ -85,6 +85,7 @@ class Connection:
         """``actor`` and ``purpose`` are shown in the management pages. ``skip`` hosts are tried last."""
         self._url = url
         self.on_cluster = url.on_cluster
+        self.label = url.options.get("label", "")
         self._purpose = purpose
         self._actor = actor
         self._session: Session
@@ -280,6 +281,9 @@ class Connection:
             "host": host,
             "pid": str(pid),
         }
+        if self.label:
+            name = f"{self._actor} {self._purpose} for {self.label} (pid {pid} on {host})"
+            properties |= {"connection_name": name, "label": self.label}
         parameters = self._url.parameters(self._host, properties)
         loop = Loop()
         try:

@@ -166,7 +166,7 @@ class Consumer:
             # The default of replicated queues is at most 2,000 unacknowledged messages.
             yield partial(channel.basic_qos, prefetch_count=MOST_HELD)
         number = yield from topology.declare_inbox(
-            admin, me, on_cluster=on_cluster, old=self._operations.old_queues
+            admin, me, on_cluster=on_cluster, old=self._operations.old_queues, label=self._connection.label
         )
         tag = topology.consumer_tag(me, OWN_ENDPOINT, Kind.TASK)
         self._inbound.tasks.expect(tag, number, is_open=OWN_ENDPOINT in opened)
@@ -255,6 +255,7 @@ class Consumer:
             old,
             on_cluster=self._connection.on_cluster,
             old=self._operations.old_queues,
+            label=self._connection.label,
         )
         if endpoint.services and not old.services and name != OWN_ENDPOINT:
             queue, tag = self._queue_and_tag(name, Kind.SERVICE)

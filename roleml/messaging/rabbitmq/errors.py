@@ -22,6 +22,7 @@ __all__ = [
     "explain_queue",
     "explain_refusal",
     "login_refused",
+    "may_pass",
     "name_refused",
     "name_taken",
     "other_arguments",
@@ -80,6 +81,17 @@ def own_error(reason: BaseException) -> BaseException | None:
 def login_refused(error: BaseException) -> bool:
     """Return true if the broker does not know the user, or not with this password."""
     return any(isinstance(cause, pika.exceptions.ProbableAuthenticationError) for cause in _causes(error))
+
+
+def may_pass(error: BaseException) -> bool:
+    """Return true if a connection has failed as it does while the broker or the network is starting."""
+    causes = list(_causes(error))
+    refusals = (pika.exceptions.ProbableAuthenticationError, pika.exceptions.ProbableAccessDeniedError)
+    if any(isinstance(cause, pika.exceptions.StreamLostError | ssl.SSLEOFError) for cause in causes):
+        return True
+    return not any(
+        isinstance(cause, (*refusals, pika.exceptions.AuthenticationError, ssl.SSLError)) for cause in causes
+    )
 
 
 def name_taken(actor: str) -> MsgConnectionError:
@@ -174,7 +186,7 @@ def _advice(url: BrokerURL, error: BaseException) -> str:
                 return (
                     "the broker's certificate is for another host: use that in the URL, or server_name=HOST"
                 )
-            return f"the broker's certificate is refused: {cause.verify_message}. Check cafile={_cafile(url)}"
+            return f"the broker's certificate is refused: {cause.verify_message}. Check {_authority(url)}"
     said = " ".join(map(str, causes))
     for words, advice in _TLS.items():
         if words in said.lower():
@@ -197,8 +209,10 @@ def _advice(url: BrokerURL, error: BaseException) -> str:
     return "check that the broker is running there"
 
 
-def _cafile(url: BrokerURL) -> str:
-    return url.options.get("cafile", "(default of the system)")
+def _authority(url: BrokerURL) -> str:
+    if "cadata" in url.options:
+        return "the 'authority'"
+    return f"cafile={url.options.get('cafile', '(default of the system)')}"
 
 
 def _causes(error: BaseException) -> Iterator[BaseException]:

@@ -291,8 +291,9 @@ class LastWills:
         """Declare the queue of a new connection, and consume it on a separate channel."""
         self._queue, self._key = queue, topology.wills_key(queue)
         self._channel, self._held = channel, {}
+        arguments = topology.labelled(topology.wills_arguments(), self._connection.label)
         yield together(
-            partial(admin.queue_declare, queue, durable=True, arguments=topology.wills_arguments()),
+            partial(admin.queue_declare, queue, durable=True, arguments=arguments),
             partial(admin.queue_bind, queue, topology.CALL, self._key),
         )
         yield partial(channel.basic_consume, queue, self._take, consumer_tag="wills")

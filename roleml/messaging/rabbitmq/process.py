@@ -151,7 +151,8 @@ class Process:
         events = yield self.operations.open_channel
         held = yield self.operations.open_channel
         yield from topology.declare_shared_exchanges(self.channels.aside)
-        yield partial(admin.queue_declare, self.queue, exclusive=True, arguments=topology.process_arguments())
+        arguments = topology.labelled(topology.process_arguments(), self.consuming.label)
+        yield partial(admin.queue_declare, self.queue, exclusive=True, arguments=arguments)
         yield from self.bindings.restore(admin, self.queue)
         yield from self.wills.declare(admin, held, wills)
         yield partial(events.basic_qos, prefetch_count=PREFETCH)

@@ -149,6 +149,7 @@ class ArrivingTasks:
             actor=self._name,
             on_cluster=self._connection.on_cluster,
             old=self._operations.old_queues,
+            label=self._connection.label,
         )
         self._operations.begin(declare, declared)
 

@@ -41,6 +41,7 @@ __all__ = [
     "inbox_key",
     "inbox_queue",
     "is_task_key",
+    "labelled",
     "name_exchange",
     "presence_binding",
     "presence_key",
@@ -234,6 +235,11 @@ def arguments(role: str, kind: str, expires_s: int | None = None) -> dict[str, A
     return shown if expires_s is None else shown | {"x-expires": expires_s * 1000}
 
 
+def labelled(declared: dict[str, Any], label: str) -> dict[str, Any]:
+    """Add the ``label`` of a broker URL to the arguments of a queue."""
+    return {"x-rml-label": label, **declared} if label else declared
+
+
 def durable_arguments(role: str, kind: str, expires_s: int | None, *, on_cluster: bool) -> dict[str, Any]:
     """Let the nodes of a cluster replicate a queue, so that it outlives any of them."""
     declared = arguments(role, kind, expires_s)
@@ -280,12 +286,12 @@ def _declare(
 
 
 def declare_inbox(
-    channel: pika.channel.Channel, actor: str, *, on_cluster: bool, old: Collection[str] = ()
+    channel: pika.channel.Channel, actor: str, *, on_cluster: bool, old: Collection[str] = (), label: str = ""
 ) -> Generator[Callable[..., Any], Any, int]:
     """Declare the inbox, unless it is among the ``old`` queues. Return the number of messages in it."""
     queue = inbox_queue(actor)
     declared = yield together(
-        _declare(channel, queue, inbox_arguments(on_cluster=on_cluster), old),
+        _declare(channel, queue, labelled(inbox_arguments(on_cluster=on_cluster), label), old),
         partial(channel.queue_bind, queue, CALL, inbox_key(actor)),
         partial(channel.queue_declare, queue, passive=True),
     )
@@ -334,6 +340,7 @@ def bind_endpoint(
     *,
     on_cluster: bool,
     old: Collection[str] = (),
+    label: str = "",
 ) -> Steps:
     """Declare the queues for services and tasks of a role, unless they are among the ``old`` queues.
 
@@ -352,7 +359,7 @@ def bind_endpoint(
         operations: list[Callable[..., Any]] = []
         operations += [partial(channel.queue_unbind, queue, CALL, key) for key in sorted(gone)]
         if keys and not own:
-            declared = request_arguments(name, kind, on_cluster=on_cluster)
+            declared = labelled(request_arguments(name, kind, on_cluster=on_cluster), label)
             operations.append(_declare(channel, queue, declared, old))
         operations += [partial(channel.queue_bind, queue, CALL, key) for key in sorted(keys)]
         if operations:
@@ -382,10 +389,10 @@ def delete_events(channel: pika.channel.Channel, source: Address, event_names: I
 
 
 def declare_dead_queue(
-    channel: pika.channel.Channel, actor: str, *, on_cluster: bool, old: Collection[str] = ()
+    channel: pika.channel.Channel, actor: str, *, on_cluster: bool, old: Collection[str] = (), label: str = ""
 ) -> Steps:
     queue, declared = dead_queue(actor), durable_arguments("@actor", "dead", None, on_cluster=on_cluster)
     yield together(
-        _declare(channel, queue, declared, old),
+        _declare(channel, queue, labelled(declared, label), old),
         partial(channel.queue_bind, queue, CALL, dead_key(actor)),
     )

@@ -27,7 +27,7 @@ __all__ = ["ESCAPES", "BrokerURL"]
 HEARTBEAT_S = 8
 CONNECT_TIMEOUT_S = 10.0
 
-_OPTIONS = ("heartbeat", "cafile", "certfile", "keyfile", "password_file", "server_name", "identity")
+_OPTIONS = "heartbeat cafile cadata certfile keyfile password_file server_name identity label".split()
 ESCAPES = (
     "in a user name or password, write '#' as %23, '/' as %2F, '?' as %3F, '@' as %40, '[' as %5B "
     "and '{' as %7B"
@@ -53,7 +53,9 @@ class BrokerURL:
     - ``password_file``: a file with the password, or with a line ``user:password`` for each user;
     - ``cafile``, ``certfile``, ``keyfile`` and ``server_name`` for TLS. With a ``certfile`` and without a
       password, the certificate is the login. Its common name must be the user, by default that of the actor;
-    - ``identity``: see :meth:`identity_of`.
+    - ``cadata``: the text of a ``cafile``, quoted;
+    - ``identity``: see :meth:`identity_of`;
+    - ``label``: a text that the management pages show for each connection and queue.
 
     The files are read again for each connection, so new passwords and certificates need no restart.
 
@@ -232,12 +234,16 @@ class BrokerURL:
         if self.scheme != "amqps":
             return None
         try:
-            context = ssl.create_default_context(cafile=self.options.get("cafile"))
+            context = ssl.create_default_context(
+                cafile=self.options.get("cafile"), cadata=self.options.get("cadata")
+            )
             if "certfile" in self.options:
                 context.load_cert_chain(self.options["certfile"], self.options.get("keyfile"))
         except OSError as e:  # includes ssl.SSLError
             files = ", ".join(f"{name}={self.options[name]}" for name in _TLS_FILES if name in self.options)
-            raise ValueError(f"the broker URL names files that cannot be used ({files}): {e}") from e
+            raise ValueError(
+                f"the broker URL names files that cannot be used ({files or 'cadata'}): {e}"
+            ) from e
         return context
 
 
