@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import itertools
+import os
 import re
 import sys
 import textwrap
@@ -45,6 +46,13 @@ class Parser(argparse.ArgumentParser):
         kwargs.setdefault("formatter_class", Formatter)
         super().__init__(*args, **kwargs)
         self.set_defaults(own_parser=self)  # that of the innermost command wins
+        #: the commands below this one, if this one also has arguments of its own
+        self.verbs: dict[str, Parser] = {}
+
+    def add_verb(self, name: str, **options: Any) -> Parser:
+        """Add a command such as `hub init`. If a file has that name, the word stays an argument."""
+        self.verbs[name] = Parser(prog=f"{self.prog} {name}", **options)
+        return self.verbs[name]
 
     def add_subparsers(self, **kwargs: Any) -> Any:
         self.__commands = super().add_subparsers(**kwargs)
@@ -70,6 +78,8 @@ class Parser(argparse.ArgumentParser):
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
         flags = self.flags()
         words = list(sys.argv[1:] if args is None else args)
+        if words and words[0] in self.verbs and not os.path.isfile(words[0]):
+            return self.verbs[words[0]].parse_known_args(words[1:], namespace)
         wants_help = not {"-h", "--help"}.isdisjoint(words)
         for at, word in enumerate(words):
             if word == "--":

@@ -37,6 +37,7 @@ __all__ = [
     "DeviceSettings",
     "HubSettings",
     "Settings",
+    "read_device_keys",
     "read_settings",
 ]
 
@@ -210,6 +211,14 @@ def read_settings(cls: type[S], file: Path | None, **given: Any) -> S:
         if not Path(path).exists():
             raise CommandError(f"{path} does not exist")
     return cls(**values)
+
+
+def read_device_keys(file: Path) -> dict[str, Any]:
+    """Return the keys of a device's file as they are written. Raises as `read_settings`."""
+    with reading(file):
+        document, marks = load_yaml_with_marks(file)
+    _checked(DEVICE_FILE, document or {}, Problems(marks), file.parent, is_file=True)
+    return dict(document or {})
 
 
 def _checked(

@@ -15,6 +15,7 @@ __all__ = ["parsers"]
 def parsers(root: Parser) -> Iterator[Parser]:
     """Yield a parser, and those of all commands below it."""
     yield root
+    yield from root.verbs.values()
     for action in root._actions:
         if isinstance(action, argparse._SubParsersAction):
             for command in action.choices.values():

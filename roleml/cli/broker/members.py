@@ -32,6 +32,8 @@ class Members:
     standing: tuple[str, ...] = ()
     #: the actors that are known not to be clients
     without_data: tuple[str, ...] = ()
+    #: the admins of a hub
+    admins: tuple[str, ...] = ()
 
 
 def read_members(files: Sequence[Path]) -> Members:
@@ -48,6 +50,7 @@ def read_members(files: Sequence[Path]) -> Members:
     standing: list[str] = []
     devices: list[str] = []
     servers: list[str] = []
+    admins: list[str] = []
     documents = {file: _load(file) for file in files}
     has_hub = any(_of_hub(document, file) for file, (document, _) in documents.items())
     for file, (document, marks) in documents.items():
@@ -57,6 +60,7 @@ def read_members(files: Sequence[Path]) -> Members:
         if of_hub := _of_hub(document, file):
             standing += of_hub
             devices += map(str, document.get("devices") or ())
+            admins += map(str, document.get("admins") or ())
         actors |= dict.fromkeys(standing)
         for config in _configs(document, file):
             if "name" in config:
@@ -72,7 +76,7 @@ def read_members(files: Sequence[Path]) -> Members:
         named = "; ".join(f"{_without_password(broker)} in {file}" for broker, file in brokers.items())
         raise CommandError(f"the actors use different brokers; provision each broker separately: {named}")
     without_data = tuple(name for name in (*standing, *servers) if name not in devices)
-    return Members(tuple(actors), next(iter(brokers), None), tuple(standing), without_data)
+    return Members(tuple(actors), next(iter(brokers), None), tuple(standing), without_data, tuple(admins))
 
 
 def _load(file: Path) -> tuple[Any, Marks]:

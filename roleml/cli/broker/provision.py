@@ -100,7 +100,11 @@ def run(arguments: argparse.Namespace) -> int:
     passwords = passwords_of(arguments, members, vhost, known)
     try:
         provision = Provision(
-            vhost, passwords, arguments.max_queue_bytes, arguments.observer, members.standing
+            vhost,
+            passwords,
+            arguments.max_queue_bytes,
+            [*arguments.observer, *members.admins],
+            members.standing,
         )
     except ValueError as e:
         raise CommandError(str(e)) from e

@@ -3,25 +3,31 @@
 from __future__ import annotations
 
 import argparse
+import os
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
+from roleml.cli.hub import init
 from roleml.hosting.foreground import telling
+from roleml.hosting.launch import BROKER_VARIABLE
 from roleml.shared.usage import CommandError
 
 __all__ = ["register", "run_hub", "run_join"]
 
 HUB = """\
 Keep the queue of submitted runs, give them devices, and run their servers. After a restart, all runs
-continue. The file lists the users and the devices; changes of it apply at once."""
+continue. The file lists the users and the devices; changes of it apply at once.
+
+To begin, let 'roleml hub init' write that file and the invitations."""
 
 JOIN = """\
-Let this machine stand by for the runs of a hub. Its file says whom it works for, which code may run, when it
-is free, and how much a run may use; changes of it apply at once. Without a file, it works for all users of
-the hub, but only with the classes of RoleML's library."""
+Let this machine stand by for the runs of a hub. Its invitation, or another file, says what may leave
+the site, whom it works for, and which code may run; changes of it apply at once. Without a file, it works for
+all users of the hub, but only with the classes of RoleML's library."""
 
-EXIT_CODES = "exit codes: 1 failure; 2 usage error; 3 the broker cannot be reached; 130, 143 stopped"
+EXIT_CODES = "exit codes: 1 failure; 2 usage error; 3 the broker refuses the login; 130, 143 stopped"
 
 
 def register(commands: Any) -> None:
@@ -46,6 +52,8 @@ def register(commands: Any) -> None:
         add(
             "--ready-file", metavar="FILE", type=Path, help="a file that exists while the broker is connected"
         )
+        add("--systemd", action="store_true", help="start nothing, and print a systemd unit for this command")
+    init.register(hub)
     add = join.add_argument
     add("--name", metavar="NAME", help="name of this device, or {host} (default: the user in the URL)")
     add("--label", metavar="WORD", dest="labels", action="append", help="a word that runs can ask for")
@@ -65,14 +73,42 @@ def run_hub(arguments: argparse.Namespace) -> int:
 
     if find_spec("numpy") is None:
         raise CommandError("the server of each run needs NumPy: pip install 'roleml[numpy]'")
-    return standing.run_hub(**_options(arguments))
+    options = _options(arguments)
+    return _print_unit("hub", options) if arguments.systemd else standing.run_hub(**options)
 
 
 @telling("roleml join")
 def run_join(arguments: argparse.Namespace) -> int:
     from roleml.hub import standing
 
-    return standing.run_device(**_options(arguments, "name", "labels", "script", "accept_keys"))
+    options = _options(arguments, "name", "labels", "script", "accept_keys")
+    return _print_unit("join", options) if arguments.systemd else standing.run_device(**options)
+
+
+def _print_unit(command: str, options: dict[str, Any]) -> int:
+    """Check the settings, and print the unit. Everybody can read a unit, so it gets no password."""
+    from roleml.cli.hub.systemd import unit
+    from roleml.hub.login import login
+    from roleml.hub.settings import DeviceSettings, HubSettings, read_settings
+
+    file, given = options.pop("file"), {key: each for key, each in options.items() if key != "ready_file"}
+    settings = read_settings(HubSettings if command == "hub" else DeviceSettings, file, **given)
+    if not settings.password:
+        options["broker"] = options["broker"] or os.environ.get(BROKER_VARIABLE)
+    url = options["broker"] or settings.broker or ""
+    login(url, getattr(settings, "name", command), password=settings.password)
+    in_environment = "ROLEML_BROKER_PASSWORD" in os.environ and not settings.password
+    if urlsplit(options["broker"] or "").password or (in_environment and "password_file=" not in url):
+        raise CommandError(
+            "everybody can read a unit, so it gets no password; write 'broker' and 'password' into FILE"
+        )
+    words = [command, *([str(file)] if file else [])]
+    for key, value in options.items():
+        flag = "--label" if key == "labels" else f"--{key.replace('_', '-')}"
+        for each in filter(None, value if isinstance(value, list) else [value]):
+            words += [flag, str(each)]
+    print(unit(words), end="")
+    return 0
 
 
 def _options(arguments: argparse.Namespace, *more: str) -> dict[str, Any]:

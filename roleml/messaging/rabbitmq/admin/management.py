@@ -65,24 +65,27 @@ class ManagementAPI:
         return self._bases[0]
 
     @classmethod
-    def beside(cls, broker: BrokerURL, url: str | None = None) -> ManagementAPI:
+    def beside(cls, broker: BrokerURL, url: str | None = None, *, logs_in: bool = False) -> ManagementAPI:
         """Return the API at ``url``, or else the API of a broker, for the same user. Raises ValueError.
 
         Its port is that of the broker plus 10,000. The password is as protected as on the way to the broker:
         an ``amqps://`` URL needs an API with TLS, whose certificate has the same authority. For a ``url``,
-        the authorities of the system are also accepted.
+        the authorities of the system are also accepted. With ``logs_in``, a ``url`` without a user gets the
+        login of the broker.
         """
+        login = f"{quote(broker.user, safe='')}:{quote(broker.password, safe='')}"
         if url is not None:
+            if logs_in and "@" not in url:
+                url = url.replace("://", f"://{login}@", 1)
             if (tls := broker.tls()) is not None:
                 tls.load_default_certs()
-            return cls(url, tls=tls)
+            return cls(url, password=broker.password if logs_in else None, tls=tls)
         scheme, usual = ("https", 15671) if broker.scheme == "amqps" else ("http", 15672)
         places = []
         for host, port in broker.hosts:
             above = port + PORTS_ABOVE
             name = f"[{host}]" if ":" in host else host
             places.append(f"{name}:{above if above <= HIGHEST_PORT else usual}")
-        login = f"{quote(broker.user, safe='')}:{quote(broker.password, safe='')}"
         api = cls(f"{scheme}://{login}@{places[0]}")
         api._bases = [f"{scheme}://{place}/api" for place in places]
         api._hides_host = broker.ambiguous
