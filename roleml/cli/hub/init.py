@@ -35,7 +35,8 @@ of the broker's administrator comes from the URL, from {ADMIN_PASSWORD}, or from
 
 EPILOG = """\
 example:
-  roleml hub init study --broker 'amqps://admin@host?cafile=ca.pem' --devices north,south --users alice
+  roleml hub init study --broker 'amqps://admin@host?cafile=ca.pem' \\
+      --devices north,south --users alice
 
 exit codes: 0 success; 2 usage error; 3 the broker cannot be reached, or refuses"""
 
