@@ -56,6 +56,8 @@ class Activity:
     #: only from the server: a text such as `round 3/10`, and the last metrics
     position: str = ""
     metrics: dict[str, float] = field(default_factory=dict)
+    #: the size of the messages that this process has sent
+    nbytes: int = 0
 
 
 @dataclass(frozen=True)
@@ -73,6 +75,8 @@ class CheckIn:
     #: its public key, if it has made one, and the fingerprint of the last `Orders.keys`
     key: str = ""
     keys_seen: str = ""
+    #: the runs that wait for the approval of the device's owner; they have no verdict yet
+    unapproved: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True)

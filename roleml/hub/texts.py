@@ -10,7 +10,7 @@ from roleml.library.recorder.progress import clock
 from roleml.shared.printable import printable
 from roleml.shared.units import counted
 
-__all__ = ["device_table", "facts", "reasons", "remarks", "run_table", "status_lines"]
+__all__ = ["device_table", "facts", "reasons", "remarks", "run_table", "some_names", "status_lines"]
 
 MOST_NAMES = 8
 
@@ -66,19 +66,17 @@ def status_lines(overview: Overview) -> list[str]:
     return [*device_table(overview.devices), *(["", *run_table(runs)] if runs else [])]
 
 
+def some_names(names: Sequence[str]) -> str:
+    more = f" and {len(names) - MOST_NAMES} more" if names[MOST_NAMES:] else ""
+    return ", ".join(names[:MOST_NAMES]) + more
+
+
 def _grouped(texts: Mapping[str, str]) -> list[tuple[str, str]]:
     """Join the names that have the same text."""
     names = defaultdict[str, list[str]](list)
     for name, text in texts.items():
         names[text].append(name)
-    return [
-        (
-            ", ".join(each[:MOST_NAMES])
-            + (f" and {len(each) - MOST_NAMES} more" if each[MOST_NAMES:] else ""),
-            text,
-        )
-        for text, each in names.items()
-    ]
+    return [(some_names(each), text) for text, each in names.items()]
 
 
 def _aligned(rows: list[list[str]]) -> list[str]:

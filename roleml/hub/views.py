@@ -30,8 +30,12 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         0.0 if ticket.began is None else (ticket.ended or now) - ticket.began,
         ticket.hosts,
         len(schedule.present(ticket)) if is_open else ticket.present,
-        {name: _absence(schedule, name, now) or _work(each) for name, each in awaited.items()},
-        [name for name, each in awaited.items() if _hangs(each) and not _absence(schedule, name, now)],
+        {name: _absence(schedule, name, ticket, now) or _work(each) for name, each in awaited.items()},
+        [
+            name
+            for name, each in awaited.items()
+            if _hangs(each) and not _absence(schedule, name, ticket, now)
+        ],
         ticket.refusals,
         schedule.undecided(ticket) if ticket.state == "queued" else [],
     )
@@ -39,10 +43,10 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
 
 def device_views(schedule: Schedule, visible: Collection[int], now: float) -> list[DeviceView]:
     """Describe the devices. Only the ``visible`` runs are named."""
-    views, tickets = [], schedule.open
+    views, running = [], {each.number: set(each.hosts.values()) for each in schedule.open if each.hosts}
     for name in in_order([name for name in schedule.members if name != HUB]):
         member = schedule.members[name]
-        runs = [each.number for each in tickets if name in each.hosts.values()]
+        runs = [number for number, devices in running.items() if name in devices]
         state, detail = "busy" if runs else "free", ", ".join(f"run {n}" for n in runs if n in visible)
         if not member.online:
             state, detail = "offline", f"for {ago(now - member.seen)}"
@@ -61,7 +65,7 @@ def _awaited(schedule: Schedule, ticket: Ticket) -> dict[str, Activity]:
     server, hub = schedule.activity(HUB, ticket), schedule.members.get(HUB)
     if hub is None or not hub.works or _hangs(server):
         return {HUB: server}
-    present, found = schedule.present(ticket), {}
+    present, found = set(schedule.present(ticket)), {}
     for actor, name in ticket.hosts.items():
         activity = schedule.activity(name, ticket)
         missing = ticket.waits and (name not in present or activity.state == "starting")
@@ -70,12 +74,14 @@ def _awaited(schedule: Schedule, ticket: Ticket) -> dict[str, Activity]:
     return found
 
 
-def _absence(schedule: Schedule, name: str, now: float) -> str:
+def _absence(schedule: Schedule, name: str, ticket: Ticket, now: float) -> str:
     member = schedule.members.get(name)
     if member is None:
         return "offline"
     if not member.online:
         return f"offline for {ago(now - member.seen)}"
+    if ticket.token in member.told.unapproved:
+        return "its owner has not approved the run yet"
     return member.told.paused and f"paused: {member.told.paused}"
 
 
