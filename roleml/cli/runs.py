@@ -1,4 +1,4 @@
-"""`roleml runs`: lists the runs of a folder."""
+"""`roleml runs`: lists the runs of a folder, of a hub, or of a standing device."""
 
 from __future__ import annotations
 
@@ -6,8 +6,11 @@ import argparse
 import json
 from typing import Any
 
+from roleml.cli.command import at_least
+from roleml.cli.hub import owner
 from roleml.cli.hub.submitted import list_runs
-from roleml.cli.hub.user import add_login
+from roleml.cli.hub.user import add_login, say
+from roleml.hosting.foreground import telling
 from roleml.shared.usage import CommandError
 
 __all__ = ["register", "run"]
@@ -15,7 +18,8 @@ __all__ = ["register", "run"]
 DESCRIPTION = """\
 List the recorded runs in and below a folder, the newest last: state, rounds, best metric, and the settings
 that differ. 'roleml report', 'compare' and 'logs' take the id of a run, its folder, or the word 'last'.
-With --broker, list the runs that you have submitted to a hub."""
+With --broker, list the runs that you have submitted to a hub. For a standing device's file or folder, list its
+record: who ran what on which data, and the runs that wait for its owner's approval."""
 
 
 def register(commands: Any) -> None:
@@ -39,6 +43,10 @@ def register(commands: Any) -> None:
         action="store_true",
         help="print all about each run as JSON: settings, code, versions, result",
     )
+    add = parser.add_mutually_exclusive_group().add_argument
+    add("--record", action="store_true", help="list each event in the record of a device or a hub")
+    add("--approve", metavar="ID", help="as the owner of a device, let a waiting run begin")
+    add("--delete", metavar="ID", type=at_least(1), help="as an admin, delete an ended run from the hub")
     add_login(parser)
     parser.set_defaults(run=run)
 
@@ -48,14 +56,41 @@ def run(arguments: argparse.Namespace) -> int:
     from roleml.runs.finding import find_folder, runs_in
     from roleml.runs.listing import table
 
-    if arguments.broker is not None or arguments.name is not None:
-        return list_runs(arguments)
+    if arguments.broker is not None or arguments.name is not None or arguments.delete is not None:
+        return _at_hub(arguments)
     folder = find_folder(arguments.folder)
-    if not folder.is_dir():
+    devices = owner.records_in(folder)
+    if not (folder.is_dir() or devices or arguments.record):
         raise CommandError(f"{folder} is a file; name a folder or a run")
-    runs = runs_in(folder)
+    runs = runs_in(folder) if folder.is_dir() else []
+    is_device = len(devices) == 1 and (devices[0].parent == folder or not runs)
+    if arguments.record or arguments.approve is not None or is_device:
+        return _of_record(argparse.Namespace(**{**vars(arguments), "folder": folder}))
     if arguments.json:
         print(json.dumps([{"folder": str(each.folder), **each.to_json()} for each in runs], indent=2))
     else:
         print(table(runs) if runs else "there are no runs yet; 'roleml simulate CONFIG' records one")
+        for file in devices:
+            say(f"the runs of a standing device: roleml runs {file.parent}")
     return 0
+
+
+@telling("roleml runs")
+def _at_hub(arguments: argparse.Namespace) -> int:
+    if arguments.approve is not None or (arguments.delete is not None and arguments.folder != "."):
+        raise CommandError(
+            "--approve is for the folder of a device, and --delete for a hub; remove the other arguments"
+        )
+    return list_runs(arguments)
+
+
+@telling("roleml runs")
+def _of_record(arguments: argparse.Namespace) -> int:
+    from roleml.hub.record import Record
+
+    if arguments.approve is not None:
+        return owner.approve(arguments.folder, arguments.approve, as_json=arguments.json)
+    if not arguments.record:
+        return owner.list_site_runs(arguments.folder, as_json=arguments.json)
+    record = Record(owner.only_record(arguments.folder, of_hubs=True))
+    return owner.print_lines(record.lines(), record.faults(), as_json=arguments.json)

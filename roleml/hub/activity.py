@@ -36,6 +36,7 @@ def observed(
         call for report in by_actor.values() for call in report["waiting_for"] if call["kind"] != "control"
     ]
     awaited = sorted({call["target"].partition("/")[0] for call in calls} - by_actor.keys())
+    before = replace(before, nbytes=_sent(by_actor.values()))
     oldest = max(handlers_in(by_actor), key=lambda each: each.for_s, default=None)
     if oldest is None:
         return replace(before, waits_for=awaited, handler="", for_s=0.0, usual_s=None, idle_s=0.0)
@@ -74,7 +75,7 @@ class Reporter:
     def leave(self, code: int, **fields: Any) -> NoReturn:
         """Send a last report, and end the process without waiting for its threads."""
         with self._lock:
-            self.update(**fields)
+            self.update(**fields, nbytes=_sent(each.report() for each in self.actors))
             self._send()
             sys.stdout.flush()
             os._exit(code)
@@ -101,6 +102,10 @@ class Reporter:
             os.write(self._pipe, f"{json.dumps(asdict(self._activity))}\n".encode())
         except BrokenPipeError:
             os.killpg(os.getpid(), signal.SIGKILL)  # this process leads its group
+
+
+def _sent(reports: Iterable[Mapping[str, Any]]) -> int:
+    return sum(each["sent"]["nbytes"] for each in reports if "sent" in each)
 
 
 def _usage() -> tuple[float, float]:

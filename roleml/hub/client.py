@@ -13,6 +13,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.exceptions import CallerError, HandlerError, TaskResultTimeoutError
 from roleml.hub.login import user_login
 from roleml.hub.messages import HUB_ROLE, OPEN, Overview, RunView, parsed
+from roleml.hub.record import Line
 from roleml.hub.submission import Submission
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.observers import OBSERVER_ROLE, new_session
@@ -38,6 +39,15 @@ class HubClient(Role):
     def stop_run(self, number: int) -> bool:
         """Stop a run. False means that the broker stores the order for an offline hub."""
         return self._order("stop-run", number=number) is not None
+
+    def delete_run(self, number: int) -> None:
+        """Delete an ended run with its files. Only admins may."""
+        self.ask("delete-run", number=number)
+
+    def get_record(self) -> tuple[list[Line], list[str]]:
+        """Return the lines of the hub's record that this user may see, and the faults of its file."""
+        found = self.ask("get-record")
+        return [parsed(Line, each) for each in found["lines"]], found["faults"]
 
     def overview(self) -> Overview:
         return parsed(Overview, self.ask("overview"))

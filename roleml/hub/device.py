@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
-from dataclasses import asdict
+from contextlib import suppress
+from dataclasses import asdict, dataclass
 
 import roleml
 from roleml.core.context import RoleInstanceID
@@ -15,10 +16,12 @@ from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Args, Payloads
 from roleml.hub.keys import Keyring
 from roleml.hub.messages import HUB_ROLE, Assignment, CheckIn, Orders, parsed
-from roleml.hub.policy import refusal
+from roleml.hub.policy import refusal, use_of
 from roleml.hub.settings import DeviceSettings
+from roleml.hub.site_record import SiteRecord
 from roleml.hub.submission import Submission
 from roleml.hub.supervisor import Supervisor
+from roleml.hub.use import Use
 from roleml.shared.interfaces import Runnable
 
 __all__ = ["Device"]
@@ -27,21 +30,40 @@ logger = logging.getLogger("roleml.hub")
 
 #: The interval of check-ins with and without a run. The hub's event `changed` shortens the wait.
 BUSY_S, IDLE_S = 1.0, 10.0
+_UNRECORDED = "its record cannot be written"
+
+
+@dataclass(frozen=True)
+class _Judged:
+    """The result of judging a run, with the settings and the assignment on which it is based."""
+
+    basis: tuple[DeviceSettings, Assignment]
+    #: the run's use of the site, or the reason for a refusal
+    result: Use | str
+    submission: Submission | None = None
 
 
 class Device(Role, Runnable):
-    """A role that passes the hub's orders to the `Supervisor` of its machine."""
+    """A role that passes the hub's orders to the `Supervisor` of its machine.
+
+    The hub's own machine has no `record`, and no owner who approves runs.
+    """
 
     def __init__(
-        self, settings: Callable[[], DeviceSettings], parts: Supervisor, *, keys: Keyring | None = None
+        self,
+        settings: Callable[[], DeviceSettings],
+        parts: Supervisor,
+        *,
+        keys: Keyring | None = None,
+        record: SiteRecord | None = None,
     ) -> None:
         super().__init__()
-        self._keys = keys or Keyring()
+        self._keys, self._record = keys or Keyring(), record
         self._settings, self._parts = settings, parts
         self._submissions: dict[str, bytes] = {}
         self._verdicts: dict[str, str] = {}
-        #: the settings and the assignment on which each verdict is based
-        self._judged: dict[str, tuple[DeviceSettings, Assignment]] = {}
+        self._unapproved: list[str] = []
+        self._judged: dict[str, _Judged] = {}
         self._due, self._ended = threading.Event(), False
 
     @EventHandler("hub", "changed")
@@ -62,7 +84,7 @@ class Device(Role, Runnable):
                 news = "the hub is offline; waiting for it"
             if news != said and not self._ended:
                 logger.info("%s", said := news)
-            self._due.wait(BUSY_S if self._verdicts or self._parts.activities() else IDLE_S)
+            self._due.wait(BUSY_S if self._judged or self._parts.activities() else IDLE_S)
 
     def stop(self) -> None:
         self._ended = True
@@ -77,6 +99,7 @@ class Device(Role, Runnable):
             parts.paused(),
             self._verdicts,
             parts.activities(),
+            unapproved=self._unapproved,
             **self._keys.told(settings),
         )
         orders = parsed(Orders, self.call(HUB_ROLE, "check-in", {"told": asdict(told)}))
@@ -85,11 +108,14 @@ class Device(Role, Runnable):
         found = {each.token: self._submission(each.token) for each in orders.runs}
         self._submissions = {token: packed for token, packed in found.items() if packed}
         runs = [each for each in orders.runs if each.token in self._submissions]
-        self._verdicts = {each.token: self._verdict(settings, each) for each in runs}
-        self._judged = {each.token: (settings, each) for each in runs}
-        accepted = [each for each in runs if each.hosts and not self._verdicts[each.token]]
+        self._judged = {each.token: self._judge(settings, each) for each in runs}
+        verdicts = {each.token: self._verdict(settings, each) for each in runs}
+        self._verdicts = {token: each for token, each in verdicts.items() if each is not None}
+        self._unapproved = [token for token, each in verdicts.items() if each is None]
+        accepted = [each for each in runs if each.hosts and verdicts[each.token] == ""]
         parts.want([(each, self._submissions[each.token]) for each in accepted])
-        if self._verdicts != told.verdicts:
+        self._record_ends(orders)
+        if (self._verdicts, self._unapproved) != (told.verdicts, told.unapproved):
             self._due.set()
         return orders
 
@@ -99,14 +125,36 @@ class Device(Role, Runnable):
         )
         return packed
 
-    def _verdict(self, settings: DeviceSettings, run: Assignment) -> str:
-        if self._judged.get(run.token) == (settings, run):
-            return self._verdicts[run.token]
+    def _judge(self, settings: DeviceSettings, run: Assignment) -> _Judged:
+        if (known := self._judged.get(run.token)) is not None and known.basis == (settings, run):
+            return known
+        submission, use = None, Use()
         try:
-            reason = refusal(settings, run, Submission.unpack(self._submissions[run.token]))
-            reason = reason or self._keys.refusal(run.hosts.values())
+            submission = Submission.unpack(self._submissions[run.token])
+            reason = refusal(settings, run, submission) or self._keys.refusal(run.hosts.values())
+            if not reason and self._record is not None:
+                use = use_of(settings, run, submission)
         except Exception as error:  # noqa: BLE001  # no submission may end the thread of a device
             reason = f"RoleML {roleml.__version__} cannot read the run: {error}"
         if reason:
             logger.warning("refused run %d of %s: %s", run.number, run.owner, reason)
-        return reason
+        return _Judged((settings, run), reason or use, submission)
+
+    def _verdict(self, settings: DeviceSettings, run: Assignment) -> str | None:
+        """Return the reason for a refusal, an empty text for an accepted run, or None until approval."""
+        judged = self._judged[run.token]
+        if self._record is None:
+            return judged.result if isinstance(judged.result, str) else ""
+        try:
+            return self._record.verdict(run, judged.submission, judged.result, asks=settings.approve)
+        except OSError as error:
+            if self._verdicts.get(run.token) != _UNRECORDED:
+                logger.warning("refused run %d of %s: %s", run.number, run.owner, error)
+            return _UNRECORDED
+
+    def _record_ends(self, orders: Orders) -> None:
+        unjudged = [each.number for each in orders.runs if each.token not in self._judged]
+        digests = [each.submission.digest for each in self._judged.values() if each.submission]
+        if self._record is not None:
+            with suppress(OSError):  # the next check-in tries again
+                self._record.end_others(unjudged, digests)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Mapping
 from html import escape
 
 from roleml.hub.messages import OPEN, DeviceView, Overview, RunView
 from roleml.hub.texts import facts, remarks
 from roleml.runs.report.page import SCRIPT, STYLE
 
-__all__ = ["LIVE", "banner", "document", "fleet", "question"]
+__all__ = ["LIVE", "banner", "counts", "document", "fleet", "mark", "note", "question"]
 
 #: The name that a live page appends to its address when it fetches itself.
 LIVE = "now"
@@ -24,11 +25,15 @@ _STYLE = """<style>
 .row { align-items: center; display: flex; gap: .6rem; } .row > :first-child { margin-right: auto; }
 .row a, .back { color: var(--ink); font-weight: 600; text-decoration-color: var(--soft); }
 .mark { color: var(--soft); flex: none; font-size: .8rem; }
-.mark.running, .mark.busy { color: var(--accent); } .mark.paused { color: var(--warn); }
+.mark.running, .mark.busy { color: var(--accent); } .mark.paused, .mark.waiting { color: var(--warn); }
 .mark.failed, .mark.refused, .mark.offline { color: var(--bad); }
 .row .button { background: var(--page); border: 1px solid var(--edge); border-radius: 8px; color: var(--ink);
   cursor: pointer; flex: none; font-size: .85rem; padding: .45rem .8rem; text-decoration: none; }
 .row .button.stop { color: var(--bad); }
+.row .button.approve { color: var(--accent); font-weight: 600; }
+.use { display: grid; font-size: .85rem; gap: .15rem .8rem; grid-template-columns: auto 1fr;
+  margin: .6rem 0; }
+.use dt { color: var(--soft); } .use dd { margin: 0; overflow-wrap: anywhere; }
 .banner { margin: .8rem 0 1.5rem; }
 </style>"""
 
@@ -56,16 +61,16 @@ def fleet(overview: Overview) -> str:
     devices = "".join(map(_device, overview.devices))
     return (
         f'<div class="title"><h1>RoleML</h1><span class="state">{escape(overview.user)}</span></div>'
-        f'<ul class="facts">{"".join(f"<li><b>{n}</b>{what}</li>" for what, n in numbers.items())}</ul>'
-        f'<h2>Open runs</h2><div class="cards">{cards or _note("None: roleml submit FILE")}</div>'
-        f'<h2>Devices</h2><div class="cards small">{devices or _note("None yet: roleml join")}</div>'
+        f"{counts(numbers)}"
+        f'<h2>Open runs</h2><div class="cards">{cards or note("None: roleml submit FILE")}</div>'
+        f'<h2>Devices</h2><div class="cards small">{devices or note("None yet: roleml join")}</div>'
     ) + (ended and f'<h2>Ended runs</h2><div class="cards">{ended}</div>')
 
 
 def banner(run: RunView) -> str:
     """Return the part above the report of a run."""
     placed = ", ".join(f"{actor} on {device}" for actor, device in run.hosts.items() if actor != device)
-    card = _run(run, "./") + _note(placed)
+    card = _run(run, "./") + note(placed)
     return f'{_STYLE}<a class="back" href="../../">All runs</a><div class="banner">{card}</div>'
 
 
@@ -87,26 +92,30 @@ def _run(run: RunView, base: str) -> str:
             bar = (
                 f'<div class="progress"><i style="width:{100 * int(done) // max(1, int(total))}%"></i></div>'
             )
-    notes = "".join(_note(text, "bad" if run.hanging or run.refusals else "") for text in remarks(run))
+    notes = "".join(note(text, "bad" if run.hanging or run.refusals else "") for text in remarks(run))
     return (
         f'<div class="card" id="run-{run.number}"><div class="row"><a href="{base}">{run.number} '
-        f"{escape(run.name)}</a>{_mark(run.state)}{button}</div>{bar}"
-        f"{_note(_joined(run.owner, *facts(run)))}{notes}</div>"
+        f"{escape(run.name)}</a>{mark(run.state)}{button}</div>{bar}"
+        f"{note(_joined(run.owner, *facts(run)))}{notes}</div>"
     )
 
 
 def _device(device: DeviceView) -> str:
     return (
-        f'<div class="card"><div class="row"><b>{escape(device.name)}</b>{_mark(device.state)}</div>'
-        f"{_note(_joined(*device.labels, device.version))}{_note(device.detail)}</div>"
+        f'<div class="card"><div class="row"><b>{escape(device.name)}</b>{mark(device.state)}</div>'
+        f"{note(_joined(*device.labels, device.version))}{note(device.detail)}</div>"
     )
 
 
-def _mark(state: str) -> str:
+def counts(numbers: Mapping[str, object]) -> str:
+    return f'<ul class="facts">{"".join(f"<li><b>{n}</b>{what}</li>" for what, n in numbers.items())}</ul>'
+
+
+def mark(state: str) -> str:
     return f'<span class="mark {escape(state)}">{escape(state)}</span>'
 
 
-def _note(text: str, kind: str = "") -> str:
+def note(text: str, kind: str = "") -> str:
     return text and f'<p class="faint {kind}">{escape(text)}</p>'
 
 

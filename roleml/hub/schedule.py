@@ -52,6 +52,8 @@ class Ticket:
     #: the server's last activity, and the number of devices at work, once the run has ended
     last: Activity = field(default_factory=Activity)
     present: int = 0
+    #: the user who has stopped the run
+    stopped_by: str = ""
 
     @property
     def needed(self) -> int:
@@ -113,6 +115,7 @@ class Schedule:
         self._order: list[str] | None = None
         #: True if the next `advance` has to look at the queue
         self._has_news = True
+        self._ended: list[Ticket] = []
 
     @property
     def open(self) -> list[Ticket]:
@@ -175,11 +178,17 @@ class Schedule:
         ticket.last, ticket.present = self.activity(HUB, ticket), len(self.present(ticket))
         ticket.state, ticket.reason, ticket.ended = state, reason, now
         del self._rosters[ticket.number]
+        self._ended.append(ticket)
         self._has_news = True
         for number in [number for number, each in self.tickets.items() if each.state not in OPEN][
             :-KEPT_RUNS
         ]:
             del self.tickets[number]
+
+    def take_ended(self) -> list[Ticket]:
+        """Return the runs that have ended since the last call."""
+        ended, self._ended = self._ended, []
+        return ended
 
     def advance(self, now: float) -> bool:
         """End and start the runs that are due. Return false if no run or device has changed."""

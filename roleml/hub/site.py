@@ -1,4 +1,4 @@
-"""The web server of `roleml ui`. It acts as one user, so the hub decides what it may show and stop."""
+"""The web servers of `roleml ui`: for a user of a hub, and for the owner of a device."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import socket
 import sys
 import tempfile
 import threading
+from abc import ABC, abstractmethod
 from contextlib import nullcontext
 from html import escape
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -20,16 +21,19 @@ from roleml.hub import pages
 from roleml.hub.client import HubClient
 from roleml.hub.copies import REPORTED, Copy, fetch
 from roleml.hub.messages import OPEN
+from roleml.hub.record_views import site_page, site_question
+from roleml.hub.site_record import SiteRecord
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.lock import locked
 from roleml.runs.report.data import Reader
 from roleml.runs.report.page import POLICY, html
 from roleml.shared.usage import CommandError
 
-__all__ = ["Site"]
+__all__ = ["OwnerSite", "Site"]
 
 _PATH = re.compile(
-    rf"/(?P<secret>[\w-]+)/(runs/(?P<number>\d{{1,9}})/)?(?P<page>|{pages.LIVE}|stop|run\.zip)"
+    rf"/(?P<secret>[\w-]+)/(runs/(?P<id>\d{{1,9}}(\.\d+)?)/)?"
+    rf"(?P<page>|{pages.LIVE}|stop|approve|run\.zip)"
 )
 _HEADERS = {
     "Content-Type": "text/html; charset=utf-8",
@@ -41,25 +45,87 @@ _HEADERS = {
 }
 
 
-class Site(ThreadingHTTPServer):
-    """The pages of a hub. The address has a secret, without which nobody can read them or press a button."""
+class _Server(ThreadingHTTPServer, ABC):
+    """Pages whose address has a secret, without which nobody can read them or press a button."""
 
-    def __init__(self, client: HubClient, host: str = "127.0.0.1", port: int = 0) -> None:
-        self.client, self.secret = client, secrets.token_urlsafe(16)
-        self._folder = tempfile.TemporaryDirectory(prefix="roleml-ui-")
-        self._lock = threading.Lock()
-        self._copies: dict[int, tuple[Copy, Reader]] = {}
+    def __init__(self, host: str, port: int) -> None:
+        self.secret = secrets.token_urlsafe(16)
         super().__init__((host, port), _Handler)
         shown = socket.gethostname() if host == "0.0.0.0" else host
         self.url = f"http://{shown}:{self.server_port}/{self.secret}/"
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        if not isinstance(sys.exc_info()[1], ConnectionError):  # the browser was closed
+            super().handle_error(request, client_address)
+
+    @abstractmethod
+    def overview(self) -> str:
+        """Return the body of the first page."""
+
+    @abstractmethod
+    def answer(self, request: _Handler, id: str, page: str) -> None:
+        """Send a page of a run."""
+
+
+class OwnerSite(_Server):
+    """The pages of a device. They need only its record."""
+
+    def __init__(self, record: SiteRecord, host: str = "127.0.0.1", port: int = 0) -> None:
+        self._record = record
+        super().__init__(host, port)
+
+    def overview(self) -> str:
+        return site_page(self._record)
+
+    def answer(self, request: _Handler, id: str, page: str) -> None:
+        run = self._record.find(id)
+        if page not in ("approve", "stop"):
+            raise CommandError("not found")
+        if request.command != "POST":
+            request.page(pages.document("RoleML", site_question(self._record, run, page), live=False))
+            return
+        if page == "approve":
+            self._record.approve(id)
+        elif run.is_open:
+            self._record.stop(run.number)
+        request.send(303, io.BytesIO(), {"Location": "../../"})
+
+
+class Site(_Server):
+    """The pages of a hub. They act as one user, so the hub decides what they may show and stop."""
+
+    def __init__(self, client: HubClient, host: str = "127.0.0.1", port: int = 0) -> None:
+        self.client = client
+        self._folder = tempfile.TemporaryDirectory(prefix="roleml-ui-")
+        self._lock = threading.Lock()
+        self._copies: dict[int, tuple[Copy, Reader]] = {}
+        super().__init__(host, port)
 
     def server_close(self) -> None:
         super().server_close()
         self._folder.cleanup()
 
-    def handle_error(self, request: Any, client_address: Any) -> None:
-        if not isinstance(sys.exc_info()[1], ConnectionError):  # the browser was closed
-            super().handle_error(request, client_address)
+    def overview(self) -> str:
+        return pages.fleet(self.client.overview())
+
+    def answer(self, request: _Handler, id: str, page: str) -> None:
+        if page == "approve" or not id.isdecimal():
+            raise CommandError("not found")
+        client, number = self.client, int(id)
+        if page == "stop" and request.command == "POST":
+            client.stop_run(number)
+            request.send(303, io.BytesIO(), {"Location": "./"})
+        elif page == "stop":
+            request.page(pages.document("Stop", pages.question(client.view(number)), live=False))
+        elif page == "run.zip":
+            with tempfile.TemporaryDirectory() as parent:
+                _, folder = fetch(client, number, Path(parent, f"run-{number}"))
+                archive = Path(shutil.make_archive(str(folder), "zip", parent, folder.name))
+                with archive.open("rb") as file:
+                    name = f"attachment; filename={archive.name}"
+                    request.send(200, file, {"Content-Type": "application/zip", "Content-Disposition": name})
+        else:
+            request.page(self.run_page(number))
 
     def run_page(self, number: int) -> str:
         """Return the report of a run, below its state and its buttons."""
@@ -76,7 +142,7 @@ class Site(ThreadingHTTPServer):
 
 
 class _Handler(BaseHTTPRequestHandler):
-    server: Site
+    server: _Server
     timeout = 60  # a silent connection would keep its thread
 
     def do_GET(self) -> None:  # the name in the standard library
@@ -85,44 +151,27 @@ class _Handler(BaseHTTPRequestHandler):
             self._tell(404, "not found")
             return
         try:
-            if found["number"] is None:
-                self._page(pages.document("RoleML", pages.fleet(self.server.client.overview()), live=True))
+            if found["id"] is None:
+                self.page(pages.document("RoleML", self.server.overview(), live=True))
             else:
-                self._answer(int(found["number"]), found["page"])
+                self.server.answer(self, found["id"], found["page"])
         except MsgConnectionError:
             self._tell(200, "The hub is offline.", live=found["page"] in ("", pages.LIVE))
         except CommandError as error:
             self._tell(404, str(error))
-        except ValueError as error:
+        except (PermissionError, ValueError) as error:
             self._tell(500, str(error))
 
     def do_POST(self) -> None:
         self.do_GET()
 
-    def _answer(self, number: int, page: str) -> None:
-        client = self.server.client
-        if page == "stop" and self.command == "POST":
-            client.stop_run(number)
-            self._send(303, io.BytesIO(), {"Location": "./"})
-        elif page == "stop":
-            self._page(pages.document("Stop", pages.question(client.view(number)), live=False))
-        elif page == "run.zip":
-            with tempfile.TemporaryDirectory() as parent:
-                _, folder = fetch(client, number, Path(parent, f"run-{number}"))
-                archive = Path(shutil.make_archive(str(folder), "zip", parent, folder.name))
-                with archive.open("rb") as file:
-                    name = f"attachment; filename={archive.name}"
-                    self._send(200, file, {"Content-Type": "application/zip", "Content-Disposition": name})
-        else:
-            self._page(self.server.run_page(number))
-
     def _tell(self, status: int, text: str, *, live: bool = False) -> None:
-        self._page(pages.document("RoleML", f'<p class="state">{escape(text)}</p>', live=live), status)
+        self.page(pages.document("RoleML", f'<p class="state">{escape(text)}</p>', live=live), status)
 
-    def _page(self, text: str, status: int = 200) -> None:
-        self._send(status, io.BytesIO(text.encode("utf-8", "backslashreplace")), {})
+    def page(self, text: str, status: int = 200) -> None:
+        self.send(status, io.BytesIO(text.encode("utf-8", "backslashreplace")), {})
 
-    def _send(self, status: int, body: IO[bytes], headers: dict[str, str]) -> None:
+    def send(self, status: int, body: IO[bytes], headers: dict[str, str]) -> None:
         self.send_response(status)
         for name, value in {**_HEADERS, **headers, "Content-Length": str(body.seek(0, io.SEEK_END))}.items():
             self.send_header(name, value)

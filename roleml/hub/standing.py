@@ -25,6 +25,7 @@ from roleml.hub.messages import HUB, HUB_ROLE, parsed
 from roleml.hub.role import Hub
 from roleml.hub.settings import DeviceSettings, HubSettings, Settings, read_settings
 from roleml.hub.signatures import require_cryptography
+from roleml.hub.site_record import SiteRecord
 from roleml.hub.store import Folder, Store
 from roleml.hub.submission import RESERVED
 from roleml.hub.supervisor import Supervisor
@@ -125,7 +126,8 @@ def run_hub(file: Path | None, ready_file: Path | None = None, **given: Any) -> 
             logger.warning(
                 "names are not verified, so each user can act as any other: see roleml broker provision"
             )
-        hub = Hub(current, Store([Folder(folder / "queue"), Shelf(broker, HUB)]), folder / "runs")
+        store = Store([Folder(folder / "queue"), Shelf(broker, HUB)])
+        hub = Hub(current, store, folder / "runs", is_connected=actor.is_connected)
         hub.restore()
         actor.add_role(HUB_ROLE.instance_name, hub)
 
@@ -177,9 +179,12 @@ def _stand_by(
         prepare_ready_file(ready_file)
     configure_logging(name)
     (keys := Keyring()).open(settings())
-    parts, failed = Supervisor(name, url, folder, settings, fault), threading.Event()
+    record = None if name == HUB else SiteRecord(folder)
+    parts, failed = Supervisor(name, url, folder, settings, fault, record=record), threading.Event()
     if not parts.paused():
         require_writable(folder)
+        if record is not None:
+            record.file.touch()  # the owner's commands find the device by it
 
     def connect() -> BaseActor:
         """Make an actor without a native role, so that nobody can deploy to it, or read its log."""
@@ -189,7 +194,7 @@ def _stand_by(
 
     def serve(actor: BaseActor, signals: StopSignals) -> None:
         add_roles(actor, folder)
-        actor.add_role("device", Device(settings, parts, keys=keys))
+        actor.add_role("device", Device(settings, parts, keys=keys, record=record))
         actor.when_returned(lambda *_: failed.set())
         start(actor, signals)
         try:

@@ -34,6 +34,8 @@ class State:
     #: the labels of each known device
     devices: dict[str, list[str]] = field(default_factory=dict)
     revision: int = field(default=0, compare=False)
+    #: the highest number of a deleted run, which no later run may get
+    last_deleted: int = 0
 
 
 class Place(Protocol):

@@ -22,6 +22,7 @@ from roleml.hosting.foreground import NO_BROKER
 from roleml.hub.checksums import machine_secret
 from roleml.hub.messages import HUB, Activity, Assignment, parsed
 from roleml.hub.settings import OWN_KEYS, DeviceSettings
+from roleml.hub.site_record import SiteRecord
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.admin.cleanup import delete_actors
 from roleml.messaging.rabbitmq.url import BrokerURL
@@ -45,6 +46,8 @@ STOP_S, SERVER_STOP_S = 2.0, 20.0
 MOST_CRASHES, STABLE_S, RESTART_S = 5, 600.0, 1.0
 #: A process reports each second. Beyond this time, its silence counts as idle.
 SILENT_S = 5.0
+#: While a process runs, the record gets its bytes after this time, if they have grown by this share.
+COUNT_S, COUNT_SHARE = 10.0, 0.1
 
 
 @dataclass(frozen=True)
@@ -70,6 +73,9 @@ class _Part:
     kill_at_s: float | None = None
     crashes: int = 0
     unread: bytes = b""
+    #: the bytes of the current process that are in the record, and the time of that line
+    counted: int = 0
+    counted_s: float = 0.0
 
     def hear(self, data: bytes) -> None:
         *lines, self.unread = (self.unread + data).split(b"\n")
@@ -97,9 +103,11 @@ class Supervisor:
         folder: Path,
         settings: Callable[[], DeviceSettings],
         fault: Callable[[], str] = str,
+        *,
+        record: SiteRecord | None = None,
     ) -> None:
         """``fault`` returns a text while the settings are not to be relied on. The machine then pauses."""
-        self._fault = fault
+        self._fault, self._record = fault, record
         self._name, self._broker, self._folder, self._settings = name, broker, folder, settings
         self._children = Children()
         self._parts: dict[str, _Part] = {}
@@ -140,7 +148,11 @@ class Supervisor:
         wanted, paused, now = self._wanted, self.paused(), time.monotonic()
         if wanted is None:
             return
+        wanted = {token: each for token, each in wanted.items() if not self._is_stopped(each[0])}
         for token, part in list(self._parts.items()):
+            has_grown = part.activity.nbytes > (1 + COUNT_SHARE) * part.counted
+            if part.child is not None and has_grown and now > part.counted_s + COUNT_S:
+                self._count(part, part.activity.nbytes)
             if part.child is None:
                 if token not in wanted:
                     del self._parts[token]
@@ -168,6 +180,26 @@ class Supervisor:
         self._children.stop(STOP_S)
         for part in self._parts.values():
             part.kill()
+            if part.child is not None:
+                self._count(part, part.activity.nbytes)
+
+    def _is_stopped(self, run: Assignment) -> bool:
+        """Tell whether the owner has stopped a run. That takes effect even while the hub is offline."""
+        try:
+            return self._record is not None and self._record.is_stopped(run)
+        except OSError:  # the device refuses the run at its next check-in
+            return False
+
+    def _count(self, part: _Part, nbytes: int, error: str = "") -> None:
+        """Record the bytes that the part's process has sent in all, and its error if it has failed."""
+        try:
+            if self._record is not None:
+                self._record.count(part.assignment, max(0, nbytes - part.counted), error)
+        except OSError as fault:
+            logger.warning("the record lacks bytes of run %d: %s", part.assignment.number, explain(fault))
+        else:
+            part.counted = nbytes
+        part.counted_s = time.monotonic()
 
     def _start(self, part: _Part, packed: bytes) -> None:
         run, settings = part.assignment, replace(self._settings(), broker=None, password=None)
@@ -180,7 +212,7 @@ class Supervisor:
             environment |= {
                 f"{each}_NUM_THREADS": str(settings.threads) for each in ("OMP", "OPENBLAS", "MKL")
             }
-        part.began_s, part.unread = time.monotonic(), b""
+        part.began_s, part.unread, part.counted = time.monotonic(), b"", 0
         try:
             folder.mkdir(parents=True, exist_ok=True)
             results.mkdir(parents=True, exist_ok=True)
@@ -196,12 +228,14 @@ class Supervisor:
             )
         except OSError as error:
             part.activity = Activity("failed", explain(error))
+            self._count(part, 0, part.activity.error)
         else:
             logger.info("run %d of %s has the process %d", run.number, run.owner, part.child.pid)
 
     def _ended(self, part: _Part, code: int, now: float) -> None:
         """Decide whether a process gets a successor. A full disk or a lost broker is not the run's fault."""
         part.kill()
+        nbytes = part.activity.nbytes
         excused, state = part.kill_at_s is not None or code == NO_BROKER or self.paused(), part.activity.state
         if state != "finished" and (excused or state != "failed"):
             part.crashes = (part.crashes if now - part.began_s < STABLE_S else 0) + (not excused)
@@ -209,6 +243,7 @@ class Supervisor:
             if part.crashes >= MOST_CRASHES:
                 how = signal_name(code) if code < 0 else f"exit code {code}"
                 part.activity = Activity("failed", f"its process died {MOST_CRASHES} times ({how})")
+        self._count(part, nbytes, part.activity.error)
         part.child, part.kill_at_s, part.start_at_s = None, None, now + RESTART_S
 
     def _tidy(self, kept: set[str]) -> None:

@@ -10,7 +10,16 @@ from roleml.library.recorder.progress import clock
 from roleml.shared.printable import printable
 from roleml.shared.units import counted
 
-__all__ = ["device_table", "facts", "reasons", "remarks", "run_table", "some_names", "status_lines"]
+__all__ = [
+    "aligned",
+    "device_table",
+    "facts",
+    "reasons",
+    "remarks",
+    "run_table",
+    "some_names",
+    "status_lines",
+]
 
 MOST_NAMES = 8
 
@@ -46,7 +55,7 @@ def run_table(runs: Sequence[RunView]) -> list[str]:
     if not runs:
         return ["no runs; 'roleml submit FILE' queues one"]
     rows = [[str(run.number), run.owner, run.name, run.state, *facts(run)] for run in runs]
-    head, *rest = _aligned(["ID WHO NAME STATE PROGRESS METRIC DEVICES TIME".split(), *rows])
+    head, *rest = aligned(["ID WHO NAME STATE PROGRESS METRIC DEVICES TIME".split(), *rows])
     lines = [head]
     for run, row in zip(runs, rest, strict=True):
         lines += [row, *(printable(f"    {text}") for text in remarks(run))]
@@ -57,7 +66,7 @@ def device_table(devices: Sequence[DeviceView]) -> list[str]:
     if not devices:
         return ["no devices; 'roleml join' adds this machine"]
     rows = [[each.name, ",".join(each.labels), each.version, each.state, each.detail] for each in devices]
-    return _aligned([["DEVICE", "LABELS", "VERSION", "STATE", ""], *rows])
+    return aligned([["DEVICE", "LABELS", "VERSION", "STATE", ""], *rows])
 
 
 def status_lines(overview: Overview) -> list[str]:
@@ -79,6 +88,6 @@ def _grouped(texts: Mapping[str, str]) -> list[tuple[str, str]]:
     return [(some_names(each), text) for text, each in names.items()]
 
 
-def _aligned(rows: list[list[str]]) -> list[str]:
+def aligned(rows: list[list[str]]) -> list[str]:
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return [printable("  ".join(map(str.ljust, row, widths)).rstrip()) for row in rows]

@@ -13,6 +13,7 @@ from roleml.shared.replacing import replace_text
 __all__ = [
     "CODE",
     "CONFIG",
+    "HUB_RECORD",
     "IN_RUN",
     "LOG",
     "OUTCOME",
@@ -20,6 +21,7 @@ __all__ = [
     "PREDICTOR",
     "RUN",
     "RUNS",
+    "SITE_RECORD",
     "TRACKERS",
     "file_name",
     "holds_run",
@@ -46,6 +48,8 @@ OUTCOME = "outcome.json"
 PAGE = "report.html"
 #: the console output of a run in a sweep
 LOG = "run.log"
+#: the records of all runs, in the folders of a hub and of a standing device
+HUB_RECORD, SITE_RECORD = "hub-record.jsonl", "site-record.jsonl"
 #: the programs that can get a copy of a run
 TRACKERS = ("mlflow", "tensorboard", "wandb")
 

@@ -5,14 +5,16 @@ from __future__ import annotations
 import argparse
 import json
 import sys
+from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 from roleml.cli.command import at_least
+from roleml.cli.hub.owner import add_device, chosen_device, print_lines, stop_here
 from roleml.cli.hub.user import add_command, connected, say
-from roleml.hosting.foreground import telling
 from roleml.shared.printable import printable
+from roleml.shared.usage import CommandError
 
 __all__ = ["list_runs", "register", "run_devices", "run_fetch", "run_stop", "run_ui"]
 
@@ -22,12 +24,14 @@ CONFIRM_S = 30.0
 
 def register(commands: Any) -> None:
     """Add the commands to the command line."""
-    add_command(commands, "stop", "stop a submitted run", run_stop, of_run=True)
+    add_device(stop := add_command(commands, "stop", "stop a submitted run", run_stop, of_run=True))
+    stop.add_argument("--reason", metavar="TEXT", help="with --device: a text for the submitter")
     add = add_command(commands, "fetch", "download a submitted run", run_fetch, of_run=True).add_argument
     add("-o", "--output", metavar="FOLDER", type=Path, help="default: runs/hub-ID-NAME")
     add = add_command(commands, "devices", "list the devices of a hub", run_devices).add_argument
     add("--json", action="store_true", help="print all data as JSON")
-    add = add_command(commands, "ui", "show devices and runs in a browser", run_ui).add_argument
+    add_device(ui := add_command(commands, "ui", "show devices and runs in a browser", run_ui))
+    add = ui.add_argument
     add(
         "--host", default="127.0.0.1", help="0.0.0.0 lets a phone connect, without TLS (default: %(default)s)"
     )
@@ -35,10 +39,16 @@ def register(commands: Any) -> None:
 
 
 def run_stop(arguments: argparse.Namespace) -> int:
-    """Stop a queued or running run. Connected devices end it at once, others when they return."""
+    """Stop a queued or running run. Connected devices end it at once, others when they return.
+    With --device, the owner of a device ends its part in a run, or declines a run that waits for approval.
+    """
     from roleml.hub.texts import reasons
 
     number = arguments.number
+    if (record := chosen_device(arguments)) is not None:
+        return stop_here(record, number, arguments.reason or "")
+    if arguments.reason is not None:
+        raise CommandError("--reason is for the owner of a device; add --device, or remove it")
     with connected(arguments) as client:
         if not client.stop_run(number):
             print(f"the hub is offline; the broker stores the order, and run {number} stops when it is back")
@@ -80,11 +90,17 @@ def run_devices(arguments: argparse.Namespace) -> int:
     return 0
 
 
-@telling("roleml runs")
 def list_runs(arguments: argparse.Namespace) -> int:
+    """List the runs or the record of a hub, or delete a run."""
     from roleml.hub.texts import run_table
 
     with connected(arguments) as client:
+        if arguments.delete is not None:
+            client.delete_run(arguments.delete)
+            print(f"run {arguments.delete} is deleted from the hub")
+            return 0
+        if arguments.record:
+            return print_lines(*client.get_record(), as_json=arguments.json)
         runs = client.overview().runs
     print(json.dumps(list(map(asdict, runs)), indent=2) if arguments.json else "\n".join(run_table(runs)))
     return 0
@@ -92,11 +108,19 @@ def list_runs(arguments: argparse.Namespace) -> int:
 
 def run_ui(arguments: argparse.Namespace) -> int:
     """Serve the devices of a hub and your runs to a browser, until Ctrl-C. The pages need no internet.
-    Everybody who has the printed address can see and stop the same runs as you.
+    Everybody who has the printed address can see and stop the same runs as you. With --device, serve the
+    record of a device, where its owner approves and stops runs.
     """
-    from roleml.hub.site import Site
+    from roleml.hub.site import OwnerSite, Site
 
-    with connected(arguments) as client, Site(client, arguments.host, arguments.port) as site:
+    with ExitStack() as stack:
+        record, address = chosen_device(arguments), (arguments.host, arguments.port)
+        site = (
+            OwnerSite(record, *address)
+            if record
+            else Site(stack.enter_context(connected(arguments)), *address)
+        )
+        stack.enter_context(site)
         try:
             print(site.url, flush=True)
             site.serve_forever()

@@ -1,0 +1,142 @@
+"""The commands of a device's owner: `roleml runs`, `stop` and `ui` for the record in the device's folder."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+from collections.abc import Sequence
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from roleml.cli.hub.user import say
+from roleml.shared.printable import printable
+from roleml.shared.usage import CommandError
+
+if TYPE_CHECKING:
+    from roleml.hub.record import Line
+    from roleml.hub.site_record import SiteRecord
+
+__all__ = [
+    "add_device",
+    "approve",
+    "chosen_device",
+    "list_site_runs",
+    "only_record",
+    "print_lines",
+    "records_in",
+    "stop_here",
+]
+
+
+def add_device(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--device",
+        metavar="PATH",
+        type=Path,
+        nargs="?",
+        const=Path(),
+        help="act as the owner of a device, without the hub: its file or folder (default: the one here)",
+    )
+
+
+def records_in(folder: Path, *, of_hubs: bool = False) -> list[Path]:
+    """Return the record of the device with this folder or file, or else those up to two levels below."""
+    from roleml.runs.folder import HUB_RECORD, SITE_RECORD
+
+    if folder.is_file():
+        folder = _folder_of(folder)
+    names = [SITE_RECORD, HUB_RECORD] if of_hubs else [SITE_RECORD]
+    for level in ("", "*/", "*/*/"):
+        if found := sorted(file for name in names for file in folder.glob(level + name)):
+            return found
+    return []
+
+
+def _folder_of(file: Path) -> Path:
+    """Return the folder of the device with this file. Its owner can act even while other keys are wrong."""
+    from roleml.hub.login import with_host
+    from roleml.shared.yaml_files import YAMLError, load_yaml
+
+    try:
+        keys = load_yaml(file)
+    except (YAMLError, ValueError):
+        keys = None
+    keys = keys if isinstance(keys, dict) else {}
+    if keys.get("folder"):
+        return file.parent / Path(str(keys["folder"])).expanduser()
+    folder = Path(f"roleml-{with_host(str(keys.get('name') or file.stem))}")
+    return folder if folder.exists() else file.parent / folder
+
+
+def only_record(folder: Path, *, of_hubs: bool = False) -> Path:
+    """Return the only result of `records_in`, or raise CommandError."""
+    found = records_in(folder, of_hubs=of_hubs)
+    if not found:
+        raise CommandError(f"{folder} has no record of a device; name its folder, such as roleml-north")
+    if found[1:]:
+        raise CommandError(
+            f"there are several records; name one of {', '.join(str(f.parent) for f in found)}"
+        )
+    return found[0]
+
+
+def chosen_device(arguments: argparse.Namespace) -> SiteRecord | None:
+    """Return the record of `--device`. Without any broker, a device in this folder needs no option."""
+    from roleml.hub.site_record import SiteRecord
+
+    names_hub = arguments.broker is not None or arguments.name is not None
+    if arguments.device is not None and names_hub:
+        raise CommandError("--device works without the hub; remove it, or else --broker and --name")
+    if arguments.device is None and (names_hub or os.environ.get("ROLEML_BROKER") or not records_in(Path())):
+        return None
+    return SiteRecord(only_record(arguments.device or Path()).parent)
+
+
+def list_site_runs(folder: Path, *, as_json: bool) -> int:
+    from roleml.hub.record_views import site_table
+    from roleml.hub.site_record import SiteRecord
+
+    record = SiteRecord(only_record(folder).parent)
+    runs = record.runs()
+    print(json.dumps(list(map(asdict, runs)), indent=2) if as_json else "\n".join(site_table(record, runs)))
+    for run in (each for each in runs if each.state == "waiting"):
+        say(
+            f"run {run.id} waits for your decision",
+            f"yes: roleml runs {record.folder} --approve {run.id}",
+            f"no:  roleml stop {run.number} --device {record.folder}",
+        )
+    return _warn(record.faults())
+
+
+def print_lines(lines: Sequence[Line], faults: Sequence[str], *, as_json: bool) -> int:
+    from roleml.hub.record_views import line_table
+
+    print(json.dumps(list(map(asdict, lines)), indent=2) if as_json else "\n".join(line_table(lines)))
+    return _warn(faults)
+
+
+def approve(folder: Path, id: str, *, as_json: bool) -> int:
+    from roleml.hub.record_views import site_table
+    from roleml.hub.site_record import SiteRecord
+
+    record = SiteRecord(only_record(folder).parent)
+    run = record.approve(id)
+    print(json.dumps(asdict(run), indent=2) if as_json else "\n".join(site_table(record, [run])))
+    return 0
+
+
+def stop_here(record: SiteRecord, number: int, reason: str) -> int:
+    run = record.stop(number, reason)
+    text = (
+        f"is {run.state} at this device" if run.state in ("declined", "stopped") else "has already ended here"
+    )
+    print(printable(f"run {run.id} of {run.owner} {text}"))
+    return 0
+
+
+def _warn(faults: Sequence[str]) -> int:
+    for each in faults:
+        say(f"warning: {each}")
+    return 0
