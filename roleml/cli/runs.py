@@ -18,8 +18,8 @@ __all__ = ["register", "run"]
 DESCRIPTION = """\
 List the recorded runs in and below a folder, the newest last: state, rounds, best metric, and the settings
 that differ. 'roleml report', 'compare' and 'logs' take the id of a run, its folder, or the word 'last'.
-With --broker, list the runs that you have submitted to a hub. For a standing device's file or folder, list its
-record: who ran what on which data, and the runs that wait for its owner's approval."""
+With --broker, list the runs that you have submitted to a hub. For the file or the folder of a standing
+device, list its record: who ran what on which data, and the runs that wait for its owner's approval."""
 
 
 def register(commands: Any) -> None:

@@ -91,6 +91,8 @@ class _Roster:
     #: connected machines without a verdict; and those among them whose owners have to approve the run
     undecided: set[str] = field(default_factory=set)
     unapproved: set[str] = field(default_factory=set)
+    #: the difference of both at the last `advance`, so that it fits the ticket's reason and refusals
+    due: set[str] = field(default_factory=lambda: {HUB})
     refusals: dict[str, str] = field(default_factory=dict)
     #: the device that each actor would get; None after a change
     hosts: dict[str, str] | None = None
@@ -170,9 +172,8 @@ class Schedule:
         return [name for name in ticket.hosts.values() if name in able]
 
     def undecided(self, ticket: Ticket) -> list[str]:
-        """Return the connected machines that have not judged a queued run yet, and need no person for it."""
-        roster = self._roster(ticket)
-        return self._in_order(roster.undecided - roster.unapproved)
+        """Return the connected machines whose verdict on a queued run is due, as of the last `advance`."""
+        return self._in_order(self._roster(ticket).due)
 
     def end(self, ticket: Ticket, state: str, reason: str, now: float) -> None:
         ticket.last, ticket.present = self.activity(HUB, ticket), len(self.present(ticket))
@@ -303,6 +304,7 @@ class Schedule:
     def _start(self, ticket: Ticket, reserved: set[str], now: float) -> str:
         """Start a run, or return why it waits. If it only waits for other runs, it reserves its devices."""
         roster = self._roster(ticket)
+        roster.due = roster.undecided - roster.unapproved
         if roster.hosts is None:
             roster.hosts = _placed(ticket.actors, self._in_order(roster.able))
         hosts, devices = roster.hosts, set(roster.hosts.values())
@@ -312,7 +314,7 @@ class Schedule:
             return f"it waits for the approval of {some_names(self._in_order(unapproved))}"
         ahead = not reserved.isdisjoint(devices)
         reserved |= devices
-        if len(roster.undecided) > len(roster.unapproved):
+        if roster.due:
             return "the devices are being asked"
         if not self._works(HUB):
             return f"the hub is paused: {self.members[HUB].told.paused}"
