@@ -100,6 +100,7 @@ class Device(Role, Runnable):
             self._verdicts,
             parts.activities(),
             unapproved=self._unapproved,
+            min_count=settings.least_rows,
             **self._keys.told(settings),
         )
         orders = parsed(Orders, self.call(HUB_ROLE, "check-in", {"told": asdict(told)}))

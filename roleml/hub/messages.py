@@ -77,6 +77,8 @@ class CheckIn:
     keys_seen: str = ""
     #: the runs that wait for the approval of the device's owner; they have no verdict yet
     unapproved: list[str] = field(default_factory=list)
+    #: the lowest `min_count` that it accepts
+    min_count: int = 1
 
 
 @dataclass(frozen=True)
@@ -142,6 +144,7 @@ class DeviceView:
     detail: str = ""
     labels: list[str] = field(default_factory=list)
     version: str = ""
+    min_count: int = 1
 
 
 @dataclass(frozen=True)

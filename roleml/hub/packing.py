@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import secrets
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -14,9 +14,9 @@ from roleml.core.builders.value_types import without_empty
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import with_all_defaults
 from roleml.experiments.saved_model import describe_model
-from roleml.experiments.short_form.options import is_short
+from roleml.experiments.short_form.options import FEDERATED, STUDY, TRAINING, check_options, is_short
 from roleml.hub.submission import MOST_BYTES, SCRIPT_FILE, Study, Submission
-from roleml.library.conductor.fleet import FLEET
+from roleml.library.conductor.fleet import FLEET, FleetOptions
 from roleml.library.conductor.helpers import match_actors
 from roleml.runs.code import own_code
 from roleml.runs.settings import settings as values_in
@@ -24,9 +24,9 @@ from roleml.runs.values import plain
 from roleml.shared.importing import importing_from
 from roleml.shared.module_files import imports_of, installed_at
 from roleml.shared.usage import CommandError, reading
-from roleml.shared.yaml_files import load_yaml_with_marks
+from roleml.shared.yaml_files import Marks, load_yaml_with_marks
 
-__all__ = ["read_submission"]
+__all__ = ["Draft", "read_submission"]
 
 logger = logging.getLogger("roleml.hub")
 
@@ -41,14 +41,67 @@ def read_submission(
     Raises:
         CommandError, ConfigError: the file is wrong, or cannot run on standing devices.
     """
-    with reading(file):
-        document, marks = load_yaml_with_marks(file)
-    require_mapping(document, marks)
-    problems, wishes = Problems(marks), [document.get("fleet") or {}, without_empty(fleet)]
-    for wish in wishes:
-        FLEET.check(wish, ("fleet",), problems)
-    problems.raise_if_any()
-    config, script, settings = {**document, "fleet": wishes[0] | wishes[1]}, None, dict(settings or {})
+    return Draft.read(file, key_file, settings or {}, fleet).submission()
+
+
+@dataclass(frozen=True)
+class Draft:
+    """The file of a run with the submitter's changes, before it is compiled. See `read_submission`."""
+
+    file: Path
+    config: Mapping[str, Any]
+    marks: Marks | None
+    key_file: Path | None
+    settings: Mapping[str, Any]
+
+    @staticmethod
+    def read(
+        file: Path, key_file: Path | None, settings: Mapping[str, Any], fleet: Mapping[str, Any]
+    ) -> Draft:
+        with reading(file):
+            document, marks = load_yaml_with_marks(file)
+        require_mapping(document, marks)
+        problems, wishes = Problems(marks), [document.get("fleet") or {}, without_empty(fleet)]
+        for wish in wishes:
+            FLEET.check(wish, ("fleet",), problems)
+        problems.raise_if_any()
+        return Draft(file, {**document, "fleet": wishes[0] | wishes[1]}, marks, key_file, settings)
+
+    @property
+    def fleet(self) -> FleetOptions:
+        return FleetOptions(**without_empty(self.config["fleet"]))
+
+    @property
+    def options(self) -> dict[str, Any]:
+        """The section `federated`, with the settings that change it. Raises ConfigError if it is wrong."""
+        changes = {name.removeprefix(f"{FEDERATED}."): value for name, value in self.settings.items()}
+        check_options(self.config, self.marks)
+        options = self.config[FEDERATED] | {
+            key: each for key, each in changes.items() if key in TRAINING.fields
+        }
+        check_options({FEDERATED: options})
+        return dict(options)
+
+    def with_schema(self, schema: Mapping[str, Any]) -> Draft:
+        return replace(self, settings={**self.settings, "schema": schema})
+
+    def as_study(self, options: Mapping[str, Any]) -> Draft:
+        """Return the draft of a section `statistics` for the same devices."""
+        config = {STUDY.name: options, "fleet": self.config["fleet"]}
+        return Draft(self.file.with_stem(f"{self.file.stem}-schema"), config, None, self.key_file, {})
+
+    def submission(self) -> Submission:
+        return _submission(self.file, self.config, self.marks, self.key_file, dict(self.settings))
+
+
+def _submission(
+    file: Path,
+    config: Mapping[str, Any],
+    marks: Marks | None,
+    key_file: Path | None,
+    settings: dict[str, Any],
+) -> Submission:
+    script = None
     if short := is_short(config):
         from roleml.hub.short_form import for_devices  # needs NumPy
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Mapping
 from pathlib import Path
@@ -13,13 +14,16 @@ from roleml.experiments.short_form.fitting import with_labels
 from roleml.experiments.short_form.options import form_of
 from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.experiments.validation import validate_for_devices
-from roleml.hub.submission import CLIENTS, DATA, SCRIPT
+from roleml.hub.schema import OWN_SCHEMA
+from roleml.hub.submission import CLIENTS, DATA, SCRIPT, NoSampleError
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import Marks
 
 __all__ = ["for_devices"]
+
+logger = logging.getLogger("roleml.hub")
 
 
 def for_devices(
@@ -48,10 +52,11 @@ def for_devices(
                 section, sample = section | plan.assumed, plan.data
             schema = options.schema or (plan.schema.to_dict() if needs_schema else {})
         except FileNotFoundError as error:
-            raise FileNotFoundError(
-                f"{error}. If only the devices have the data, add 'schema: !include schema.json'; "
-                "a device makes that file with: roleml data ITS_DATA --json"
-            ) from error
+            raise NoSampleError(f"{error}. If only the devices have the data, {OWN_SCHEMA}") from error
+        if sample is not None and any(each.kind == "category" for each in sample.schema.inputs):
+            logger.warning(
+                "categories that your data lack count as missing; --study finds those of all devices"
+            )
         script = plan.located(options.script)
     if options.data is not None:
         fleet["data"] = _name(fleet.get("data") or options.data)

@@ -27,6 +27,7 @@ __all__ = [
     "RESERVED",
     "SCRIPT",
     "SCRIPT_FILE",
+    "NoSampleError",
     "Study",
     "Submission",
 ]
@@ -52,6 +53,10 @@ _KEYS = (
     "element_preset",
     "collective_implementor",
 )
+
+
+class NoSampleError(FileNotFoundError):
+    """A training has neither a schema, nor data on the submitter's machine."""
 
 
 @dataclass(frozen=True)

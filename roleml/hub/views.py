@@ -52,7 +52,8 @@ def device_views(schedule: Schedule, visible: Collection[int], now: float) -> li
             state, detail = "offline", f"for {ago(now - member.seen)}"
         elif member.told.paused:
             state, detail = "paused", member.told.paused
-        views.append(DeviceView(name, state, detail, member.told.labels, member.told.version))
+        told = member.told
+        views.append(DeviceView(name, state, detail, told.labels, told.version, told.min_count))
     return views
 
 

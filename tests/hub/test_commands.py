@@ -278,3 +278,57 @@ def test_a_run_with_files_has_its_report_and_an_archive(site: Site, hub: Scripte
     _, headers, content = ask(site, "runs/7/run.zip")
     assert headers["Content-Disposition"] == "attachment; filename=run-7.zip"
     assert {"run-7/run.json", "run-7/report.html"} <= set(zipfile.ZipFile(io.BytesIO(content)).namelist())
+
+
+TRAINING = {"model": "mlp", "data": "patients", "target": "ill", "updates": "secure-sum"}
+
+
+def with_study(hub: Scripted, **options: Any) -> None:
+    """Write a training without data, and give the hub the result of a study."""
+    write(Path("study.yaml"), {"federated": TRAINING | options, "fleet": {"labels": ["eu"]}})
+    column = {"kind": "category", "lacking": [], "all": {"count": 20, "counts": [10, 10, 0]}}
+    columns = {"ward": column | {"categories": ["a", "z"]}, "ill": column | {"categories": ["no", "yes"]}}
+    result = {"statistics": {"format": 1, "min_count": 5, "clients": ["north"], "columns": columns}}
+    hub.record()
+    (hub.folder / "outcome.json").write_text(json.dumps({"result": result}))
+
+
+@pytest.mark.slow
+def test_submit_first_studies_the_devices_within_their_rules(
+    hub: Scripted, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with_study(hub)
+    floors = [(5, ["eu"]), (8, ["eu"]), (30, [])]
+    devices = [DeviceView("north", "free", labels=labels, min_count=each) for each, labels in floors]
+    monkeypatch.setattr(f"{__name__}.DEVICES", devices)
+    hub.states = [RUNNING, FINISHED]
+    assert main(["submit", "study.yaml", "--set", "rounds=3"]) == 0
+    study, training = hub.orders
+    options = study.short["statistics"]
+    assert (study.name, options["min_count"], options["updates"]) == ("study-schema", 8, ["secure-sum"])
+    assert (study.fleet.labels, study.fleet.data) == (["eu"], "patients")
+    schema = training.short["federated"]["schema"]
+    assert (schema["classes"], schema["inputs"][0]["categories"]) == (["no", "yes"], ["a", "z"])
+    assert capsys.readouterr().out == "7\n"
+    assert main(["submit", "study.yaml", "--study", "7"]) == 0
+    assert [each.short["federated"]["schema"] for each in hub.orders[2:]] == [schema]
+
+
+def test_no_training_follows_a_refused_study(hub: Scripted, capsys: pytest.CaptureFixture[str]) -> None:
+    with_study(hub)
+    hub.states = [replace(QUEUED, state="refused")]
+    assert (main(["submit", "study.yaml"]), len(hub.orders)) == (1, 1)
+    assert "schema: !include" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("options", "flags", "error"),
+    [({"epsilon": 2}, [], "exact means"), ({"model": "trees"}, ["--study"], "need none"),
+     ({"schema": {"task": "regression"}}, ["--study"], "its own 'schema'")],
+)  # fmt: skip
+def test_a_study_that_the_run_does_not_want_is_refused(
+    hub: Scripted, capsys: pytest.CaptureFixture[str], options: Any, flags: list[str], error: str
+) -> None:
+    with_study(hub, **options)
+    assert (main(["submit", "study.yaml", *flags]), hub.orders) == (2, [])
+    assert error in capsys.readouterr().err

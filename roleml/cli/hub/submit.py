@@ -7,6 +7,7 @@ import os
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +17,9 @@ from roleml.hosting.foreground import telling
 
 if TYPE_CHECKING:
     from roleml.hub.client import HubClient
+    from roleml.hub.messages import RunView
+    from roleml.hub.packing import Draft
+    from roleml.hub.submission import Submission
 
 __all__ = ["register", "run_key", "run_submit", "run_watch"]
 
@@ -39,6 +43,15 @@ def register(commands: Any) -> None:
     add("--label", metavar="WORD", dest="labels", action="append", help="a label that each device must have")
     add("--at-least", metavar="N", type=at_least(1), help="the least number of devices")
     add("--share", action="store_true", default=None, help="share devices with runs that allow it too")
+    add(
+        "--study",
+        metavar="ID",
+        type=at_least(1),
+        nargs="?",
+        const=0,
+        help="take the columns, categories and scales from a study of all devices, or from the earlier "
+        "study ID (default: a new study, if the file has no schema and the data are not here)",
+    )
     add("--watch", action="store_true", help="show the progress until the run ends")
     add_command(commands, "watch", "follow a submitted run", run_watch, of_run=True)
     key = commands.add_parser("key", help="make a key for signing runs", description=run_key.__doc__)
@@ -50,14 +63,23 @@ def register(commands: Any) -> None:
 def run_submit(arguments: argparse.Namespace) -> int:
     """Queue a run at the hub, print its id and the refusals of devices, and return. The run needs nothing
     more from this machine. The options for devices replace the keys of the file's section 'fleet'.
+    If a study of the devices has to find the columns first, the command waits for that study.
     """
-    from roleml.hub.packing import read_submission
+    from roleml.hub.packing import Draft
     from roleml.hub.texts import reasons
 
     fleet = {key: getattr(arguments, key) for key in ("devices", "labels", "at_least", "share")}
     settings = {name: values[0] if len(values) == 1 else values for name, values in arguments.set}
-    submission = read_submission(arguments.file, key_file=arguments.sign, settings=settings, **fleet)
+    draft = Draft.read(arguments.file, arguments.sign, settings, fleet)
+    submission = _without_study(draft) if arguments.study is None else None
     with connected(arguments) as client:
+        if submission is None:
+            from roleml.cli.hub.study import studied_schema  # needs NumPy
+
+            schema = studied_schema(client, draft, arguments.study, partial(_follow, client))
+            if schema is None:
+                return 1
+            submission = draft.with_schema(schema).submission()
         number = client.submit(submission)
         if number is None:
             say("the hub is offline; the broker stores the run, which gets its id when the hub is back")
@@ -70,6 +92,19 @@ def run_submit(arguments: argparse.Namespace) -> int:
     state, *refusals = reasons(view)
     say(f"run {number} {state}", *refusals)
     return 1 if view.state in ("refused", "failed") else 0
+
+
+def _without_study(draft: Draft) -> Submission | None:
+    """Return the submission, or None if only a study of the devices can give its schema."""
+    from roleml.core.builders.errors import ConfigError
+    from roleml.hub.submission import NoSampleError
+
+    try:
+        return draft.submission()
+    except ConfigError as error:
+        if not isinstance(error.__cause__, NoSampleError):
+            raise
+        return None
 
 
 def run_watch(arguments: argparse.Namespace) -> int:
@@ -90,8 +125,8 @@ def run_key(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _watch(client: HubClient, number: int) -> int:
-    from roleml.hub.copies import REPORTED, Copy, result_lines
+def _follow(client: HubClient, number: int) -> RunView | None:
+    """Print the news of a run until it has ended, and return its last state."""
     from roleml.hub.texts import facts, remarks
 
     shown: object = ()
@@ -104,6 +139,13 @@ def _watch(client: HubClient, number: int) -> int:
             unusual = view.reason or view.refusals or view.hanging or view.present < len(view.hosts)
             say("  ".join(filter(None, [view.state, *facts(view)])), *(remarks(view) if unusual else ()))
         shown = news
+    return view
+
+
+def _watch(client: HubClient, number: int) -> int:
+    from roleml.hub.copies import REPORTED, Copy, result_lines
+
+    view = _follow(client, number)
     if view is not None and view.state == "finished":
         with tempfile.TemporaryDirectory() as folder:
             if Copy(client, number, Path(folder), REPORTED).update(view):

@@ -1,0 +1,77 @@
+"""The step of `roleml submit` that learns the columns, categories and scales from a study of all devices."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from roleml.cli.hub.user import say
+from roleml.experiments.short_form.options import FEDERATED
+from roleml.experiments.short_form.trees_and_statistics import uses_columns
+from roleml.hub.client import HubClient
+from roleml.hub.copies import Copy
+from roleml.hub.messages import RunView
+from roleml.hub.packing import Draft
+from roleml.hub.schema import OWN_SCHEMA, has_noise, schema_of, study_of
+from roleml.library.conductor.helpers import match_actors
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.runs.statistics.result import Statistics
+from roleml.shared.usage import CommandError
+
+__all__ = ["studied_schema"]
+
+
+def studied_schema(
+    client: HubClient, draft: Draft, asked: int | None, follow: Callable[[int], RunView | None]
+) -> dict[str, Any] | None:
+    """Return the option `schema`, or None if the study has not finished.
+
+    ``asked`` is the value of --study: the number of an earlier study, or 0 for a new one. ``follow`` shows a
+    run until it ends.
+    """
+    if FEDERATED not in draft.config or uses_columns(draft.config) or not draft.options.get("data"):
+        raise CommandError("--study is for a section 'federated' with 'data'; trees and statistics need none")
+    options = draft.options
+    if options.get("schema"):
+        raise CommandError("the run has its own 'schema'; remove that option, or --study")
+    if asked is None and has_noise(options):
+        raise CommandError(
+            "this run has noise, and a study of the devices would reveal exact means without it. To allow "
+            f"that, add --study; else {OWN_SCHEMA}"
+        )
+    number = asked or _submit(client, draft)
+    try:
+        view = follow(number)
+    except KeyboardInterrupt:
+        say(f"the study goes on, and the training is not submitted; to continue, add --study {number}")
+        raise
+    if view is None or view.state != "finished":
+        say(f"the training is not submitted, as its study has not finished. To do without one, {OWN_SCHEMA}")
+        return None
+    with tempfile.TemporaryDirectory() as folder:
+        Copy(client, number, Path(folder), [".json"]).update(view)
+        result = Statistics.read(Path(folder))
+    if result is None:
+        raise CommandError(f"run {number} is not a study; for a new one, write --study without a number")
+    schema = schema_of(result.study, options)
+    say(
+        f"the study of {', '.join(result.study['clients'])} gives the inputs "
+        f"{', '.join(each['name'] for each in schema['inputs'])}; to use it again, add --study {number}"
+    )
+    return schema
+
+
+def _submit(client: HubClient, draft: Draft) -> int:
+    wish = draft.fleet
+    floors = [
+        each.min_count
+        for each in client.overview().devices
+        if match_actors([each.name], wish.devices) and set(wish.labels) <= set(each.labels)
+    ]
+    number = client.submit(draft.as_study(study_of(draft.options, max(floors, default=1))).submission())
+    if number is None:
+        raise MsgConnectionError("the hub is offline, so the study cannot begin; submit the run again later")
+    say(f"run {number} is a study of the devices' columns, categories and scales; the training follows it")
+    return number
