@@ -92,6 +92,7 @@ def conduct(
             )
     seconds = time.monotonic() - began_s
     messages, nbytes = (0, 0) if sent is None else sent()
+    nbytes = max(0, nbytes - Conductor.measured_bytes.of(conductor))
     if ask is not None and commanded:  # its messages are not those of the experiment
         check_finished(settled(ask, actors))
     return Outcome(result, seconds, len(experiment.actor_names) + 1, roles, nbytes, messages)

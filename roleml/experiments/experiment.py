@@ -54,6 +54,7 @@ from roleml.shared.importing import importing_from
 if TYPE_CHECKING:
     from roleml.experiments.short_form.expansion import Compiled
     from roleml.shared.yaml_files import Marks
+from roleml.experiments.short_form.options import with_part
 
 __all__ = ["CONDUCTOR", "SECTION", "Experiment"]
 
@@ -337,6 +338,12 @@ class Experiment:
         result, rest, form = self, dict(settings), form_of(self.short or {})
         names = {name: name.removeprefix(f"{form.name}.") for name in settings} if self.short else {}
         own = {short: rest.pop(name) for name, short in names.items() if short in form.fields}
+        for name, short in names.items():
+            key, _, inner = short.partition(".")
+            value = own.get(key, (self.short or {})[form.name].get(key))
+            if inner and key in form.fields and (new := with_part(key, value, inner, rest[name])) is not None:
+                own[key] = new
+                del rest[name]
         if own and self.short:
             section = {key: value for key, value in self._section.items() if key not in own}
             config = {**self.short, form.name: {**self.short[form.name], **own}, "experiment": section}

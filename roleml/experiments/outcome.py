@@ -14,6 +14,7 @@ from roleml.runs.report.data import Reader
 from roleml.runs.report.result import result_of
 from roleml.runs.run import Run
 from roleml.runs.values import plain
+from roleml.shared.intervals import ENDS
 from roleml.shared.printable import printable
 from roleml.shared.units import size
 
@@ -35,7 +36,7 @@ class Outcome:
     actors: int
     #: the number of deployed roles
     roles: int
-    #: sent through the broker by all actors
+    #: sent through the broker by all actors, without the models that a Conductor fetches to measure them
     bytes_sent: int
     messages_sent: int
     #: The metrics that the roles have logged, in the order of time. Each row has `time`, `actor`, `role`,
@@ -73,6 +74,7 @@ class Outcome:
         ]
         if isinstance(self.result, Mapping):
             shown = {key: each for key, each in self.result.items() if not isinstance(each, Mapping | list)}
+            shown = {key: each for key, each in shown.items() if not str(key).endswith(ENDS)}
             if "round" in shown and self.run is not None:  # the library's key counts from 0
                 shown["round"] = result_of(Reader(self.run.folder).read()).step or shown["round"]
             lines.append(printable(", ".join(f"{key} {_shown(value)}" for key, value in shown.items())))

@@ -9,10 +9,12 @@ from roleml.runs.inputs import DATA_CHECKSUM
 from roleml.runs.place import with_places
 from roleml.runs.run import Run
 
-__all__ = ["OPTIONS", "compared_options"]
+__all__ = ["IN_SWEEP", "OPTIONS", "compared_options"]
 
 #: the name of the options in the details of a run
 OPTIONS = "options"
+#: the name of the position of a run's combination in its sweep, in the same place
+IN_SWEEP = "position_in_sweep"
 #: the options that do not change a result, and the seed, in which repetitions differ
 _NOT_COMPARED = ("seed", "device", "workers", "track", "checkpoint", "resume")
 

@@ -21,6 +21,7 @@ from examples.consensus import main as consensus_main
 from examples.table import ACCURACY, EXAMPLES, HERE, Example, main, table
 from examples.table import run as run_example
 from roleml.core.role.elements import ElementImplementation
+from roleml.library.conductor.peers import PeersConductor
 from roleml.library.rounds.answers import Answer
 from roleml.simulation import Experiment, Outcome, run
 from tests.actors import Actors
@@ -299,3 +300,12 @@ def test_no_update_is_lost_while_an_edge_moves() -> None:
     result = carry_out("moving/config.yaml", "start --num_rounds 6 --move_after 2").result
     assert result["updates"] == 6 * 10
     assert result["served_before_the_move"] >= 3
+
+
+def test_the_models_that_a_conductor_measures_are_not_in_the_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+    gossip = next(each for each in EXAMPLES if each.path.parent.name == "gossip")
+    measure = PeersConductor._spread
+    monkeypatch.setattr(PeersConductor, "_spread", lambda self: max(measure(self) for _ in range(10)))
+    often = carry_out(gossip.config, gossip.short).bytes_sent
+    monkeypatch.setattr(PeersConductor, "_spread", lambda _: 0.0)
+    assert often < 2 * carry_out(gossip.config, gossip.short).bytes_sent

@@ -30,6 +30,7 @@ from roleml.experiments.short_form.options import Training
 from roleml.library.data.data import read
 from roleml.shared.usage import CommandError
 from roleml.simulation import Experiment, run
+from roleml.simulation.sweep.earlier import experiment_of_run
 
 X = np.random.default_rng(0).normal(size=(300, 4))
 Y = X[:, :3].argmax(axis=1)
@@ -385,3 +386,28 @@ def test_the_totals_count_the_learning_and_continue_after_a_resume() -> None:
     assert [row["total_seconds"] for row in rows] == pytest.approx(
         np.cumsum([row["seconds"] for row in rows])
     )
+
+
+@pytest.mark.parametrize("y", [Y, 100 * X[:, 0]])
+def test_the_test_scores_have_intervals(y: Any) -> None:
+    result = train(data=(X, y), rounds=1).result
+    for name in {"test_loss", "test_accuracy", "clients.test_accuracy"} & result.keys():
+        assert result[f"{name}.ci_low"] < result[name] < result[f"{name}.ci_high"]
+
+
+def test_a_setting_may_be_a_part_of_an_option_of_the_short_form() -> None:
+    settings = {"algorithm.options.mu": 0.5, "algorithm": "fedprox", "model_args.hidden": [4]}
+    options = load(SHORT).changed(settings=settings).short["federated"]
+    assert options["algorithm"] == {"type": "fedprox", "options": {"mu": 0.5}}
+    assert options["model_args"] == {"hidden": [4]}
+
+
+def test_a_sweep_may_begin_with_the_folder_of_a_run(capsys: Any) -> None:
+    np.savez("own.npz", x=X, y=Y)
+    first = train(data="own.npz", rounds=1, seed=3, output="first")
+    again = experiment_of_run("first")
+    assert run(again).result == first.result
+    assert len(again.changed(settings={"clients": 5}).actor_names) == 6
+    train(rounds=1, output="objects")
+    assert main(["sweep", "objects", "--set", "clients=2"]) == main(["sweep", "."]) == 2
+    assert re.search("(?s)had Python objects.*without a run", capsys.readouterr().err)

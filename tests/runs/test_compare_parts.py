@@ -160,10 +160,10 @@ def test_the_picture_has_a_panel_for_each_metric_and_a_band_for_repetitions(
     plot(compare(runs({"x": [1.0]})), tmp_path / "plot.png")
     figure, single = saved
     x, y, *_ = shown = [axes for axes in figure.axes if axes.get_visible()]
-    assert [(axes.get_title("left"), axes.get_xlabel()) for axes in shown] == [(n, "step") for n in "xyz"]
+    assert [(axes.get_ylabel(), axes.get_xlabel()) for axes in shown] == [(n, "step") for n in "xyz"]
     assert [list(line.get_ydata()) for line in x.lines] == [[2, 2], [7, 7]]
     assert [set(band.get_paths()[0].vertices[:, 1]) for band in x.collections] == [{1, 3}]
-    assert [axes.lines[0].get_marker() for axes in (x, y)] == ["None", "o"]
+    assert [line.get_marker() for line in y.lines if line.get_label() in ("1", "2")] == ["o", "s"]
     assert all(tick % 1 == 0 for tick in x.get_xticks())
     assert ([each.get_title().get_text() for each in figure.legends], single.legends) == (["lr"], [])
-    assert (list(figure.get_size_inches()), (tmp_path / "new").is_dir()) == ([10.4, 7.2], True)
+    assert (list(figure.get_size_inches()), (tmp_path / "new").is_dir()) == (pytest.approx([7, 5.8]), True)

@@ -18,13 +18,14 @@ from roleml.shared.usage import CommandError
 if TYPE_CHECKING:
     from roleml.runs.compare.comparison import Comparison
 
-__all__ = ["add_output", "register", "run", "show"]
+__all__ = ["add_output", "check_output", "register", "run", "show"]
 
 DESCRIPTION = """\
 Compare recorded runs: the settings in which they differ, and the final and the best value of each metric.
-Runs that differ only in their seeds are one row, with the mean and the standard deviation. The curves are
-drawn in one plot. With a folder of runs, such as that of 'roleml sweep', all of its runs are compared.
-Runs that are not complete are named and left out."""
+Runs that differ only in their seeds are one row, with the mean and the standard deviation. Test scores
+have a confidence interval. The curves are drawn in one plot, by rounds, bytes or seconds. With a folder of
+runs, such as that of 'roleml sweep', all of its runs are compared. Runs that are not complete are named and
+left out."""
 
 PLOT = "comparison.png"
 
@@ -69,6 +70,21 @@ def add_output(parser: argparse.ArgumentParser) -> None:
         metavar="N",
         help="use the mean of the last N steps as the final value (default: %(default)s)",
     )
+    add(
+        "-x",
+        "--x-axis",
+        dest="x_axes",
+        choices=("rounds", "bytes", "seconds"),
+        action="append",
+        help="horizontal axis of the plot; may be repeated (default: rounds, and bytes if they differ)",
+    )
+    add(
+        "--target",
+        metavar="[NAME=]VALUE",
+        help="show the rounds, bytes and seconds needed to reach this value of the first curve, such as 0.9, "
+        "or of another metric, such as loss=0.3",
+    )
+    add("--markdown", metavar="FILE", type=Path, help="also write the table as Markdown")
     add("--csv", metavar="FILE", type=Path, help="also write the table as CSV, with unrounded values")
     add("--latex", metavar="FILE", type=Path, help="also write the table for LaTeX, with booktabs")
     add(
@@ -77,6 +93,14 @@ def add_output(parser: argparse.ArgumentParser) -> None:
         type=Path,
         help=f"file for the plot: png, pdf or svg (default: {PLOT} in the folder that contains the runs)",
     )
+
+
+def check_output(arguments: argparse.Namespace) -> None:
+    """Raise CommandError for a target that is wrong whatever the runs are."""
+    from roleml.runs.compare.comparison import parse_target
+
+    if arguments.target is not None:
+        parse_target(arguments.target)
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -97,10 +121,12 @@ def show(
     from roleml.runs.compare.comparison import compare
     from roleml.runs.compare.plot import plot
     from roleml.runs.compare.runs import read_run
-    from roleml.runs.compare.table import ComparisonTable, to_csv, to_latex
+    from roleml.runs.compare.table import ComparisonTable, to_csv, to_latex, to_markdown
     from roleml.runs.finding import shown_path
 
-    comparison = compare([read_run(folder) for folder in folders], arguments.metrics, labels)
+    comparison = compare(
+        [read_run(folder) for folder in folders], arguments.metrics, labels, arguments.target
+    )
     if not comparison.metrics:
         raise CommandError("these runs have no metrics: no role has logged numbers")
     print(ComparisonTable(comparison, arguments.last))
@@ -113,9 +139,10 @@ def show(
     parents = [folder.parent.absolute() for folder in folders]
     picture = arguments.plot or shown_path(Path(os.path.commonpath(parents))) / PLOT
     files: list[tuple[Path | None, Callable[[Comparison, Path], object]]] = [
-        (picture, plot),
+        (picture, lambda found, file: plot(found, file, arguments.x_axes or ())),
         (arguments.csv, lambda found, file: replace_text(file, to_csv(found, arguments.last))),
         (arguments.latex, lambda found, file: replace_text(file, to_latex(found, arguments.last))),
+        (arguments.markdown, lambda found, file: replace_text(file, to_markdown(found, arguments.last))),
     ]
     for file, write in files:
         if file is not None:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, require_plots, setting
-from roleml.cli.compare.command import add_output, show
+from roleml.cli.compare.command import add_output, check_output, show
 from roleml.cli.watching import add_tracking
 from roleml.runs.folder import CODE, LOG, RUNS, holds_run
 from roleml.shared.interruptions import Interruption, StopSignals
@@ -38,6 +38,7 @@ examples:
   roleml sweep config.yaml --set trainer.lr=0.02,0.05,0.1 --seeds 3
   roleml sweep config.yaml --set lr=0.1,0.2 \\
     --set 'algorithm=fedavg,{type: fedprox, options: {mu: 0.1}}'
+  roleml sweep study.yaml --set updates=int8,tiny --seeds 3 -x bytes --target 0.9
   roleml sweep search.yaml
 
 search.yaml is a random search that ends bad runs early:
@@ -65,7 +66,11 @@ def register(commands: Any) -> None:
         epilog=EPILOG,
     )
     add = parser.add_argument
-    add("config", metavar="CONFIG", help="YAML file with a run configuration, a list of actors, or a sweep")
+    add(
+        "config",
+        metavar="CONFIG",
+        help="YAML file with a run configuration, a list of actors, or a sweep; or an earlier run",
+    )
     add(
         "--set",
         dest="settings",
@@ -119,20 +124,23 @@ def run(arguments: argparse.Namespace) -> int:
     """Carry out the runs that are not complete, compare all, and return the exit code."""
     require_plots()
     from roleml.runs.statistics.result import Statistics
-    from roleml.simulation.sweep.options import read_sweep
+    from roleml.simulation.sweep.options import find_config, read_sweep
     from roleml.simulation.sweep.plan import columns_of
     from roleml.simulation.sweep.ranking import EarlyEnd, best_of, refuse_test_metric
 
-    options = read_sweep(Path(arguments.config))
+    options = read_sweep(find_config(arguments.config))
     refuse_test_metric(options.metric)
+    check_output(arguments)
     runs = plan(arguments, options)
     early = None if options.end_bad_after is None else EarlyEnd(runs, options.end_bad_after, options.metric)
     open_runs = []
     for each in runs:
         if arguments.again or not (each.done or (early and (each.ended_early or early.skips(each)))):
             open_runs.append(each)
-        elif early and each.done:
-            early.add_complete(each)
+        elif each.done:
+            each.save_options()  # this sweep may have another order
+            if early:
+                early.add_complete(each)
     if len(open_runs) < len(runs):
         say(f"{len(runs) - len(open_runs)} of {len(runs)} runs are complete already; --again repeats them")
     failed = 0
@@ -157,16 +165,18 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     from roleml.runs.code import changed_modules
     from roleml.runs.tracking import prepare_trackers
     from roleml.simulation.launching import read_experiment
+    from roleml.simulation.sweep.earlier import experiment_of_run
     from roleml.simulation.sweep.plan import number_of_runs, planned
 
-    experiment = read_experiment(
-        options.config, commands=arguments.instructions, track=arguments.track, seed=arguments.seed
-    )
+    is_run = Path(options.config).is_dir()
+    changes = {"commands": arguments.instructions, "track": arguments.track, "seed": arguments.seed}
+    experiment = (experiment_of_run if is_run else read_experiment)(options.config, **changes)
     if experiment.conducted and experiment.commands is None:
         raise CommandError(
             f"{options.config} has no commands, and nobody can type them; add one, as in -c 'start'"
         )
-    name = experiment.name if Path(options.config) == Path(arguments.config) else Path(arguments.config).stem
+    given_file = Path(arguments.config)
+    name = given_file.stem if given_file.is_file() and Path(options.config) != given_file else experiment.name
     given: dict[str, list[Any]] = {}
     for key, values in arguments.settings:
         given.setdefault(key, []).extend(values)

@@ -28,6 +28,7 @@ __all__ = [
     "is_short",
     "refuse_misplaced",
     "run_section",
+    "with_part",
 ]
 
 #: the name of the section
@@ -180,6 +181,10 @@ STUDY = _study()
 """The options of `federated.statistics`, of the section `statistics`, and of `roleml stats`."""
 
 
+#: the options that may be written as `{type: ..., options: ...}`, with their default type
+_WITH_OPTIONS = {"algorithm": "fedavg", "architecture": "server", "optimizer": None}
+
+
 def form_of(config: Mapping[str, Any]) -> Record:
     """Return the options of a configuration in the short form. Their `name` is that of its section."""
     return TRAINING if FEDERATED in config else STUDY
@@ -194,6 +199,26 @@ def check_options(config: Mapping[str, Any], marks: Marks | None = None) -> None
         text = "'resume' needs the 'checkpoint' of the run; without one, use 'start_from'"
         problems.add((form.name, "resume"), text)
     problems.raise_if_any()
+
+
+def with_part(key: str, value: Any, part: str, new: Any) -> dict[str, Any] | None:
+    """Return an option's value with another `part`, such as `options.graph` for the key `architecture`.
+
+    Return None if the short form has no such part. The complete form may still have it.
+    """
+    path = tuple(part.split("."))
+    value = value or _WITH_OPTIONS.get(key)
+    if key in _WITH_OPTIONS and value and (path[0] in ("type", "options") or key == "architecture"):
+        value = value if isinstance(value, Mapping) else {"type": value}
+        path = path if path[0] in ("type", "options") else ("options", *path)
+    elif key != "model_args":
+        return None
+    return _with_value(value, path, new)
+
+
+def _with_value(value: Any, path: tuple[str, ...], new: Any) -> dict[str, Any]:
+    around = value if isinstance(value, Mapping) else {}
+    return {**around, path[0]: _with_value(around.get(path[0]), path[1:], new) if path[1:] else new}
 
 
 def run_section(options: Mapping[str, Any]) -> dict[str, Any]:

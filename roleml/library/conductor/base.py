@@ -23,6 +23,7 @@ from roleml.core.role.types import TaskInvocation
 from roleml.library.conductor.deployment import Deployment, DeploymentError
 from roleml.library.conductor.expansion import expand
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
+from roleml.shared.added import Added
 from roleml.shared.cli import CommandLineError, RuntimeCLI
 from roleml.shared.interfaces import Runnable
 from roleml.shared.printable import printable
@@ -59,6 +60,8 @@ class Conductor(Role, Runnable):
     """True if `deploy` does not change the configuration, so that a run knows its roles in advance."""
     only_runs_commands = True
     """True if `run` has no work of its own."""
+    measured_bytes = Added(0)
+    """The bytes that this role has fetched only to measure them. A run's `bytes_sent` leaves them out."""
 
     def __init__(self, name: str = "RoleML") -> None:
         super().__init__()

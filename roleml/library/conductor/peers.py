@@ -9,6 +9,7 @@ from typing import Any
 from roleml.core.actor.group.makers import Relationship
 from roleml.core.context import RoleInstanceID
 from roleml.library.conductor.base import Conductor
+from roleml.messaging.codec import Codec
 
 __all__ = ["PeersConductor"]
 
@@ -85,4 +86,8 @@ class PeersConductor(Conductor):
         from roleml.library.peers.consensus import spread  # needs NumPy
 
         trainers = list(Relationship("trainer", self.ctx).targets)
-        return spread([model for _, model in self.call_group(trainers, "get-model")])
+        models = dict(iter(self.call_group(trainers, "get-model")))
+        sent = (model for trainer, model in models.items() if trainer.actor_name != self.id.actor_name)
+        nbytes = sum(Codec(allow_pickle=True).encode(model).nbytes for model in sent)
+        Conductor.measured_bytes.put(self, Conductor.measured_bytes.of(self) + nbytes)
+        return spread(list(models.values()))

@@ -8,5 +8,5 @@
 | a sum becomes a model, with the server's noise and optimiser | `server_step.py` |
 | a round waits for enough answers | `quorum.py`, `deadline.py`, `late_answers.py` |
 | `Cost` adds up the bytes and seconds of the learning | `cost.py` |
-| the model is tested, and the run ends | `evaluation.py`, `stopping.py` |
+| the model is tested, and the run ends | `evaluation.py`, `uncertainty.py`, `stopping.py` |
 """

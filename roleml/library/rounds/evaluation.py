@@ -20,6 +20,7 @@ from roleml.library.rounds.round import Round
 from roleml.library.rounds.scores import Tally, check_scores
 from roleml.library.rounds.secure_sums import SecureSums, checked_receipt
 from roleml.library.rounds.stopping import Goal, Progress, Tests
+from roleml.library.rounds.uncertainty import interval_of_accuracy, intervals_of
 from roleml.library.secure.means import means_of
 from roleml.library.secure.messages import TooFewClientsError
 
@@ -41,11 +42,16 @@ class Measuring:
         self._schemas: dict[str, object] = {}
 
     def here(self, model: Any, dataset: Any, part: str | None) -> dict[str, Any]:
-        """Test a model on the server's data. The names of the metrics tell the `part`, if there is one."""
+        """Test a model on the server's data. The names of the metrics tell the `part`, if there is one.
+
+        Metrics of the part `test` come with their confidence intervals: see `intervals_of`.
+        """
         with self._passes.over(dataset) if isinstance(dataset, Iterator) else nullcontext(dataset) as data:
             metrics = {name: as_number(value) for name, value in model.test(data).items()}
         if self.scores:
             metrics |= Tally(self.scores).count(model, dataset).scores()
+        if part == "test":
+            metrics |= intervals_of(model, dataset, metrics, self.scores)
         return of_part(part, metrics)
 
     def request(self, part: str | None) -> dict[str, Any]:
@@ -71,6 +77,8 @@ class Measuring:
         self._read(answers, take, logger)
         self.tests = tests
         found = summary([test[:2] for each in tests.values() for test in each.values()], goal.mode_of)
+        samples = sum(size for size, own, _ in tests.get("test", {}).values() if "test_accuracy" in own)
+        found |= interval_of_accuracy(found, samples, f"{CLIENTS}test_accuracy")
         for part, tally in tallies.items():
             found |= of_part(part, {CLIENTS + name: value for name, value in tally.scores().items()})
         return found

@@ -13,7 +13,9 @@ if TYPE_CHECKING:
 __all__ = ["compare"]
 
 
-def compare(*runs: Any, metrics: Sequence[str] | None = None, last: int = 1) -> ComparisonTable:
+def compare(
+    *runs: Any, metrics: Sequence[str] | None = None, last: int = 1, target: float | str | None = None
+) -> ComparisonTable:
     """Return the table of `roleml compare`. Raises CommandError if there is nothing to compare.
 
     Args:
@@ -21,6 +23,8 @@ def compare(*runs: Any, metrics: Sequence[str] | None = None, last: int = 1) -> 
             all runs in `runs/`.
         metrics: their names; by default, those of the server.
         last: the number of steps whose mean is the final value.
+        target: a value of the first curve, or of another metric as in `"loss=0.3"`. The table then has the
+            rounds, bytes and seconds needed to reach it.
     """
     # `roleml --help` imports this package, and must not load the library
     from roleml.runs.compare.comparison import compare as grouped
@@ -29,7 +33,7 @@ def compare(*runs: Any, metrics: Sequence[str] | None = None, last: int = 1) -> 
 
     folders = find_runs(_paths(runs or "runs"))
     names = [metrics] if isinstance(metrics, str) else metrics
-    return ComparisonTable(grouped([read_run(folder) for folder in folders], names), last)
+    return ComparisonTable(grouped([read_run(folder) for folder in folders], names, target=target), last)
 
 
 def _paths(run: Any) -> list[Path]:

@@ -5,19 +5,23 @@ from __future__ import annotations
 import math
 import statistics
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from itertools import product
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
-from roleml.library.rounds.metrics import CLIENTS, MODES, Mode, mode_of
+from roleml.library.rounds.metrics import CLIENTS, MODES, Mode, mode_of, plain_name
 from roleml.library.rounds.metrics import lower_is_better as is_lower_better
+from roleml.runs.compare.costs import ROUNDS, Target, against, aligned
 from roleml.runs.compare.differences import differences, identity, relevant, without_seeds
 from roleml.runs.compare.runs import RecordedRun, is_test, is_validation
 from roleml.runs.folder import CONFIG, RUN
-from roleml.runs.options import compared_options
+from roleml.runs.options import IN_SWEEP, compared_options
 from roleml.runs.place import AT_HUB, place_of, sites_with_other_data, with_places
 from roleml.runs.privacy import MODEL_EPSILON
 from roleml.runs.run import Run
+from roleml.shared.intervals import ENDS, SHARES, Interval, over_seeds
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml
@@ -31,6 +35,7 @@ __all__ = [
     "compare",
     "is_lower_better",
     "main_curves",
+    "parse_target",
     "with_mode",
 ]
 
@@ -68,14 +73,21 @@ class Group:
             return next(iter(self.settings.values()))
         return ", ".join(f"{name} {value}" for name, value in self.settings.items())
 
-    def curve(self, metric: str) -> dict[float, Value]:
-        """Return the metric at each step that all runs have."""
-        curves = self._curves(metric)
-        return {
-            step: Value.of([curve[step] for curve in curves])
-            for step in (curves[0] if curves else ())
-            if all(step in curve for curve in curves)
-        }
+    def curve(self, metric: str, axis: str = ROUNDS) -> dict[float, Value]:
+        """Return the metric by rounds, bytes or seconds, in the range that all runs cover: see `aligned`."""
+        curves = [against(run, metric, axis) for run in self.runs if run.curves.get(metric)]
+        return {x: Value.of(values) for x, values in aligned(curves).items()} if all(curves) else {}
+
+    def interval(self, metric: str) -> Interval | None:
+        """Return the confidence interval of a test score. None unless each run has that of its test part."""
+        runs = [run for run in self.runs if run.curves.get(metric)]
+        names = [metric + end for end in ("", *ENDS)]
+        found = [[[math.nan, *run.curves.get(name, {}).values()][-1] for name in names] for run in runs]
+        if not found or not all(math.isfinite(value) for each in found for value in each):
+            return None
+        low, high = over_seeds([each[0] for each in found], [(each[1], each[2]) for each in found])
+        name = plain_name(metric)
+        return low if name == "r2" else max(low, 0.0), min(high, 1.0) if name in (*SHARES, "r2") else high
 
     def final(self, metric: str, last: int = 1) -> Value | None:
         """Return the last value, or the mean of several last ones. None if no run has the metric."""
@@ -121,21 +133,27 @@ class Comparison:
     curves: Sequence[str] = ()
     #: a second name for some settings, with the text of each group. Readers of the CSV file rely on them.
     other_names: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    #: the value whose cost the table shows
+    target: Target | None = None
+    #: True if the user has chosen the `metrics`
+    chosen: bool = False
 
 
 def compare(
     runs: Sequence[RecordedRun],
     metrics: Sequence[str] | None = None,
     labels: Mapping[Path, Mapping[str, str]] | None = None,
+    target: float | str | None = None,
 ) -> Comparison:
     """Group the complete runs that differ only in their seeds, and have the same code.
 
     By default, the metrics are those of the role that the fewest actors have, such as a server. The name of a
     metric may end with `:min` or `:max`, which defines whether low or high values are better. `labels` has
-    the columns of each run by its folder, instead of the settings that differ.
+    the columns of each run by its folder, instead of the settings that differ. `target` is a value of the
+    first curve, or has a name as in `val_loss=0.3`.
 
     Raises:
-        CommandError: no run is complete, or none has one of the `metrics`.
+        CommandError: no run is complete, or none has one of the `metrics`, or the target is invalid.
     """
     runs, left_out = _counting(runs, labels or {})
     if not runs and left_out:
@@ -152,7 +170,9 @@ def compare(
     found = {name: texts[: len(firsts)] for name, texts in found.items()}
     if labels is None:
         found = as_written([each[0].run for each in groups.values()], found)
-    if len({code for _, code in groups} - {None}) > 1 or len({key for key, _ in groups}) < len(groups):
+    # in a sweep, a setting may name other classes; the command warns if the code has changed meanwhile
+    other_code = len({code for _, code in groups} - {None}) > 1 and not labels
+    if other_code or len({key for key, _ in groups}) < len(groups):
         found["code"] = [code or "unknown" for _, code in groups]
     columns = found
     distinct = len(set(zip(*found.values(), strict=True))) == len(groups)
@@ -181,7 +201,41 @@ def compare(
     ]
     compared = _sorted(compared)
     curves, other_names = names if given else main_curves(runs), _other_names(compared) if labels else {}
-    return Comparison(compared, list(columns), names, others, modes, left_out, warnings, curves, other_names)
+    goal = None if target is None else _target(target, runs, [*curves, *main_curves(runs)], modes)
+    result = Comparison(
+        compared, list(columns), names, others, modes, left_out, warnings, curves, other_names
+    )
+    return replace(result, target=goal, chosen=bool(given))
+
+
+def _target(
+    given: float | str, runs: Sequence[RecordedRun], curves: Sequence[str], modes: Mapping[str, Mode]
+) -> Target:
+    """Return the target that `0.9`, `loss=0.3` or `cost:min=5` means."""
+    written, value = parse_target(given)
+    name, mode = with_mode(written)
+    known = [each for run in runs for each in run.curves if not is_test(each)]
+    candidates = [name, f"val_{name}", name.replace(".", ".val_", 1)] if name else curves
+    metric = next((each for each in candidates if each in known), None)
+    if metric is None:
+        hint = did_you_mean(name, dict.fromkeys(known), list_all_up_to=20)
+        raise CommandError(f"the target needs a metric with a curve, and no run has one for {given!r}{hint}")
+    mode = mode or modes.get(metric) or next(filter(None, (run.mode_of(metric) for run in runs)), None)
+    if mode is None:
+        raise CommandError(
+            f"it is not known whether a low {metric} is good; write the target as {metric}:min={value:g} or "
+            f"{metric}:max={value:g}"
+        )
+    return Target(metric, value, mode)
+
+
+def parse_target(given: float | str) -> tuple[str, float]:
+    """Return the metric of a target, which may be empty, and its value. Raises CommandError."""
+    name, _, number = str(given).rpartition("=")
+    with suppress(ValueError):
+        if math.isfinite(value := float(number)):
+            return name.strip(), value
+    raise CommandError(f"the target is {given!r}; write a number such as 0.9, or a metric with one: loss=0.3")
 
 
 def as_written(runs: Sequence[Run | None], found: dict[str, list[str]]) -> dict[str, list[str]]:
@@ -232,7 +286,10 @@ def _with_common_names(runs: Sequence[RecordedRun]) -> tuple[list[RecordedRun], 
     usual, found, renamed = {name for run in runs for name in run.main}, [], {}
     for run in runs:
         own = {CLIENTS + name: name for name in usual - run.curves.keys() if CLIENTS + name in run.main}
-        curves = {**run.curves, **{new: run.curves[old] for old, new in own.items()}}
+        curves = dict(run.curves)
+        for (old, new), role, end in product(own.items(), ("", f"{run.role}."), ("", *ENDS)):
+            if role + old + end in run.curves:
+                curves[role + new + end] = run.curves[role + old + end]
         found.append(replace(run, curves=curves, main=[own.get(name, name) for name in run.main]))
         renamed[run.folder] = list(own.values())
     return found, renamed
@@ -337,8 +394,11 @@ def _names(folders: Sequence[Path]) -> list[str]:
 
 
 def _sorted(groups: list[Group]) -> list[Group]:
-    """Sort by the settings if all of their values are numbers."""
+    """Sort by the settings if all of their values are numbers. Otherwise, keep the order of a sweep."""
     try:
         return sorted(groups, key=lambda group: [float(value) for value in group.settings.values()])
     except ValueError:
-        return groups
+        places = [group.runs[0].run and group.runs[0].run.details.get(IN_SWEEP) for group in groups]
+        if None in places:
+            return groups
+        return [groups[at] for at in sorted(range(len(groups)), key=lambda at: cast("int", places[at]))]

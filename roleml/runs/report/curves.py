@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from roleml.runs.order import in_order, natural
+from roleml.shared.intervals import ENDS
 
 __all__ = [
     "MOST_POINTS",
@@ -145,7 +146,7 @@ class Values:
 def is_detail(name: str, names: Iterable[str]) -> bool:
     """Tell whether a metric describes the spread of another one, as `clients.accuracy.q1` does."""
     base, _, end = name.rpartition(".")
-    return end in _DETAILS and base in names and f"{base}.q1" in names
+    return base in names and (name.endswith(ENDS) or (end in _DETAILS and f"{base}.q1" in names))
 
 
 def with_bands(curves: Mapping[str, Curve]) -> list[Curve]:

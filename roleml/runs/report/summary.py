@@ -14,6 +14,7 @@ from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Run
 from roleml.runs.report.result import Result
 from roleml.runs.report.subject import subject_of
+from roleml.shared.intervals import ENDS
 from roleml.shared.units import counted, size
 
 __all__ = ["by_class", "summary"]
@@ -85,6 +86,8 @@ def _tiles(values: Mapping[str, Any]) -> Iterable[str]:
         if _shown(value) and not is_detail(name, values):
             worst, count = _shown(values.get(f"{name}.worst")), _shown(values.get(f"{name}.count"))
             spread = f"<small>worst of {count or 'all'}: {worst}</small>" if worst else ""
+            if all(ends := [_shown(values.get(name + end)) for end in ENDS]):
+                spread = f"<small>95% CI: {' to '.join(ends)}</small>{spread}"
             yield f"<li><b>{_shown(value)}</b>{text(name)}{spread}</li>"
 
 

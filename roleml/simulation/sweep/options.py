@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Any
 
 from roleml.core.builders.errors import ConfigError, Problems
 from roleml.core.builders.value_types import Anything, Field, Integer, MappingOf, Record, Text, without_empty
+from roleml.runs.finding import find_folder
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
 
-__all__ = ["SWEEP", "SweepOptions", "read_sweep"]
+__all__ = ["SWEEP", "SweepOptions", "find_config", "read_sweep"]
 
 
 @dataclass(frozen=True)
@@ -45,12 +47,21 @@ SWEEP = Record.of(SweepOptions, "sweep", "a sweep")
 _FILE = Record("sweep_file", "the file of a sweep", {"sweep": Field(SWEEP, "the sweep")})
 
 
+def find_config(name: str) -> Path:
+    """Return the path of a file, or the folder of a run by its name, its id, or `last`."""
+    with suppress(CommandError):  # reading the path reports that it does not exist
+        return Path(name) if name.endswith((".yaml", ".yml")) else find_folder(name)
+    return Path(name)
+
+
 def read_sweep(path: Path) -> SweepOptions:
-    """Read the file of a sweep. Any other file is the configuration of a sweep without settings.
+    """Read the file of a sweep. Any other file, or a run, is the configuration of a sweep without settings.
 
     Raises:
         CommandError: the file cannot be read, or has errors.
     """
+    if path.is_dir():
+        return SweepOptions(str(path))
     with reading(path):
         content, marks = load_yaml_with_marks(path)
     if not isinstance(content, Mapping) or "sweep" not in content:

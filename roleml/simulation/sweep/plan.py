@@ -18,7 +18,7 @@ from roleml.runs.compare.differences import differences, identity, labels, relev
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, file_name, holds_run
 from roleml.runs.inputs import DATA_CHECKSUM, data_checksum, with_moved_paths
 from roleml.runs.lock import locked
-from roleml.runs.options import OPTIONS
+from roleml.runs.options import IN_SWEEP, OPTIONS
 from roleml.runs.run import Run, set_aside
 from roleml.runs.settings import SettingError, replaced, settings
 from roleml.shared.limits import check_limit
@@ -45,6 +45,8 @@ class PlannedRun:
     settings: Mapping[str, Any] = field(default_factory=dict)
     #: the options of the short form, if the sweep has changed only those
     options: Mapping[str, Any] | None = None
+    #: the position of its combination among those of the sweep
+    position: int = 0
 
     @property
     def label(self) -> str:
@@ -62,10 +64,13 @@ class PlannedRun:
         run.end("interrupted", reason)
 
     def save_options(self) -> None:
-        """Add the options to a complete run. Its process knows only the configuration that they stand for."""
+        """Add the options and the position to a complete run. Its process knows only the configuration."""
+        run = Run.read(self.folder)
+        known: dict[str, Any] = {IN_SWEEP: self.position}
         if self.options is not None:
-            run = Run.read(self.folder)
-            run.details[OPTIONS] = self.options
+            known[OPTIONS] = self.options
+        if (self.folder / RUN).exists() and any(run.details.get(name) != known[name] for name in known):
+            run.details.update(known)
             run.save()
 
     @property
@@ -132,13 +137,13 @@ def planned(
     undescribed = [each.parent for each in sorted(folder.glob(f"*seed=*/{OUTCOME}"))]
     undescribed = [each for each in undescribed if (each / CONFIG).exists() and not (each / RUN).exists()]
     for number in range(seeds):
-        for chosen, first in experiments:
+        for position, (chosen, first) in enumerate(experiments):
             changed = first.reseeded(number).portable()
             own = folder / _folder_name(chosen, f"random{number + 1}" if changed.seed == -1 else changed.seed)
             config = _written_to_run(changed.config)
             if not holds_run(own):
                 own = next((each for each in undescribed if not _changes(each, config)), own)
-            runs.append(PlannedRun(own, config, chosen, short_options(first.short)))
+            runs.append(PlannedRun(own, config, chosen, short_options(first.short), position))
     return runs
 
 

@@ -1,0 +1,74 @@
+"""Confidence intervals with the level 95%, for a share, for a mean, and for a test score over seeds."""
+
+from __future__ import annotations
+
+import math
+import statistics
+from collections.abc import Sequence
+from functools import cache
+
+__all__ = ["ENDS", "SHARES", "Interval", "of_mean", "of_share", "over_seeds", "student"]
+
+Interval = tuple[float, float]
+
+LEVEL = 0.95
+#: the suffixes of the names of an interval's ends, as in `test_loss.ci_low`
+ENDS = (".ci_low", ".ci_high")
+#: the metrics whose values are between 0 and 1
+SHARES = ("accuracy", "f1", "precision", "recall", "auc")
+_NORMAL = statistics.NormalDist().inv_cdf((1 + LEVEL) / 2)
+#: More degrees of freedom would make an interval about 0.1% shorter.
+_MOST_DEGREES = 1000
+
+
+def of_share(share: float, samples: float) -> Interval:
+    """Return Wilson's interval, which also has a width if the share is 0 or 1."""
+    added = _NORMAL**2 / samples
+    half = math.sqrt(added * share * (1 - share) + added**2 / 4)
+    return max(0.0, (share + added / 2 - half) / (1 + added)), min(
+        1.0, (share + added / 2 + half) / (1 + added)
+    )
+
+
+def of_mean(mean: float, error: float, degrees: int, skew: float = 0.0) -> Interval:
+    """Return Student's interval for a mean with this standard error and these degrees of freedom.
+
+    `skew` is the skewness of the mean. Hall's transformation (1992) then extends the side of the long tail.
+    """
+    t = student(degrees)
+    if abs(skew) < 1e-6:
+        return mean - t * error, mean + t * error
+    cubes = (1 + skew * (each - skew / 6) for each in (t, -t))
+    low, high = (mean - error * 3 / skew * (math.copysign(abs(each) ** (1 / 3), each) - 1) for each in cubes)
+    return low, high
+
+
+def over_seeds(scores: Sequence[float], intervals: Sequence[Interval]) -> Interval:
+    """Return the interval of the mean of several runs, each with the interval that its test part allows.
+
+    The two errors add up in squares. That of the test part does not shrink, since the runs may share it.
+    """
+    mean, count = statistics.fmean(scores), len(scores)
+    seeds = student(count - 1) * statistics.stdev(scores) / math.sqrt(count) if count > 1 else 0.0
+    low, high = map(statistics.fmean, zip(*intervals, strict=True))
+    return mean - math.hypot(seeds, mean - low), mean + math.hypot(seeds, high - mean)
+
+
+@cache
+def student(degrees: int) -> float:
+    """Return the factor of a standard error for the interval: a quantile of Student's t distribution."""
+    low, high = 0.0, math.pi / 2
+    degrees = min(degrees, _MOST_DEGREES)
+    while high - low > 1e-12:
+        angle = (low + high) / 2
+        low, high = (angle, high) if _within(angle, degrees) < LEVEL else (low, angle)
+    return math.sqrt(degrees) * math.tan(low)
+
+
+def _within(angle: float, degrees: int) -> float:
+    """Return the probability that |t| is below sqrt(degrees) * tan(angle), as a finite series."""
+    odd, cosine = degrees % 2, math.cos(angle)
+    total, term = 0.0, cosine**odd
+    for power in range(odd, degrees - 1, 2):
+        total, term = total + term, term * cosine**2 * (power + 1) / (power + 2)
+    return 2 / math.pi * (angle + math.sin(angle) * total) if odd else math.sin(angle) * total
