@@ -62,11 +62,7 @@ services:
     <<: *actor
   conductor:
     <<: *actor
-  hub:
-    <<: *actor
-  device:
-    <<: *actor
-  ui:
+  invite:
     <<: *actor
 
 volumes:

@@ -15,7 +15,7 @@ x-actor: &actor
   working_dir: /work
   volumes:
     - ./examples/compose:/work:ro
-  environment:
+  environment: &administrator
     ROLEML_BROKER: amqp://broker/roleml
     ROLEML_BROKER_USER: roleml
     ROLEML_BROKER_PASSWORD: ${ROLEML_BROKER_PASSWORD:?run brokers/make-env.sh first}
@@ -98,46 +98,104 @@ services:
       server: {condition: service_healthy}
     restart: "no"
 
-  # Standing devices. The profile keeps them out of a plain `docker compose up`.
-  hub:
+  # Standing devices. The profile keeps them out of a plain `docker compose up`. Each container has a volume with
+  # its own invitation, and so its own broker user. Only `invite` has the administrator's password.
+  invite:
     <<: *actor
     profiles: [hub]
-    command: [hub, hub.yaml, --folder, /home/roleml/hub, --ready-file, /tmp/ready]
+    entrypoint: [sh, invite.sh]
+    user: root  # to give each file to the user of its container
+    cap_add: [CHOWN, DAC_OVERRIDE, FOWNER]
+    environment:
+      <<: *administrator
+      ROLEML_DEVICE_FILE: ${ROLEML_DEVICE_FILE:-device.yaml}
+    volumes:
+      - ./examples/standing:/work:ro
+      - study-data:/study
+      - hub-data:/volumes/hub
+      - north-data:/volumes/north
+      - south-data:/volumes/south
+      - west-data:/volumes/west
+      - alice-data:/volumes/alice
+    depends_on:
+      setup: {condition: service_completed_successfully}
+    restart: "no"
+
+  hub: &standing
+    <<: *actor
+    profiles: [hub]
+    command: [hub, /home/roleml/hub.yaml, --folder, /home/roleml/hub, --ready-file, /tmp/ready]
     user: roleml
+    environment:
+      ROLEML_INVITATION: /home/roleml/hub.yaml
     volumes:
       - ./examples/standing:/work:ro
       - hub-data:/home/roleml
     depends_on:
-      setup: {condition: service_completed_successfully}
+      invite: {condition: service_completed_successfully}
     healthcheck: *in-service
     restart: unless-stopped
 
+  # A device reads its table in /data. Its volume keeps its signing key, its record and its checkpoints.
+  north: &device
+    <<: *standing
+    command: [join, north.invitation, --data, /data/patients.csv, --ready-file, /tmp/ready]
+    working_dir: /home/roleml
+    environment: {}
+    volumes:
+      - ./examples/standing/north:/data:ro
+      - north-data:/home/roleml
+
+  south:
+    <<: *device
+    command: [join, south.invitation, --data, /data/patients.csv, --ready-file, /tmp/ready]
+    volumes:
+      - ./examples/standing/south:/data:ro
+      - south-data:/home/roleml
+
+  west:
+    <<: *device
+    command: [join, west.invitation, --data, /data/patients.csv, --ready-file, /tmp/ready]
+    volumes:
+      - ./examples/standing/west:/data:ro
+      - west-data:/home/roleml
+
+  # A name for all devices, without a container of its own.
   device:
     <<: *actor
     profiles: [hub]
-    command: [join, device.yaml, --name, "device-{host}", --folder, /tmp/runs, --ready-file, /tmp/ready]
-    volumes:
-      - ./examples/standing:/work:ro
-    depends_on:
-      hub: {condition: service_healthy}
-    healthcheck: *in-service
+    environment: {}
     deploy:
-      replicas: 3
-    restart: unless-stopped
+      replicas: 0
+    depends_on: &devices
+      north: {condition: service_healthy}
+      south: {condition: service_healthy}
+      west: {condition: service_healthy}
+    restart: "no"
 
+  # The machine of the user alice, who is an admin of the hub.
   ui:
-    <<: *actor
-    profiles: [hub]
+    <<: *standing
     command: [ui, --host, 0.0.0.0, --port, "8000"]
     hostname: localhost  # for the address that it prints
+    environment:
+      ROLEML_INVITATION: /home/roleml/alice.invitation
+    volumes:
+      - ./examples/standing:/work:ro
+      - alice-data:/home/roleml
     ports:
       - "127.0.0.1:8000:8000"
     depends_on:
+      <<: *devices
       hub: {condition: service_healthy}
     healthcheck:
       test: ["CMD", "python", "-c", "import socket; socket.create_connection(('127.0.0.1', 8000))"]
-    restart: unless-stopped
 
 volumes:
-  hub-data:
   broker-data:
+  study-data:
+  hub-data:
+  north-data:
+  south-data:
+  west-data:
+  alice-data:

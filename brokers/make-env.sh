@@ -18,6 +18,7 @@ cat > "$file" <<END
 ROLEML_BROKER_PASSWORD=$(random)
 ROLEML_ERLANG_COOKIE=$(random)
 ROLEML_BROKER_IMAGE=rabbitmq:4-management
+ROLEML_DEVICE_FILE=device.yaml
 ROLEML_UID=$uid
 ROLEML_GID=$gid
 END

@@ -1,4 +1,9 @@
-# The devices of docker-compose.yml. They run only RoleML's library, unless 'allow' or 'trusts' adds code.
+# The keys in the invitations of docker-compose.yml. For a first try, they remove the safe rules and the signing
+# keys. clinic.yaml keeps them.
 labels: [compose]
 threads: 1
 memory_mb: 1000
+min_count:
+requires:
+approve:
+sites:

@@ -83,7 +83,7 @@ class Containers(World):
         if urls:
             for name in ("hub", *DEVICES):
                 found[name] = like(
-                    "hub" if name == "hub" else "device",
+                    "hub" if name == "hub" else "north",
                     name,
                     command=["hub" if name == "hub" else "join", f"{name}.yaml"],
                     user="{}:{}".format(*self._owner),

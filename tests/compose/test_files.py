@@ -47,7 +47,7 @@ def test_services_wait_for_conditions_that_can_come_true(stack: dict[str, dict])
 def test_permanent_services_have_a_health_check_and_restart() -> None:
     stack = with_cluster()
     once = {name for name, service in stack.items() if service["restart"] == "no"}
-    assert once == {"setup", "conductor"}
+    assert once == {"setup", "conductor", "invite", "device"}
     for name in stack.keys() - once:
         assert stack[name]["restart"] == "unless-stopped"
         assert stack[name]["healthcheck"]["test"][0] == "CMD"
@@ -107,11 +107,27 @@ def test_the_commands_are_valid_and_their_files_exist() -> None:
 
 
 def test_the_health_check_of_actors_uses_their_ready_file() -> None:
-    for name in ("server", "client", "hub", "device"):
+    for name in ("server", "client", "hub", "north", "south", "west"):
         service = services()[name]
         ready_file = str(parser().parse_args(service["command"]).ready_file)
         assert service["healthcheck"]["test"] == ["CMD", "test", "-e", ready_file]
         assert Path(ready_file).parent == Path(service["tmpfs"][0])
+
+
+def test_each_standing_container_has_only_its_own_login_and_data() -> None:
+    stack, volumes = with_cluster(), []
+    for name in ("hub", "north", "south", "west", "ui"):
+        service = stack[name]
+        assert not [key for key in service["environment"] if key.startswith("ROLEML_BROKER")]
+        (own,) = [each.partition(":")[0] for each in service["volumes"] if each.endswith(":/home/roleml")]
+        assert f"{own}:/volumes/{own.removesuffix('-data')}" in stack["invite"]["volumes"]
+        volumes.append(own)
+        if service["command"][0] == "join":
+            options = parser().parse_args(service["command"])
+            assert str(options.file) == f"{name}.invitation"
+            assert f"./examples/standing/{name}:{Path(options.data).parent}:ro" in service["volumes"]
+            assert (ROOT / "examples/standing" / name / Path(options.data).name).is_file()
+    assert len(set(volumes)) == 5
 
 
 def test_the_nodes_of_the_cluster_have_the_names_in_its_configuration() -> None:
@@ -167,7 +183,7 @@ def test_the_files_of_the_image_exist_and_it_has_neither_torch_nor_a_root_user()
     (extras,) = [line.partition("=")[2] for line in lines if line.startswith("ARG EXTRAS=")]
     installed = " ".join(re.findall(rf"^(?:{extras.replace(',', '|')}) = (.*)$", project, re.MULTILINE))
     assert "cryptography" in installed
-    assert "scikit-learn" in installed
+    assert all(name in installed for name in ("scikit-learn", "dp-accounting", "pyarrow", "openpyxl"))
     assert "torch" not in installed
     assert [line for line in lines if line.startswith("USER ")][-1] == "USER roleml"
     assert 'ENTRYPOINT ["roleml"]' in lines

@@ -1,0 +1,7 @@
+# A training on the invented patients that only the devices have: `roleml submit diagnosis.yaml --watch`.
+federated:
+  model: mlp
+  data: patients
+  target: diagnosis
+  rounds: 10
+  updates: secure-sum
