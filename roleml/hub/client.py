@@ -10,7 +10,12 @@ from typing import Any
 from roleml.core.actor.actor import BaseActor
 from roleml.core.context import ActorProfile, Context
 from roleml.core.role.base import Role
-from roleml.core.role.exceptions import CallerError, HandlerError, TaskResultTimeoutError
+from roleml.core.role.exceptions import (
+    CallerError,
+    ChannelNotFoundError,
+    HandlerError,
+    TaskResultTimeoutError,
+)
 from roleml.hub.login import user_login
 from roleml.hub.messages import HUB_ROLE, OPEN, Overview, RunView, parsed
 from roleml.hub.record import Line
@@ -24,6 +29,8 @@ __all__ = ["HubClient", "connect"]
 POLL_S = 0.5
 #: The interval of checks that the hub is online, while it has not answered a task.
 CHECK_S = 2.0
+#: The remote types of errors if the hub is away, or is just starting or stopping.
+_OF_ABSENCE = ("", None, "HandlerError", "NotTakenError", "StatusError")
 
 
 class HubClient(Role):
@@ -98,8 +105,10 @@ def _translated() -> Iterator[None]:
         yield
     except CallerError as error:
         raise CommandError(str(error)) from error
+    except ChannelNotFoundError as error:
+        raise CommandError(f"{error}; the hub needs a later release of RoleML for this") from error
     except HandlerError as error:
-        if getattr(error, "remote_type", "") not in ("", None, "HandlerError", "NotTakenError"):
+        if error.remote_type not in _OF_ABSENCE:
             raise
         raise MsgConnectionError("the hub is offline; it is started with: roleml hub") from error
 
