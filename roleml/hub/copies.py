@@ -10,7 +10,8 @@ from pathlib import Path
 from roleml.hub.client import HubClient
 from roleml.hub.messages import CHUNK_BYTES, HUB, OPEN, RunView
 from roleml.hub.supervisor import SERVER_STOP_S
-from roleml.hub.texts import reasons
+from roleml.hub.texts import plain_error, reasons
+from roleml.library.recorder.logs import LOGS, LogLine, LogReader
 from roleml.runs.folder import RUN, RUNS
 from roleml.runs.report.charts import number as shown
 from roleml.runs.report.curves import is_detail
@@ -21,7 +22,7 @@ from roleml.runs.run import Run, State
 from roleml.shared.replacing import replacing
 from roleml.shared.usage import CommandError
 
-__all__ = ["REPORTED", "Copy", "fetch", "result_lines"]
+__all__ = ["REPORTED", "Copy", "Warnings", "fetch", "result_lines"]
 
 _STATES: dict[str, State] = {"stopped": "interrupted", "failed": "failed"}
 
@@ -29,10 +30,13 @@ _STATES: dict[str, State] = {"stopped": "interrupted", "failed": "failed"}
 REPORTED = (".json", ".jsonl", ".yaml")
 #: the devices' warnings about their data, such as the notes on leaks, that stand below a result
 _MOST_OF_DATA = 10
+#: the different warnings in the logs that `Warnings` returns
+_MOST_LOGGED = 20
+_MORE = "further warnings are only in the run's log: roleml fetch, and then roleml logs"
 
 
 class Copy:
-    """The copy of a run's folder, or of its files with certain suffixes. For one thread at a time."""
+    """The copy of a run's folder, or `only` of some suffixes and names. For one thread at a time."""
 
     def __init__(self, client: HubClient, number: int, folder: Path, only: Collection[str] = ()) -> None:
         self._client, self._number, self._only = client, number, only
@@ -46,13 +50,15 @@ class Copy:
             file = (self.folder / name).resolve()
             if not file.is_relative_to(self.folder):
                 raise CommandError(f"the hub names a file outside of the run's folder: {name!r}")
-            if state != self._copied.get(name) and (not self._only or file.suffix in self._only):
+            if state != self._copied.get(name) and (
+                not self._only or file.suffix in self._only or name in self._only
+            ):
                 grows = name in self._copied and file.suffix == ".jsonl" and state[0] >= file.stat().st_size
                 if self._download(name, file, grows=grows):
                     self._copied[name] = state
-        if RUN in files and view.state in _STATES:  # only the hub knows why
+        if RUN in self._copied and view.state in _STATES:  # only the hub knows why
             run = Run.read(self.folder)
-            run.state, run.reason = _STATES[view.state], "\n".join(reasons(view))
+            run.state, run.reason = _STATES[view.state], "\n".join([*reasons(view), *view.warnings])
             run.save()
         return RUN in files
 
@@ -71,6 +77,29 @@ class Copy:
         if chunk is None:
             file.unlink()
         return chunk is not None
+
+
+class Warnings:
+    """The warnings in the logs of a run that goes on, each text of each actor once."""
+
+    def __init__(self, client: HubClient, number: int, folder: Path) -> None:
+        self._copy, self._reader = Copy(client, number, folder, [LOGS]), LogReader(folder / LOGS)
+        self._told: set[str] = set()
+
+    def new(self, view: RunView) -> list[str]:
+        """Return the lines to print since the last call."""
+        self._copy.update(view)
+        lines = []
+        for text in dict.fromkeys(_warning(line) for line in self._reader.new() if line.is_warning):
+            if text not in self._told and len(self._told) <= _MOST_LOGGED:
+                self._told.add(text)
+                lines.append(text if len(self._told) <= _MOST_LOGGED else _MORE)
+        return lines
+
+
+def _warning(line: LogLine) -> str:
+    first, _, _ = plain_error(line.text).partition("\n")  # a traceback may follow
+    return f"warning of {line.actor}: {first}"
 
 
 def fetch(client: HubClient, number: int, folder: Path | None = None) -> tuple[RunView, Path]:

@@ -58,6 +58,8 @@ class Activity:
     metrics: dict[str, float] = field(default_factory=dict)
     #: the size of the messages that this process has sent
     nbytes: int = 0
+    #: true if the device's data differ from those with which the run began
+    data_changed: bool = False
 
 
 @dataclass(frozen=True)
@@ -132,6 +134,7 @@ class RunView:
     refusals: dict[str, str] = field(default_factory=dict)
     #: the devices that have not yet said whether they accept the run
     undecided: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True)

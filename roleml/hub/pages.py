@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from html import escape
 
 from roleml.hub.messages import OPEN, DeviceView, Overview, RunView
-from roleml.hub.texts import facts, remarks
+from roleml.hub.texts import facts, failure, remarks
 from roleml.runs.report.page import SCRIPT, STYLE
 
 __all__ = ["LIVE", "banner", "counts", "document", "fleet", "mark", "note", "question"]
@@ -21,7 +21,7 @@ _STYLE = """<style>
 .card { background: var(--card); border: 1px solid var(--edge); border-radius: 10px; overflow-wrap: anywhere;
   padding: .7rem .9rem; }
 .card p { margin: .2rem 0 0; } .card .progress { margin: .5rem 0; }
-.cards p { -webkit-box-orient: vertical; -webkit-line-clamp: 4; display: -webkit-box; overflow: hidden; }
+.cards p { -webkit-box-orient: vertical; -webkit-line-clamp: 8; display: -webkit-box; overflow: hidden; }
 .row { align-items: center; display: flex; gap: .6rem; } .row > :first-child { margin-right: auto; }
 .row a, .back { color: var(--ink); font-weight: 600; text-decoration-color: var(--soft); }
 .mark { color: var(--soft); flex: none; font-size: .8rem; }
@@ -34,6 +34,7 @@ _STYLE = """<style>
 .use { display: grid; font-size: .85rem; gap: .15rem .8rem; grid-template-columns: auto 1fr;
   margin: .6rem 0; }
 .use dt { color: var(--soft); } .use dd { margin: 0; overflow-wrap: anywhere; }
+.banner pre { overflow-wrap: anywhere; white-space: pre-wrap; }
 .banner { margin: .8rem 0 1.5rem; }
 </style>"""
 
@@ -70,7 +71,9 @@ def fleet(overview: Overview) -> str:
 def banner(run: RunView) -> str:
     """Return the part above the report of a run."""
     placed = ", ".join(f"{actor} on {device}" for actor, device in run.hosts.items() if actor != device)
+    errors = "\n".join(f"{who}: {error}" for who, error in run.refusals.items() if failure(error)[1])
     card = _run(run, "./") + note(placed)
+    card += errors and f"<details><summary>The error in full</summary><pre>{escape(errors)}</pre></details>"
     return f'{_STYLE}<a class="back" href="../../">All runs</a><div class="banner">{card}</div>'
 
 
@@ -92,7 +95,8 @@ def _run(run: RunView, base: str) -> str:
             bar = (
                 f'<div class="progress"><i style="width:{100 * int(done) // max(1, int(total))}%"></i></div>'
             )
-    notes = "".join(note(text, "bad" if run.hanging or run.refusals else "") for text in remarks(run))
+    is_bad = run.hanging or run.refusals or run.warnings
+    notes = "".join(note(text, "bad" if is_bad else "") for text in remarks(run))
     return (
         f'<div class="card" id="run-{run.number}"><div class="row"><a href="{base}">{run.number} '
         f"{escape(run.name)}</a>{mark(run.state)}{button}</div>{bar}"

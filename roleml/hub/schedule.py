@@ -54,6 +54,8 @@ class Ticket:
     present: int = 0
     #: the user who has stopped the run
     stopped_by: str = ""
+    #: the devices whose data have changed during the run
+    changed_data: list[str] = field(default_factory=list)
 
     @property
     def needed(self) -> int:
@@ -237,6 +239,8 @@ class Schedule:
             is_undecided, is_unapproved = name == HUB, False
         else:
             refusal = member.told.verdicts.get(token) or self.activity(name, ticket).error
+            if self.activity(name, ticket).data_changed and name not in ticket.changed_data:
+                ticket.changed_data = in_order([*ticket.changed_data, name])
             is_undecided = is_asked and member.online and token not in member.told.verdicts
             is_unapproved = is_undecided and token in member.told.unapproved
         roster.refusals.pop(name, None)
@@ -352,8 +356,12 @@ class Schedule:
 
 def _decisive(told: CheckIn) -> object:
     """Return the part of a check-in on which rosters and starts depend. The rest changes each second."""
-    errors = {token: each.error for token, each in told.parts.items() if each.error}
-    return told.labels, told.max_runs, told.paused, told.verdicts, told.unapproved, errors
+    faults = {
+        t: (each.error, each.data_changed)
+        for t, each in told.parts.items()
+        if each.error or each.data_changed
+    }
+    return told.labels, told.max_runs, told.paused, told.verdicts, told.unapproved, faults
 
 
 def _include(names: set[str], name: str, is_included: bool) -> None:

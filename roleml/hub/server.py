@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -18,9 +18,9 @@ from roleml.experiments.commands import conduct, conductor_of
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.experiments.lifecycle import end_run, open_run
 from roleml.experiments.outcome import Outcome, total_in
-from roleml.experiments.saved_model import saved_in
+from roleml.experiments.saved_model import save_predictor, saved_in
 from roleml.experiments.unfinished import check_finished
-from roleml.hub.checksums import site_checksum
+from roleml.hub.checksums import changed_data_warning, site_checksum
 from roleml.hub.journal import data_checksums, last_entries
 from roleml.hub.messages import HUB
 from roleml.hub.submission import RECORDER, Study
@@ -30,9 +30,10 @@ from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.recorder.logs import LOGS
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.recording import Recording
+from roleml.library.rounds.stopping import leave_best_so_far
 from roleml.runs.folder import RUN
 from roleml.runs.place import AT_HUB, SITE_CHECKSUMS
-from roleml.runs.run import Run
+from roleml.runs.run import BEST_SO_FAR, Run
 from roleml.runs.settings import replaced
 from roleml.shared.collections.nested import value_at
 
@@ -92,6 +93,7 @@ class Server(ExitStack):
         self.push(self._store_outcome)
         for actor in reversed(list(actors.values())):
             self.callback(actor.stop, STOP_S)
+        self.push(self._end_early)
         conductor_of(actors[CONDUCTOR])
         for coordinator in self._coordinators():
             if not assignment.waits and coordinator.wait_for_lost is None:
@@ -103,6 +105,7 @@ class Server(ExitStack):
     def _add_details(self, configs: Mapping[str, Any], run: Run) -> None:
         assignment = self._assignment
         run.name, run.command = self._study.name, f"roleml submit {self._experiment.path.name}"
+        run.details.pop(BEST_SO_FAR, None)
         run.details[AT_HUB] = {
             "number": assignment.number,
             "owner": assignment.owner,
@@ -124,11 +127,7 @@ class Server(ExitStack):
         recording.follow(configs, timeout_s)
         recording.catch_up(self._assignment.hosts, partial(last_entries, conductor))
         self._ask_for_checksums(conductor, recording.actor.reports_of(self._assignment.hosts))
-        try:
-            outcome = conduct(self._experiment, conductor, roles)
-        except KeyboardInterrupt:
-            self._cancel_tasks()
-            raise
+        outcome = conduct(self._experiment, conductor, roles)
         time.sleep(LAST_LOGS_S)
         recording.finish(timeout_s)
         answers = recording.actor.reports_of(configs)
@@ -137,7 +136,7 @@ class Server(ExitStack):
         self._ask_for_checksums(conductor, answers)
         sent, warnings = total_in(answers), logged_warnings.texts()
         if changed := self._run.details.get(_CHANGED):
-            warnings.append(f"the data of {', '.join(changed)} have changed during the run")
+            warnings.append(changed_data_warning(changed))
         if not self._assignment.waits:
             warnings.append("some rounds went on without devices that had failed or were away")
         if missing := sorted(set(self._study.actors) - configs.keys()):
@@ -155,6 +154,8 @@ class Server(ExitStack):
         if error is None and self._outcome is not None:
             require_written(text for actor in self._actors.values() for text in unwritten(actor))
             end_run(self._judged, self._run, self._outcome, self._study.predictor)
+        elif BEST_SO_FAR in self._run.details and self._study.predictor is not None:
+            save_predictor(self._judged, self._folder, self._study.predictor)
 
     def _ask_for_checksums(self, asker: Role, reports: Mapping[str, Any]) -> None:
         """Record the checksums of the devices that have answered with a report."""
@@ -163,12 +164,22 @@ class Server(ExitStack):
         _record_checksums(self._run, {hosts[name]: checksum for name, checksum in found.items()})
         self._run.save()
 
-    def _cancel_tasks(self) -> None:
-        """End the roles that are at work, since they would wait for devices that have stopped."""
+    def _end_early(self, _: object, error: object, *__: object) -> None:
+        """If the run is stopped, end the roles that would wait for its devices, and keep the best model."""
+        if not isinstance(error, KeyboardInterrupt):
+            return
         for actor in self._actors.values():
-            for role, handlers in reversed(actor.report()["running"].items()):
-                if handlers:
-                    actor.discard_role(role)
+            with suppress(RuntimeError):  # it has started already, unless it still waited for devices
+                actor.start()
+            busy = [role for role, handlers in reversed(actor.report()["running"].items()) if handlers]
+            for name in busy:
+                actor.cancel_tasks_of(name)
+            for role in actor.roles.values():
+                with actor.ctx.activate():
+                    if isinstance(result := leave_best_so_far(role), dict):
+                        self._run.result, self._run.details[BEST_SO_FAR] = result, True
+            for name in busy:
+                actor.discard_role(name)
 
     def _coordinators(self) -> list[FLCoordinator]:
         return [

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from roleml.hub.messages import OPEN, DeviceView, Overview, RunView
+from roleml.hub.messages import HUB, OPEN, DeviceView, Overview, RunView
 from roleml.library.recorder.progress import clock
 from roleml.shared.printable import printable
 from roleml.shared.units import counted
@@ -14,6 +15,8 @@ __all__ = [
     "aligned",
     "device_table",
     "facts",
+    "failure",
+    "plain_error",
     "reasons",
     "remarks",
     "run_table",
@@ -22,6 +25,10 @@ __all__ = [
 ]
 
 MOST_NAMES = 8
+#: The start of an error that a handler has passed on, such as `north/trainer.train raised ValueError: `.
+_PASSED_ON = re.compile(r"(?P<actor>[\w.@-]+)/[\w.-]+ raised (?=\w)")
+#: types that say nothing about the cause, unlike `KeyError` or `MemoryError`
+_PLAIN_TYPE = re.compile(r"^((Caller|Handler|Runtime|Value)Error: )+")
 
 
 def facts(run: RunView) -> list[str]:
@@ -37,17 +44,42 @@ def facts(run: RunView) -> list[str]:
 
 def reasons(run: RunView) -> list[str]:
     """Return the state with its reason, and a line for each refusal."""
-    joint = " " if run.reason.startswith("by ") else ": "
+    joint, reason, causes = " " if run.reason.startswith("by ") else ": ", run.reason, dict[str, str]()
+    for machine, error in run.refusals.items():
+        effect, actor, cause = failure(error)
+        reason = effect if effect and machine == HUB and run.state == "failed" else reason
+        device = run.hosts.get(actor, machine)
+        causes[machine if device in run.refusals else device] = cause
     return [
-        joint.join(filter(None, [run.state, run.reason])),
-        *(f"{who}: {why}" for who, why in _grouped(run.refusals)),
+        joint.join(filter(None, [run.state, reason])),
+        *(f"{who}: {why}" for who, why in _grouped(causes)),
     ]
+
+
+def failure(error: str) -> tuple[str, str, str]:
+    """Split an error that has passed through several actors, for a reader. Only its text travels with it.
+
+    Return its effect at the first handler, the actor at which it began, and its cause with the advice. The
+    first two may be empty.
+    """
+    *outer, cause = (_PLAIN_TYPE.sub("", each) for each in _PASSED_ON.split(error))
+    effect = next(filter(None, outer[::2]), "")
+    return re.sub(r"[,;][^,;]*: $", "", effect).rstrip(": "), outer[-1] if outer else "", cause
+
+
+def plain_error(text: str) -> str:
+    """Return a text without the handlers and the types of the errors in it."""
+    return "".join(_PLAIN_TYPE.sub("", each) for each in _PASSED_ON.split(text)[::2])
 
 
 def remarks(run: RunView) -> list[str]:
     """Return all that explains the state of a run."""
     verb = "waiting for" if run.state in OPEN else "not yet ended on"
-    return [*reasons(run)[not run.reason :], *(f"{verb} {who} ({why})" for who, why in _grouped(run.waiting))]
+    return [
+        *reasons(run)[not run.reason :],
+        *(f"warning: {each}" for each in run.warnings),
+        *(f"{verb} {who} ({why})" for who, why in _grouped(run.waiting)),
+    ]
 
 
 def run_table(runs: Sequence[RunView]) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from roleml.hub.checksums import changed_data_warning
 from roleml.hub.messages import HUB, OPEN, Activity, DeviceView, RunView
 from roleml.hub.schedule import Schedule, Ticket, in_order
 from roleml.monitoring.problems import Running
@@ -38,6 +39,7 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         ],
         ticket.refusals,
         schedule.undecided(ticket) if ticket.state == "queued" else [],
+        [changed_data_warning(ticket.changed_data)] if ticket.changed_data else [],
     )
 
 

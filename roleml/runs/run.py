@@ -33,7 +33,7 @@ from roleml.shared.replacing import replace_text
 from roleml.shared.tracebacks import with_frames
 from roleml.shared.usage import CommandError, reading
 
-__all__ = ["COMPLETED", "RESUME_WARNING", "Run", "State", "set_aside"]
+__all__ = ["BEST_SO_FAR", "COMPLETED", "RESUME_WARNING", "Run", "State", "set_aside"]
 
 State = Literal["running", "complete", "interrupted", "failed"]
 
@@ -42,6 +42,8 @@ FORMAT = 1
 COMPLETED = "completed"
 #: The key in `details` for a warning about roles that did not continue from their checkpoints.
 RESUME_WARNING = "resume_warning"
+#: The key in `details` of a stopped run whose model and `result` are the best that it has reached.
+BEST_SO_FAR = "best_so_far"
 _LONGEST_RESULT = 20_000
 #: The clock for the times of files is coarser than the one for the time of day.
 _FILE_CLOCK_S = 0.02

@@ -84,12 +84,14 @@ def only_record(folder: Path, *, of_hubs: bool = False) -> Path:
 
 def chosen_device(arguments: argparse.Namespace) -> SiteRecord | None:
     """Return the record of `--device`. Without any broker, a device in this folder needs no option."""
+    from roleml.hub.login import INVITATION
     from roleml.hub.site_record import SiteRecord
 
     names_hub = arguments.broker is not None or arguments.name is not None
     if arguments.device is not None and names_hub:
         raise CommandError("--device works without the hub; remove it, or else --broker and --name")
-    if arguments.device is None and (names_hub or os.environ.get("ROLEML_BROKER") or not records_in(Path())):
+    knows_hub = names_hub or os.environ.get("ROLEML_BROKER") or os.environ.get(INVITATION)
+    if arguments.device is None and (knows_hub or not records_in(Path())):
         return None
     return SiteRecord(only_record(arguments.device or Path()).parent)
 

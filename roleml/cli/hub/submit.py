@@ -6,14 +6,16 @@ import argparse
 import os
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, setting
 from roleml.cli.hub.user import add_command, connected, say
 from roleml.hosting.foreground import telling
+from roleml.messaging.exceptions import MsgConnectionError
 
 if TYPE_CHECKING:
     from roleml.hub.client import HubClient
@@ -25,6 +27,8 @@ __all__ = ["register", "run_key", "run_submit", "run_watch"]
 
 #: The time for the devices to accept or refuse a run, before `submit` returns without their answer.
 ANSWER_S = 20.0
+#: The interval at which `watch` looks for new warnings.
+LOGS_S = 2.0
 
 
 def register(commands: Any) -> None:
@@ -108,7 +112,7 @@ def _without_study(draft: Draft) -> Submission | None:
 
 
 def run_watch(arguments: argparse.Namespace) -> int:
-    """Show the progress of a submitted run until it ends. After Ctrl-C, the run goes on."""
+    """Show the progress and the warnings of a submitted run until it ends. After Ctrl-C, the run goes on."""
     with connected(arguments) as client, _going_on(arguments.number):
         return _watch(client, arguments.number)
 
@@ -127,29 +131,40 @@ def run_key(arguments: argparse.Namespace) -> int:
 
 def _follow(client: HubClient, number: int) -> RunView | None:
     """Print the news of a run until it has ended, and return its last state."""
+    from roleml.hub.copies import Warnings
+    from roleml.hub.messages import OPEN
     from roleml.hub.texts import facts, remarks
 
     shown: object = ()
-    view = None
-    for view in client.follow(number):
-        news = view and (view.state, view.reason, view.position, view.present, view.hanging, view.refusals)
-        if news != shown and view is None:
-            say("the hub is offline; the run continues when it is back")
-        elif news != shown and view is not None:
-            unusual = view.reason or view.refusals or view.hanging or view.present < len(view.hosts)
-            say("  ".join(filter(None, [view.state, *facts(view)])), *(remarks(view) if unusual else ()))
-        shown = news
+    view, logs_at_s = None, 0.0
+    with tempfile.TemporaryDirectory() as folder:
+        warnings = Warnings(client, number, Path(folder))
+        for view in client.follow(number):
+            # the warnings of a failed run would repeat its error
+            if view and view.state != "failed" and (view.state not in OPEN or monotonic() > logs_at_s):
+                with suppress(MsgConnectionError):  # the next turn says so
+                    for line in warnings.new(view):
+                        say(line)
+                logs_at_s = monotonic() + LOGS_S
+            notes = view and (view.reason, view.hanging, view.refusals, view.warnings)
+            news = view and (view.state, view.position, view.present, notes)
+            if news != shown and view is None:
+                say("the hub is offline; the run continues when it is back")
+            elif news != shown and view is not None:
+                unusual = any(notes or ()) or view.present < len(view.hosts)
+                say("  ".join(filter(None, [view.state, *facts(view)])), *(remarks(view) if unusual else ()))
+            shown = news
     return view
 
 
 def _watch(client: HubClient, number: int) -> int:
     from roleml.hub.copies import REPORTED, Copy, result_lines
 
-    view = _follow(client, number)
-    if view is not None and view.state == "finished":
-        with tempfile.TemporaryDirectory() as folder:
+    while (view := _follow(client, number)) is not None and view.state == "finished":
+        with tempfile.TemporaryDirectory() as folder, suppress(MsgConnectionError):  # then follow it again
             if Copy(client, number, Path(folder), REPORTED).update(view):
                 say(*result_lines(Path(folder)))
+            break
     if view is not None and view.hosts:
         say(f"its results: roleml fetch {number}")
     return 0 if view is not None and view.state == "finished" else 1

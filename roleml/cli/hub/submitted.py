@@ -65,6 +65,7 @@ def run_fetch(arguments: argparse.Namespace) -> int:
     folder.
     """
     from roleml.hub.copies import fetch, result_lines
+    from roleml.runs.run import BEST_SO_FAR, Run
 
     with connected(arguments) as client:
         view, folder = fetch(client, arguments.number, arguments.output)
@@ -72,6 +73,10 @@ def run_fetch(arguments: argparse.Namespace) -> int:
         say(*result_lines(folder))
     else:
         say(f"run {view.number} has not finished: {view.state}, {view.position or 'no steps'}")
+        if BEST_SO_FAR in Run.read(folder).details:
+            say(*result_lines(folder))
+        for each in view.warnings:
+            say(f"warning: {each}")
     print(folder)
     return 0
 

@@ -283,6 +283,16 @@ class BaseActor:
         self._parts.stats.forget(name)
         self.logger.info("role instance (%s) is TERMINATED", name)
 
+    def cancel_tasks_of(self, role: str) -> None:
+        """Cancel the tasks of a role, and wait until its handlers have returned. The role stays in service.
+
+        Raises:
+            RuntimeError: there is no such role.
+        """
+        control = self._control(role)
+        self._mailbox.cancel_tasks_of(role)
+        control.await_executions(Deadline())
+
     def discard_role(self, name: str) -> None:
         """Cancel the tasks of a role, stop it, and forget what it has saved.
 

@@ -121,12 +121,24 @@ class TreeServer(TableServer):
             self.metrics.log(self._progress.rounds_done, steps=self.rounds, participants=[])
             self._rounds()
             done = self._progress.rounds_done
-            best = self._progress.best or Best(done - 1, 0, {}, len(self._forest.trees))
-            model = self.model()
-            model.problem, model.trees = self._forest.problem, self._forest.trees[: best.params]
+            best = self._choose_trees()
             tested = of_part("test", self.completely(partial(self._score, "test", [best.params]))[0])
             self.metrics.log(done, **tested, chosen_step=best.round + 1)
             return {**of_part("validation", best.metrics), **tested, "round": best.round}
+
+    def _choose_trees(self) -> Best:
+        """Give the model the trees up to the best round, and return that round."""
+        best = self._progress.best or Best(self._progress.rounds_done - 1, 0, {}, len(self._forest.trees))
+        model = self.model()
+        model.problem, model.trees = self._forest.problem, self._forest.trees[: best.params]
+        return best
+
+    def _leave_best_so_far(self) -> dict[str, Any] | None:
+        """See `leave_best_so_far`."""
+        if not self._forest.trees:
+            return None
+        best = self._choose_trees()
+        return {**of_part("validation", best.metrics), "round": best.round}
 
     def _begin(self) -> None:
         problem = agree(self, self.options, directly=self.bagging)

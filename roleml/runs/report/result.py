@@ -14,6 +14,7 @@ from roleml.runs.options import OPTIONS
 from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Run
 from roleml.runs.report.subject import dataset_name
+from roleml.runs.run import BEST_SO_FAR
 from roleml.shared.collections.nested import value_at
 
 __all__ = ["Result", "result_of"]
@@ -54,7 +55,8 @@ def result_of(run: Run) -> Result:
     # Only the library's coordinator is known to count from 0, and to test on its element `dataset`.
     federated = progress.unit == "round" and "bytes" in digest.names
     step = digest.tested.get(CHOSEN_STEP)
-    if step is None and federated and isinstance(returned.get("round"), int):
+    is_stopped = run.description is not None and BEST_SO_FAR in run.description.details
+    if step is None and (federated or is_stopped) and isinstance(returned.get("round"), int):
         step = returned["round"] + 1
     complete = [each for each in progress.steps if each.number <= progress.done and each.metrics]
     last = next(iter(complete[-1:] or progress.steps[-1:]), None)
@@ -63,6 +65,9 @@ def result_of(run: Run) -> Result:
         values |= {name: value for name, value in returned.items() if name in digest.names}
         title = f"The chosen model: {progress.unit} {step} of {progress.done:.0f}"
         note = "" if digest.tested else "Test data have chosen this round, so its numbers may be too good."
+        if is_stopped:
+            title = title.replace("The chosen model", "The best model so far")
+            note = "The run was stopped. Its model has not been tested on the test data."
         return Result(title, _by_data(run, values), step, note)
     values = dict(last.metrics if last else {})
     groups = _by_data(run, values) if federated else {f"logged by {digest.role}": values}
