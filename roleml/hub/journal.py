@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections import Counter, deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -37,7 +37,7 @@ class Journal(Role):
     It listens at the actor, which sends no events to the broker while its recorder is offline.
     """
 
-    def __init__(self, checksum: str | None = None) -> None:
+    def __init__(self, checksum: Callable[[], str | None] = lambda: None) -> None:
         super().__init__()
         self._checksum = checksum
         self._arrived = threading.Condition()
@@ -62,8 +62,8 @@ class Journal(Role):
 
     @Service(expand=True)
     def data_checksum(self, _: RoleInstanceID) -> str | None:
-        """Return the checksum that the device's data had when this process began."""
-        return self._checksum
+        """Return the checksum of the device's data. A dataset may read its files at any time."""
+        return self._checksum()
 
     @Service(expand=True)
     def last(self, _: RoleInstanceID, role: str, count: int) -> list[dict[str, Any]]:
@@ -78,7 +78,7 @@ class Journal(Role):
             ]
 
 
-def add_journal(actor: Actor, checksum: str | None = None) -> None:
+def add_journal(actor: Actor, checksum: Callable[[], str | None] = lambda: None) -> None:
     """Add a `Journal` for the roles of an actor that has not started."""
     actor.add_role(JOURNAL, journal := Journal(checksum))
     actor.when_emitted(journal.add)

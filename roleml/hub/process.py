@@ -25,13 +25,13 @@ from roleml.core.context import Context
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.hosting.foreground import FAILED, NO_BROKER, describe
 from roleml.hub.activity import Reporter
-from roleml.hub.checksums import site_checksum
+from roleml.hub.checksums import PartChecksum
 from roleml.hub.journal import add_journal
 from roleml.hub.messages import HUB, parsed
 from roleml.hub.network import Network
-from roleml.hub.policy import Allowed, is_trusted, localised, require_sums, runs_script
+from roleml.hub.policy import Allowed, is_trusted, localised, refusal, require_sums, runs_script
 from roleml.hub.submission import RECORDER, SCRIPT_FILE, Submission
-from roleml.hub.supervisor import BROKER, DECLARED, END, JOB, SUBMISSION, Job
+from roleml.hub.supervisor import BROKER, DECLARED, END, JOB, STOPPED, SUBMISSION, Job
 from roleml.library.secure import KEYS
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.transport import wrapped_transports
@@ -104,7 +104,11 @@ class _Process:
         """Serve until a signal."""
         self._build()
         ((name, actor),) = self._actors.items()
-        add_journal(actor, site_checksum(self._local, self._job.secret))
+        checksum = PartChecksum(self._folder, self._local, self._job.secret)
+        add_journal(actor, checksum)
+        if checksum() and checksum.has_changed:
+            logger.warning("the data differ from those with which this run began")
+            self._reporter.update(data_changed=True)
         first = {CONDUCTOR, *(self._study.experiment(self._hosts).run_spec().get("deployment_order") or ())}
         try:
             self._wait_for([each for each in self._before(name) if each in first])
@@ -118,10 +122,15 @@ class _Process:
         """Execute the commands, and write the folder of the run."""
         from roleml.hub.server import Server
 
+        is_stopped = (self._folder / STOPPED).exists()  # then no check-in has judged the run lately
+        if is_stopped and (reason := refusal(self._job.settings, self._job.assignment, self._submission)):
+            raise ValueError(reason)
         with Server(self._study, self._job, self._folder / "code") as server:
             self._configs |= server.saving_model({name: self._configs[name] for name in self._own()})
             self._build()
             server.begin(self._actors, self._local)
+            if is_stopped:
+                raise Interruption(END)
             with wrapped_transports(self._network.connect):
                 recording = server.record(self._reporter.on_progress)
             for name, actor in self._actors.items():

@@ -26,16 +26,20 @@ from roleml.hub.site_record import SiteRecord
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.admin.cleanup import delete_actors
 from roleml.messaging.rabbitmq.url import BrokerURL
+from roleml.runs.run import Run
 from roleml.shared.children import Child, Children, signal_name
 from roleml.shared.printable import printable
 from roleml.shared.system_errors import explain
+from roleml.shared.usage import CommandError
 
-__all__ = ["BROKER", "DECLARED", "END", "JOB", "SUBMISSION", "Job", "Parts", "Supervisor"]
+__all__ = ["BROKER", "DECLARED", "END", "JOB", "STOPPED", "SUBMISSION", "Job", "Parts", "Supervisor"]
 
 logger = logging.getLogger("roleml.hub")
 
 #: Files of a part: its `Job`, its submission, and the names of its queues and exchanges.
 JOB, SUBMISSION, DECLARED = "job.json", "submission", "declared.txt"
+#: A server that finds this file only saves the best model so far.
+STOPPED = "stopped"
 #: The variable with the broker's URL, which may have a password.
 BROKER = "ROLEML_RUN_BROKER"
 #: The signal for the end of a run. After SIGTERM, the run continues in another process.
@@ -246,10 +250,29 @@ class Supervisor:
         self._count(part, nbytes, part.activity.error)
         part.child, part.kill_at_s, part.start_at_s = None, None, now + RESTART_S
 
+    def _wind_up(self, folder: Path) -> bool:
+        """Start a last server for a run that has ended without one, as while the hub was offline."""
+        if (folder / STOPPED).exists():
+            return False
+        try:
+            job = parsed(Job, json.loads((folder / JOB).read_text(encoding="utf-8")))
+            has_ended = Run.read(Path(job.results)).ended is not None
+        except (FileNotFoundError, TypeError, ValueError, CommandError):  # it has never begun
+            return False
+        run, wanted = job.assignment, (self._wanted or {}).values()
+        if has_ended or any(each.number == run.number for each, _ in wanted):
+            return False
+        (folder / STOPPED).touch()
+        part = self._parts[run.token] = _Part(run, kill_at_s=time.monotonic() + 3 * SERVER_STOP_S)
+        self._start(part, (folder / SUBMISSION).read_bytes())
+        return True
+
     def _tidy(self, kept: set[str]) -> None:
         """Delete the queues, checkpoints and code of ended runs, also those from an earlier process."""
         try:
             for folder in [each for each in self._folder.glob("parts/*") if each.name not in kept]:
+                if self._name == HUB and self._wind_up(folder):
+                    continue
                 file, roles, events = folder / DECLARED, dict[str, set[str]](), set()
                 for line in file.read_text(encoding="utf-8").split("\n")[:-1] if file.exists() else ():
                     actor, role, event = line.split(" ", 2)

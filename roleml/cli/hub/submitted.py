@@ -72,8 +72,10 @@ def run_fetch(arguments: argparse.Namespace) -> int:
     if view.state == "finished":
         say(*result_lines(folder))
     else:
-        say(f"run {view.number} has not finished: {view.state}, {view.position or 'no steps'}")
-        if BEST_SO_FAR in Run.read(folder).details:
+        has_model = BEST_SO_FAR in Run.read(folder).details
+        position = view.position or ("with a model" if has_model else "no steps")
+        say(f"run {view.number} has not finished: {view.state}, {position}")
+        if has_model:
             say(*result_lines(folder))
         for each in view.warnings:
             say(f"warning: {each}")
