@@ -20,11 +20,11 @@ try: 'roleml train digits --model mlp'. The options are those of federated.train
 
 #: the options by their purpose, as the help lists them
 GROUPS = {
-    "the usual options": "model target clients rounds algorithm seed",
+    "the usual options": "model target clients rounds algorithm architecture seed",
     "the model": "model_args start_from scale_target loss fit evaluate script script_args",
     "the rounds": "per_round epochs optimizer lr batch_size shuffle drop_last updates",
     "dividing the data among clients": "by alpha classes_per_client sizes division",
-    "testing and choosing the model": "test validation group time_column metric scores patience",
+    "testing and choosing the model": "test validation group time_column metric scores patience baselines",
     "privacy": "epsilon of delta clip",
     "reading the data": "task classes schema normalize",
     "tables": "columns ignore types rename text files header delimiter decimal dates encoding missing sheet",

@@ -27,9 +27,10 @@ from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
 from roleml.library.models.parameters import size_of
 from roleml.library.prediction.saved import needs_model
-from roleml.library.rounds.metrics import CLIENTS, plain_name
+from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, plain_name
 from roleml.library.rounds.scores import Tally
 from roleml.library.updates.pipeline import read_steps
+from roleml.runs.baselines import baselines_in
 from roleml.runs.folder import PAGE, PREDICTOR, RUNS
 from roleml.runs.privacy import MODEL_EPSILON, guarantee_in
 from roleml.shared.collections.nested import value_at
@@ -133,12 +134,15 @@ class Overview:
             yield _name(options.model), ", ".join(self._of_model())
             yield from self._of_sizes()
             yield from self._of_outputs()
+        if line := self.experiment.description.architecture:
+            yield _name(options.architecture), line
         selected, metric = self._method.clients, self._method.metric
         share = "all clients" if selected == 1 else f"{100 * (selected or 0):g}% of the clients"
         who = counted(selected, "client") if isinstance(selected, int) else share
+        is_named = "algorithm" in plan.given or not self.experiment.description.architecture
         limit = "up to " if options.patience else ""
         parts = [
-            f"{limit}{self._method.rounds} of {_name(options.algorithm)}",
+            f"{limit}{self._method.rounds}" + (f" of {_name(options.algorithm)}" if is_named else ""),
             f"each with {who}" + ("" if options.script else f" for {counted(options.epochs, 'epoch')}"),
         ]
         yield "rounds", ", ".join(parts) + (f"; {metric} chooses the model" if metric else "")
@@ -233,13 +237,18 @@ class Overview:
         found = ((_numbers(result, prefix), where, prefix) for prefix, where in parts.items())
         numbers, where, prefix = next((each for each in found if each[0]), ("not", "tested", None))
         yield "result", f"{numbers} {where}, with {chosen}"
+        yield from _without_server(result)
         data = None if value_at(self.experiment.short, "roles") else self.plan.data  # they may have others
         if data is not None and prefix is not None and not (prefix == CLIENTS and self.plan.options.script):
             part = "validation" if prefix.endswith("val_") else "test"
             if baseline := baseline_of(data, part):
                 yield "baseline", f"{_numbers(baseline.scores, '')} by always predicting {baseline.answer}"
             yield from self._of_rare_classes(data, part, outcome, result.get(f"{prefix}per_class"))
-        spread = [name.removesuffix(".best") for name in result if name.endswith(".best")]
+        spread = [
+            name.removesuffix(".best")
+            for name in result
+            if name.endswith(".best") and name.startswith(CLIENTS)
+        ]
         main = plain_name(self._method.metric or "accuracy")
         spread.sort(key=lambda name: ("test_" not in name, plain_name(name) != main, name))
         for name in spread[:1]:
@@ -252,6 +261,9 @@ class Overview:
                     break
                 where = "on the samples that each has tested, with those of the held-out clients"
             yield "clients", f"{plain_name(name)} {where}: {ends}"
+        if baselines := baselines_in(result):
+            yield "or alone?", baselines.verdict
+            yield from (("", line) for line in baselines.lines())
         if "epsilon" in result:
             whole = MODEL_EPSILON in result and outcome.run and guarantee_in(outcome.run)
             rest = f" in this run; {whole}" if whole else ""
@@ -342,6 +354,22 @@ class Overview:
         return f"PYTHONPATH={shlex.quote(home)} {line}" if model and home != os.curdir else line
 
 
+def _without_server(result: Mapping[str, Any]) -> Iterator[Line]:
+    """Yield the spread of the clients' own models, and the scores of their mean if the result has others."""
+    if DISTANCE not in result:
+        return
+    names = [
+        name.removesuffix(".best") for name in result if name.startswith("test_") and name.endswith(".best")
+    ]
+    apart = f"their weights are {_number(result[DISTANCE])} from the mean"
+    for name in sorted(names, key=lambda name: not name.endswith("accuracy"))[:1]:
+        ends = ", ".join(f"{end} {_number(result[f'{name}.{end}'])}" for end in ("best", "median", "worst"))
+        apart = f"{plain_name(name).removeprefix(OWN)}: {ends}; {apart}"
+    yield "own models", apart
+    if mean := _numbers(result, f"test_{MEAN_MODEL}"):
+        yield "mean model", f"{mean} on the test part; this is the model that predicts"
+
+
 def rounds_of(outcome: Outcome) -> list[dict[str, Any]]:
     """Return a row for each round, with its number from 1 and the coordinator's numbers."""
     rows = (row for row in outcome.metrics if row["role"] == "coordinator" and "seconds" in row)
@@ -395,7 +423,9 @@ def _numbers(metrics: Mapping[str, Any], prefix: str) -> str:
     own = {name.removeprefix(prefix): value for name, value in metrics.items() if name.startswith(prefix)}
     shown = (name for name, value in own.items() if isinstance(value, float) and "." not in name)
     return ", ".join(
-        f"{name} {_number(own[name])}" for name in shown if name not in ("epsilon", MODEL_EPSILON)
+        f"{name} {_number(own[name])}"
+        for name in shown
+        if name not in ("epsilon", MODEL_EPSILON, DISTANCE) and not name.startswith((OWN, MEAN_MODEL))
     )
 
 

@@ -23,6 +23,7 @@ VALIDATION = "dataset_validation"
 _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     # algorithms and models
     "changes_training": (("train",), True),
+    "acts_at_server": (("state", "travelling", "check", "next_model"), True),
     "trains_as_usual": (("train",), False),
     "can_drop_gradients": (("drop_gradients",), False),
     "params_are_state_dict": (("get_params",), False),

@@ -11,6 +11,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.experiments.checks.findings import Code
 from roleml.experiments.checks.fitting import ActorView, Check, Hosted
 from roleml.library.algorithms import Algorithm, make_algorithm
+from roleml.library.architectures import Coordinator
 from roleml.library.compat import declared
 from roleml.library.federated.aggregator import (
     MERGER_HINT,
@@ -29,6 +30,7 @@ from roleml.library.mergers.robust import (
     RobustMerger,
     TrimmedMean,
 )
+from roleml.library.rounds.coordinating import BaseCoordinator
 from roleml.library.rounds.metrics import CLIENTS, mode_of, plain_name
 from roleml.library.rounds.presence import CLIENT
 from roleml.library.rounds.scores import SCORES
@@ -48,7 +50,7 @@ def check_rounds(check: Check) -> None:
     """Check the options of all coordinators, and of the roles that they use."""
     for actor in check.actors.values():
         for hosted in actor.roles.values():
-            if hosted.cls is not None and issubclass(hosted.cls, FLCoordinator):
+            if hosted.cls is not None and issubclass(hosted.cls, BaseCoordinator):
                 _Rounds(check, actor, hosted).check()
 
 
@@ -71,9 +73,20 @@ class _Rounds:
         ):
             if name in options and self._tried(self._coordinator, partial(make, options[name]), name) is None:
                 return
-        coordinator = self._tried(self._coordinator, partial(_made, FLCoordinator, self._coordinator))
+        cls = FLCoordinator if issubclass(self._coordinator.cls or object, FLCoordinator) else Coordinator
+        coordinator = self._tried(self._coordinator, partial(_made, cls, self._coordinator))
         if coordinator is None:
             return
+        if isinstance(coordinator, FLCoordinator):
+            self._check_cohorts(coordinator)
+        self._check_algorithm(coordinator.algorithm)
+        self._check_updates(coordinator.updates)
+        self._check_delay(coordinator.updates)
+        self._check_rounding(coordinator.updates)
+        self._check_tests(coordinator)
+
+    def _check_cohorts(self, coordinator: FLCoordinator) -> None:
+        """Check the number of clients in each round, and the schedules."""
         rounds = coordinator.rounds or 1
         self._tried(self._coordinator, partial(coordinator.clients.require_rounds, rounds), "clients")
         members = self._actor.members(CLIENT)
@@ -88,11 +101,6 @@ class _Rounds:
             made = self._tried(configurator, partial(_made, ClientConfigurator, configurator))
             for name, schedule in made.schedules.items() if made else ():
                 self._tried(configurator, partial(schedule.require_rounds, rounds), name)
-        self._check_algorithm(coordinator.algorithm)
-        self._check_updates(coordinator.updates)
-        self._check_delay(coordinator.updates)
-        self._check_rounding(coordinator.updates)
-        self._check_tests(coordinator)
 
     def _check_rounding(self, pipeline: Pipeline) -> None:
         """Warn if a step loses precision for nothing."""
@@ -205,7 +213,7 @@ class _Rounds:
                 self._error(client, text, "updates")
                 return
 
-    def _check_tests(self, coordinator: FLCoordinator) -> None:
+    def _check_tests(self, coordinator: BaseCoordinator) -> None:
         """Check that the model is tested, also with the metric that defines the best round."""
         if coordinator.evaluate_every:
             testers = self._clients().values()
@@ -279,7 +287,7 @@ class _Rounds:
 def _can_test(hosted: Hosted) -> bool:
     """Tell whether a role has test data. Roles without the library's element for it may have some."""
     element = (
-        "dataset" if hosted.cls is not None and issubclass(hosted.cls, FLCoordinator) else "dataset-test"
+        "dataset" if hosted.cls is not None and issubclass(hosted.cls, BaseCoordinator) else "dataset-test"
     )
     return (
         hosted.cls is None

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 __all__ = ["check_config", "check_file", "read", "read_or_refuse"]
 
-FEDERATED = "roleml.library.federated.coordinator"
+FEDERATED = "roleml.library.rounds.coordinating"
 PEERS = "roleml.library.peers.group"
 
 #: keys that only a run configuration has

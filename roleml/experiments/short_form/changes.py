@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from roleml.experiments.short_form.description import coordinating_actor
 from roleml.library.conductor.helpers import match_actors, one_by_one
 from roleml.shared.collections.nested import value_at
 
@@ -30,7 +31,9 @@ def changed(template: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str
     if _is_new(value_at(roles, CLIENTS, "trainer", "impl", "dataset")):
         server = {"coordinator": {"impl": {"dataset": None, "dataset_validation": None}}}
         clients = {"trainer": {"impl": {"dataset_test": None, "dataset_validation": None}}}
-        template = _merged(template, {"roles": {"server": server, CLIENTS: clients}})
+        template = _merged(
+            template, {"roles": {coordinating_actor(template["roles"]): server, CLIENTS: clients}}
+        )
     names = [each["name"] for each in one_by_one(template["profiles"][:1])]
     some = {
         key: each for key, each in roles.items() if key != CLIENTS and value_at(each, "trainer") is not None

@@ -11,10 +11,16 @@ from roleml.library.conductor.helpers import unescaped, varies
 from roleml.runs.defaults import with_run_seed
 from roleml.shared.collections.nested import value_at
 
-__all__ = ["WRITE_NPZ", "Description", "MethodDescription", "ModelDescription"]
+__all__ = ["WRITE_NPZ", "Description", "MethodDescription", "ModelDescription", "coordinating_actor"]
 
 #: the serializer of models that are not torch modules
 WRITE_NPZ = "roleml.library.recorder.model_file.write_npz"
+
+
+def coordinating_actor(roles: Any) -> str | None:
+    """Return the actor with the role `coordinator`, given the key `roles` of a configuration."""
+    actors = ("server", *roles) if isinstance(roles, Mapping) else ()
+    return next((actor for actor in actors if value_at(roles, actor, "coordinator") is not None), None)
 
 
 @dataclass(frozen=True)
@@ -65,6 +71,8 @@ class Description:
     method: MethodDescription
     #: True if the model continues one whose run had another test part
     changes_test: bool = False
+    #: the line of the architecture for the summary of a run
+    architecture: str = ""
 
     @staticmethod
     def of_handwritten(config: Any) -> Description:
@@ -72,7 +80,7 @@ class Description:
 
         Only such a configuration is the source of these facts. For all others, the compiler returns them.
         """
-        server = value_at(config, "roles", "server", "coordinator")
+        server = value_at(config, "roles", coordinating_actor(value_at(config, "roles")), "coordinator")
         element, options = value_at(server, "impl", "model"), value_at(server, "options")
         groups = (value_at(config, "roles") or {}).values()  # on devices, the clients have their names
         roles = (*(value_at(each, "trainer") for each in groups), server)

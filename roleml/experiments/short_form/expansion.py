@@ -6,26 +6,42 @@ import copy
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.builders.errors import ConfigError, Problems, places_in_code
 from roleml.core.builders.value_types import without_empty
+from roleml.experiments.short_form.architecture import (
+    architecture_of,
+    clients_of,
+    layout_of,
+    used_features,
+    with_baselines,
+)
 from roleml.experiments.short_form.changes import changed
 from roleml.experiments.short_form.description import (
     WRITE_NPZ,
     Description,
     MethodDescription,
     ModelDescription,
+    coordinating_actor,
 )
 from roleml.experiments.short_form.fitting import fitted
-from roleml.experiments.short_form.methods import Method, method_of, record_options, steps_of, takes_optimizer
+from roleml.experiments.short_form.methods import (
+    Method,
+    merging_of,
+    method_of,
+    record_options,
+    steps_of,
+    takes_optimizer,
+)
 from roleml.experiments.short_form.models import model_of, trial_in
 from roleml.experiments.short_form.options import STUDY, check_options, form_of, is_short, run_section
 from roleml.experiments.short_form.plan import Plan
 from roleml.experiments.short_form.trees_and_statistics import compile_tables, uses_columns
 from roleml.library.algorithms import make_algorithm
+from roleml.library.architectures import Clients, Setup
 from roleml.library.conductor.helpers import Template, escaped
 from roleml.library.data.data import not_warning
 from roleml.library.data.options import listed
@@ -67,22 +83,29 @@ class Compiled:
 def compile_plan(plan: Plan, config: Mapping[str, Any]) -> Compiled:
     """Compile a short form within its `planning`. Its other keys change single parts of the result."""
     with not_warning(plan.data.warnings if plan.data else ()):  # the run has them
-        roles, description = compile_tables(plan) if uses_columns(config) else _compile_training(plan)
+        layout, description = _compile_tables(plan) if uses_columns(config) else _compile_training(plan)
+        actor = coordinating_actor(layout["roles"])
         template = {
-            "profiles": [{"name": "client", "count": plan.clients}, {"name": "server"}],
-            "roles": _verbatim(roles),
+            **layout,
+            "profiles": [{"name": "client", "count": plan.clients}, *layout.get("profiles", ())],
+            "roles": _verbatim(layout["roles"]),
             "relationship_rules": {
-                "server": {"client": "client.*/trainer"},
-                "conductor": {"coordinator": "server"},
+                **layout.get("relationship_rules", {}),
+                "conductor": {"coordinator": actor},
             },
             "experiment": run_section(plan.given),
         }
         changes = {key: each for key, each in config.items() if key != form_of(config).name}
         result = changed(template, changes)
+        if (least := value_at(layout, "fleet", "at_least")) is not None:
+            result["fleet"] = {
+                **result["fleet"],
+                "at_least": max(least, result["fleet"].get("at_least") or 1),
+            }
         if "roles" in changes:
-            description = Description.of_handwritten(result)
+            description = replace(Description.of_handwritten(result), architecture=description.architecture)
         metric = description.method.metric
-        if value_at(changes, "roles", "server", "coordinator", "options", "mode") is None:
+        if value_at(changes, "roles", actor, "coordinator", "options", "mode") is None:
             Goal(metric if isinstance(metric, str) else None)  # refuses to guess
         return Compiled(result, description)
 
@@ -93,7 +116,9 @@ def _verbatim(roles: Config) -> Config:
     for each in list(settings(roles)):
         if isinstance(each.value, str) and each.value.startswith(IN_RUN):
             inner = each.names[3:]  # after the actor, the role and `impl`
-            is_of_script = roles["client.*"]["trainer"]["class"] == "script" and inner[2:3] == ("data",)
+            is_of_script = value_at(roles, Clients.ALL, "trainer", "class") == "script" and inner[2:3] == (
+                "data",
+            )
             if inner[0].startswith("dataset") or is_of_script:
                 roles = replaced(roles, each.path, f"$t[$]{each.value[1:]}")
     return roles
@@ -150,9 +175,15 @@ def planning(
         problems.raise_if_any()
 
 
+def _compile_tables(plan: Plan) -> tuple[Config, Description]:
+    roles, description = compile_tables(plan)
+    rules = {"server": {"client": f"{Clients.ALL}/trainer"}}
+    return {"profiles": [{"name": "server"}], "roles": roles, "relationship_rules": rules}, description
+
+
 def _compile_training(plan: Plan) -> tuple[Config, Description]:
-    """Return the roles that train a model or scripts, and their description."""
-    options, method = plan.options, method_of(plan)
+    """Return the actors that train a model or scripts, as their architecture lays them out."""
+    options, method, architecture = plan.options, method_of(plan), architecture_of(plan)
     if options.script:
         plan.refuse({"epochs", "lr", "optimizer", "fit"}, "with 'script', which trains in its own way")
     else:
@@ -165,28 +196,55 @@ def _compile_training(plan: Plan) -> tuple[Config, Description]:
         trainer |= {"class": "record-trainer", "options": record_options(plan, method, model)}
     if method.own:
         trainer["options"] = {**trainer.get("options", {}), "algorithms": [method.own]}
-    description = Description(
-        _server_model(plan, model or {"class": _WEIGHTS}),
-        None if model is None else plan.reading,
-        _rounds(plan, method, model),
+    rounds = _rounds(plan, method, model, steps_of(plan, of_changes=architecture.sends_changes))
+    saved, clients = _server_model(plan, model or {"class": _WEIGHTS}), clients_of(plan)
+    whole = _datasets(plan, of_clients=False) if model is not None and plan.data is not None else {}
+    tests = {"dataset_validation": whole.get("dataset_validation"), "dataset": whole.get("dataset_test")}
+    own = {"clients": None, "epochs": options.epochs, "baselines": _baselines(plan, clients)}
+    setup = Setup(
+        clients=clients,
+        seed=max(options.seed, 0),
+        uses=frozenset(feature for feature, _ in used_features(plan)),
+        options=without_empty({**rounds.options(), **merging_of(plan), **own}),
+        per_round=options.per_round,
+        elements={"model": saved.element, **without_empty(tests)},
+        client_role=trainer,
+        pooled_role={**trainer, "impl": {"model": copy.deepcopy(model), **whole}} if whole else None,
     )
-    roles = {
-        "client.*": {"trainer": trainer},
-        "server": {
-            "client-selector": "random-selector",
-            "configurator": {"class": "configurator", "options": {"num_epochs": options.epochs}},
-            "aggregator": method.aggregator,
-            "coordinator": _coordinator(plan, description),
-        },
-    }
-    return roles, description
+    layout = layout_of(architecture, setup)
+    data, line = None if model is None else plan.reading, architecture.describe(setup)
+    description = Description(saved, data, rounds, architecture=line)
+    return with_baselines(layout, setup) if options.baselines else layout, description
 
 
 def _trainer(plan: Plan, model: Config | None) -> Config:
-    elements = {"model": model, "dataset": plan.dataset("train", of_clients=True)}
-    for part in filter(plan.has, ("validation", "test")):
-        elements[f"dataset_{part}"] = plan.dataset(part, of_clients=True)
-    return {"class": "epoch", "callers": "server", "impl": elements}
+    return {"class": "epoch", "callers": [], "impl": {"model": model, **_datasets(plan, of_clients=True)}}
+
+
+def _datasets(plan: Plan, *, of_clients: bool) -> Config:
+    """Return the elements of a trainer that have its data."""
+    parts = {
+        "dataset": "train",
+        **{f"dataset_{part}": part for part in ("validation", "test") if plan.has(part)},
+    }
+    return {name: plan.dataset(part, of_clients=of_clients) for name, part in parts.items()}
+
+
+def _baselines(plan: Plan, clients: Clients) -> Config | None:
+    """Return the coordinator's option `baselines`. Raises ValueError if the run cannot have any."""
+    if not plan.options.baselines:
+        return None
+    if hiding := {"noise", "records", "secure-sum"} & dict(used_features(plan)).keys():
+        what = "secure sums hide" if hiding == {"secure-sum"} else "noise hides"
+        raise option_error(
+            "baselines", f"would reveal each client's scores, which the {what}; remove one of them"
+        )
+    if plan.options.script or not plan.has("test"):
+        raise option_error("baselines", "needs a 'model' without 'script', and a test part at the clients")
+    names = dict(zip(clients.actors or (), clients.names or (), strict=True))
+    return without_empty(
+        {"epochs": plan.options.epochs, "names": None if [*names] == [*names.values()] else names}
+    )
 
 
 def _script(plan: Plan) -> Config:
@@ -204,29 +262,13 @@ def _script(plan: Plan) -> Config:
         arguments["data"] = plan.reading
     return {
         "class": "script",
-        "callers": "server",
+        "callers": [],
         "impl": {"model": {"constructor_args": without_empty(arguments)}},
     }
 
 
-def _coordinator(plan: Plan, description: Description) -> Config:
-    assert description.model is not None
-    elements = {"model": description.model.element}
-    if description.data is not None and plan.data is not None:
-        parts = {"dataset_validation": "validation", "dataset": "test"}
-        elements |= {
-            name: plan.dataset(part, of_clients=False) for name, part in parts.items() if plan.has(part)
-        }
-    return {
-        "class": "script-coordinator" if plan.options.script else "coordinator",
-        "callers": [],
-        "options": description.method.options(),
-        "impl": elements,
-    }
-
-
-def _rounds(plan: Plan, method: Method, model: Config | None) -> MethodDescription:
-    options, steps = plan.options, steps_of(plan)
+def _rounds(plan: Plan, method: Method, model: Config | None, steps: list[Any]) -> MethodDescription:
+    options = plan.options
     if (options.per_round or 1) > (1 if isinstance(options.per_round, float) else plan.clients):
         raise option_error(
             "per_round",

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import ALGORITHMS, make_algorithm
+from roleml.library.architectures.server import aggregator_role
 from roleml.library.mergers.server import OPTIMIZERS, make_optimizer
 from roleml.library.models.elements import build_model
 from roleml.library.updates.pipeline import STEPS, read_steps
@@ -16,7 +17,7 @@ from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["UPDATES", "Method", "method_of", "record_options", "steps_of", "takes_optimizer"]
+__all__ = ["UPDATES", "Method", "merging_of", "method_of", "record_options", "steps_of", "takes_optimizer"]
 
 UPDATES: dict[str, list[Any]] = {
     "small": [{"top-k": {"share": 0.1}}, "int8"],
@@ -39,21 +40,9 @@ class Method(NamedTuple):
 
 def method_of(plan: Plan) -> Method:
     """Return the meaning of the option `algorithm`. Raises ValueError or TypeError if it has none."""
-    spec = plan.options.algorithm
-    name, options = (spec.get("type"), spec.get("options")) if isinstance(spec, Mapping) else (spec, None)
-    if not isinstance(name, str) or (isinstance(spec, Mapping) and spec.keys() - {"type", "options"}):
-        raise option_error(
-            "algorithm", f"is {spec!r}; write a name, or {{type: fedprox, options: {{mu: 0.1}}}}", TypeError
-        )
-    name = name if "." in name else name.lower()
-    spec = {"type": name, "options": options} if options else name
-    mean = {"class": "weighted-aggregator", "impl": {"merger": "weighted-average"}}
-    if name in OPTIMIZERS:
-        make_optimizer(spec)
-        return Method({**mean, "options": {"optimizer": spec}})
-    if name in ROBUST:
-        merger = {"class": name, "constructor_args": options} if options else name
-        return Method({"class": "aggregator", "impl": {"merger": merger}})
+    name, spec = _algorithm(plan)
+    if merging := merging_of(plan):
+        return Method(aggregator_role(**merging))
     if name not in ALGORITHMS and "." not in name:
         hint = did_you_mean(name, [*ALGORITHMS, *OPTIMIZERS, *ROBUST], list_all_up_to=20)
         raise option_error("algorithm", f"is {name!r}, which is unknown{hint}")
@@ -69,7 +58,28 @@ def method_of(plan: Plan) -> Method:
             raise ValueError(f"{changes}, and a script makes these itself; use fedavg or fedadam")
         if plan.options.fit and not takes_optimizer(plan):
             raise ValueError(f"{changes}; give 'fit' the parameter 'optimizer', and train with it")
-    return Method(mean, spec, None if name in ALGORITHMS else name)
+    return Method(aggregator_role(), spec, None if name in ALGORITHMS else name)
+
+
+def merging_of(plan: Plan) -> dict[str, Any]:
+    """Return the `optimizer` or the `merger` that the option `algorithm` names, if any."""
+    name, spec = _algorithm(plan)
+    if name in OPTIMIZERS:
+        make_optimizer(spec)
+        return {"optimizer": spec}
+    return {"merger": spec} if name in ROBUST else {}
+
+
+def _algorithm(plan: Plan) -> tuple[str, Any]:
+    """Return the name in the option `algorithm`, and the option in its shortest form."""
+    spec = plan.options.algorithm
+    name, options = (spec.get("type"), spec.get("options")) if isinstance(spec, Mapping) else (spec, None)
+    if not isinstance(name, str) or (isinstance(spec, Mapping) and spec.keys() - {"type", "options"}):
+        raise option_error(
+            "algorithm", f"is {spec!r}; write a name, or {{type: fedprox, options: {{mu: 0.1}}}}", TypeError
+        )
+    name = name if "." in name else name.lower()
+    return name, {"type": name, "options": options} if options else name
 
 
 def takes_optimizer(plan: Plan) -> bool:
@@ -92,8 +102,8 @@ def takes_optimizer(plan: Plan) -> bool:
     return bool(more)
 
 
-def steps_of(plan: Plan) -> list[Any]:
-    """Return the steps for `updates`, `clip` and `epsilon`, in their order."""
+def steps_of(plan: Plan, *, of_changes: bool = True) -> list[Any]:
+    """Return the steps for `updates`, `clip` and `epsilon`, in their order. `of_changes` adds `delta`."""
     options, steps = plan.options, []
     for step in options.updates if isinstance(options.updates, list) else [options.updates]:
         if isinstance(step, str) and step not in {*UPDATES, *STEPS} and "." not in step:
@@ -110,7 +120,7 @@ def steps_of(plan: Plan) -> list[Any]:
         steps.append({"noise": {"epsilon": options.epsilon, "delta": options.delta}})
     elif not options.epsilon:
         plan.refuse({"delta", "of"}, "without 'epsilon'")
-    if steps and Stage.CHANGE not in map(_stage, steps):
+    if of_changes and steps and Stage.CHANGE not in map(_stage, steps):
         steps.append("delta")
     return sorted(steps, key=_stage)
 

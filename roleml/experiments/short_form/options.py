@@ -125,6 +125,15 @@ class Training(DataOptions):
         "let a regression learn standardised numbers; by default it does, unless the model is trained",
     ] = None
 
+    architecture: Annotated[
+        Any,
+        "server, hierarchy, async, gossip, local, pooled, a subclass of Architecture, or {type: gossip, "
+        "options: {graph: torus}}",
+    ] = "server"
+    baselines: Annotated[
+        bool, "also test, at each client, a model that it has trained alone, and one trained on all data"
+    ] = False
+
 
 #: the options that are passed to the data; the simulation gives them the seed
 DATA_KEYS = tuple(each.name for each in fields(DataOptions) if each.name != "seed")

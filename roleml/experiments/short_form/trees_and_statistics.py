@@ -96,6 +96,12 @@ def _study(plan: Plan, steps: Config) -> tuple[Config, Config]:
 
 def _trees(plan: Plan, steps: Config) -> tuple[Config, Config]:
     plan.refuse(_OF_NETWORKS, "on trees")
+    if plan.options.architecture != "server":
+        raise option_error(
+            "architecture", "must be server for trees, which grow from the sums of all clients"
+        )
+    if plan.options.baselines:
+        raise option_error("baselines", "needs a model that a client can train alone, such as mlp")
     for name in sorted(plan.given.keys() & {"epsilon", "of", "delta", "clip"})[-1:]:
         raise option_error(name, "is for networks, and trees have no noise; try 'updates: secure-sum'")
     if not plan.has("validation"):

@@ -67,6 +67,9 @@ class Algorithm:
     changes_training = False
     """True if clients need this algorithm's `train`. Otherwise, they are not told of the algorithm."""
 
+    acts_at_server = False
+    """True if the server does more than to pass on the `options`. Only a single server can use it then."""
+
     trains_as_usual = True
     """True if `train` returns the model's own statistics, and reads no gradients of an earlier round."""
 

@@ -3,38 +3,28 @@
 from __future__ import annotations
 
 import copy
-import threading
 import time
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal
 
 from roleml.core.context import RoleInstanceID
-from roleml.core.role.base import Role, RoleHost
-from roleml.core.role.channels import Event, MemberChange, MemberHandler, Service, Task
-from roleml.core.role.elements import Element
+from roleml.core.role.base import RoleHost
+from roleml.core.role.channels import Task
 from roleml.core.role.exceptions import CallerError
-from roleml.core.role.metrics import Metrics
-from roleml.library.algorithms import make_algorithm, saved_state
-from roleml.library.compat import validation_data
-from roleml.library.data.bases import IterableDataset
 from roleml.library.federated.compat import Neighbours, guess_mode
 from roleml.library.federated.sampling import select_clients
 from roleml.library.federated.schedules import Schedule, ScheduledNumber
-from roleml.library.models.bases import TestableModel
 from roleml.library.rounds.aggregation import Aggregation
+from roleml.library.rounds.coordinating import BaseCoordinator
 from roleml.library.rounds.deadline import RoundDeadline
-from roleml.library.rounds.evaluation import Evaluation
 from roleml.library.rounds.late_answers import LateAnswers
-from roleml.library.rounds.metrics import CLIENTS, DETAILS, Mode
+from roleml.library.rounds.metrics import Mode
 from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.pool import ClientPool
-from roleml.library.rounds.presence import CLIENT
 from roleml.library.rounds.quorum import Quorum
 from roleml.library.rounds.round import Round, sizes
 from roleml.library.rounds.stopping import Goal, Progress
-from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
-from roleml.shared.added import Added
 from roleml.shared.errors import option_error
 
 __all__ = ["FLCoordinator"]
@@ -43,7 +33,7 @@ __all__ = ["FLCoordinator"]
 TRAIN = "train2"
 
 
-class FLCoordinator(Role):
+class FLCoordinator(BaseCoordinator):
     """The role that keeps the server's model, and lets the clients improve it in rounds.
 
     In each round, it selects clients, sends them the model to train, merges their updates, and tests the
@@ -51,22 +41,9 @@ class FLCoordinator(Role):
     The clients are the members of the relationship `client`: trainers such as `EpochTrainer`.
 
     Clients that go offline are left out until they are back. An update that does not fit the server's model
-    is not merged. If the actor keeps checkpoints, it saves one after each round, with all roles of the
-    server. `run` then continues with the round that was not completed.
-
-    With `dataset_validation`, each round is measured on it, as `val_accuracy` and so on. `dataset` is then
-    used once, for the `test_accuracy` of the chosen model. The same holds for the clients' data.
+    is not merged. `BaseCoordinator` tests the models, and saves checkpoints with all roles of the server.
     """
 
-    model: Element[Any] = Element(TestableModel)
-    dataset: Element[Any] = Element(IterableDataset, optional=True)
-    dataset_validation: Element[Any] = Element(IterableDataset, optional=True)
-
-    round_completed = Event()
-    fl_completed = Event()
-    metrics = Metrics()
-
-    test_at_clients = Added(False, bool)
     __is_initialised = False
 
     def __init__(
@@ -91,6 +68,7 @@ class FLCoordinator(Role):
         mode: Mode | None = None,
         scores: Sequence[str] = (),
         test_at_clients: bool = False,
+        baselines: Mapping[str, Any] | None = None,
     ) -> None:
         """A number of clients is an integer, or a share such as `0.1`.
 
@@ -129,64 +107,34 @@ class FLCoordinator(Role):
                 `confusion` and `per_class`, or `mae`, `rmse` and `r2`.
             test_at_clients: let the clients test the chosen model at the end. They always do if they have
                 measured rounds on a `dataset_validation`.
+            baselines: the options of `Baselines`, which the result then has.
 
         Raises:
             ValueError: an option is invalid, or requires another one.
         """
-        super().__init__()
         for name, value in (("enough", enough), ("at_least", at_least)):
             if not value > 0 or (isinstance(value, float) and value > 1):
                 raise option_error(name, f"is {value}; write a number of clients, or a share such as 0.8")
         if not 0 <= late_weight <= 1:
             raise option_error("late_weight", f"is {late_weight}; write a number from 0 to 1")
-        if metric is not None and metric.startswith(CLIENTS) and not evaluate_every:
-            raise option_error("metric", f"is {metric}, which the clients measure: add 'evaluate_every'")
         if sampling not in ("fixed", "poisson"):
             raise option_error("sampling", f"is {sampling!r}; write fixed or poisson")
-        self.rounds = rounds
         self.clients = Schedule(clients)
         self.sampling = sampling
         self.min_clients = min_clients
         self.enough, self.at_least = enough, at_least
         self.deadline = RoundDeadline(deadline_s)
         self.late_weight = late_weight
-        self.wait_for_lost = wait_for_lost
-        self.algorithm = make_algorithm(algorithm)
-        self.updates = Pipeline(updates)
-        if self.updates.secure and metric is not None and metric.endswith(DETAILS):
-            raise option_error(
-                "metric", f"is {metric}, which 'secure-sum' hides; use the mean of the clients"
-            )
-        for name, value in (("evaluate_every", evaluate_every), ("test_at_clients", test_at_clients)):
-            if value and self.updates.private:
-                raise option_error(name, "would reveal more of a client than the noise hides; remove it")
-        self.evaluate_every = evaluate_every
-        if test_at_clients:
-            FLCoordinator.test_at_clients.put(self, True)
-        self.goal = Goal(metric, patience, target, max_seconds, max_bytes, mode or guess_mode(metric))
-
-        #: the progress of the current run, or of the run that was active at the last checkpoint
-        self._progress: Progress | None = None
-        #: the progress of a run that an earlier process did not complete
-        self._interrupted: Progress | None = None
-        #: the progress of the last run, even if it was cancelled
-        self.__last = Progress()
-        #: the last complete run, which a later process with a larger option `rounds` continues
-        self.__finished: dict[str, Any] | None = None
-        #: the arguments of the last run; None if an earlier version began it
-        self.__arguments: list[Any] | None = None
-        self._running = threading.Lock()
         self.__is_initialised = True
         self.__roles = Neighbours(self)
-        self._clients = ClientPool(self, adapt=self.__roles.with_tied)
-        self._merging = Aggregation(
-            self,
-            self._clients,
-            algorithm=self.algorithm,
-            updates=self.updates,
-            late_answers=bool(late_weight),
+        pool = ClientPool(self, adapt=self.__roles.with_tied)
+        merging = Aggregation(
+            self, pool, algorithm=algorithm, updates=updates, late_answers=bool(late_weight)
         )
-        self.__evaluation = Evaluation(self._merging, scores)
+        goal = Goal(metric, patience, target, max_seconds, max_bytes, mode or guess_mode(metric))
+        super().__init__(
+            merging, goal, rounds, evaluate_every, scores, test_at_clients, wait_for_lost, baselines
+        )
         #: the calls of the current or last round
         self._answers = self._clients.calls(TRAIN)
 
@@ -196,34 +144,6 @@ class FLCoordinator(Role):
             FLCoordinator.__init__(self)
             vars(self).update(own)
         super().attach(name, base)
-
-    def state_dict(self) -> dict[str, Any]:
-        """Return the progress of the run, and the states of the algorithm and of the steps for updates."""
-        return {
-            "progress": self._progress and self._progress.to_state(),
-            "finished": self.__finished,
-            "arguments": self.__arguments,
-            "algorithm": saved_state(self.algorithm),
-            "updates": self.updates.state_dict(),
-        }
-
-    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
-        if "algorithm" in state_dict:  # format 1 has neither algorithms nor steps for updates
-            self.algorithm.load_state_dict(state_dict["algorithm"])
-            self.updates.load_state_dict(state_dict["updates"])
-        self.__finished, self.__arguments = state_dict.get("finished"), state_dict.get("arguments")
-        if state_dict["progress"] is not None:
-            self._progress = self._interrupted = Progress.of_state(state_dict["progress"])
-
-    @Service(expand=True)
-    def get_model(self, _: RoleInstanceID) -> Any:
-        """Return the parameters of the model."""
-        return self.model().get_params()
-
-    @MemberHandler(CLIENT, initial=False)
-    def on_client(self, client: RoleInstanceID, change: MemberChange) -> None:
-        """Leave out clients that are offline, until they are back."""
-        self._clients.record(client, change)
 
     @Task(expand=True, checkpoint=True)
     def run(
@@ -246,55 +166,26 @@ class FLCoordinator(Role):
             CallerError: another run is active, or there are not enough clients.
             HandlerError: too many clients failed, or `metric` is not reported.
         """
-        rounds = self.rounds if num_rounds is None else num_rounds
-        self.require(rounds is not None, "a run needs 'num_rounds', or the coordinator the option 'rounds'")
-        assert rounds is not None
+        rounds = self._rounds_to_run(num_rounds)
         clients = self.clients
         if select_ratio or count:
             clients = Schedule(float(select_ratio) if select_ratio else count)
         clients.require_rounds(rounds)
-        self.require(self._running.acquire(blocking=False), "another run is in progress; wait until it ends")
-        try:
-            self.__find_earlier_run([num_rounds, select_ratio, count], rounds)
+        with self._exclusive_run([num_rounds, select_ratio, count], rounds):
             return self._run(rounds, clients)
-        finally:
-            self._answers.cancel()
-            self.__last, self._progress = self._progress or Progress(), None
-            self._running.release()
-
-    def _leave_best_so_far(self) -> dict[str, Any] | None:
-        """See `leave_best_so_far`."""
-        return (self._progress or self.__last).leave_best(self.model(), private=self.updates.private)
-
-    def __find_earlier_run(self, arguments: list[Any], rounds: int) -> None:
-        """Prepare to continue the run with these arguments, if it was interrupted or had fewer rounds."""
-        finished, self.__finished = self.__finished, None
-        if self.__arguments not in (None, arguments):
-            self._interrupted = None
-        elif finished is not None and rounds > finished["rounds"]:
-            self._progress = self._interrupted = Progress.of_state(finished["progress"])
-            if finished["params"] is not None:
-                self.model().set_params(finished["params"])
-        self.__arguments = arguments
 
     def _run(self, rounds: int, clients: Schedule) -> dict[str, Any] | None:
-        progress, reason = self.__begin_run(rounds), None
-        while progress.rounds_done < rounds and (reason := self.goal.reached(progress)) is None:
+        def train(progress: Progress) -> Round | str:
             this, reason = self._new_round(progress.rounds_done, clients, rounds)
             if reason is not None:
-                self.require(progress.rounds_done, f"{self.id} cannot begin a run: {reason}")
-                break
-            key = self.__key(progress)
-            began_s = time.perf_counter()
+                return reason
+            key, began_s = self.__key(progress), time.perf_counter()
             with self.__roles.or_aggregate(this, self._merging, key):
                 self._round(this, key)
             this.seconds = time.perf_counter() - began_s
-            self.__evaluation.read_answers(this, progress)
-            self._test(this)
-            self.__count(this, progress)
-            self._tell(this)
-            self.save_checkpoint()
-        return self.__end_run(progress, rounds, reason)
+            return this
+
+        return self._run_rounds(rounds, train)
 
     def _round(self, this: Round, key: str) -> None:
         """Let clients train the model, and make the next model from their updates."""
@@ -349,47 +240,16 @@ class FLCoordinator(Role):
             raise option_error(name, f"allows {enough} in a round, and 'secure-sum' needs {at_least} clients")
         return Cohort(self, known, wanted, at_least, rounds, clients if poisson else None), enough
 
-    def _test(self, this: Round) -> None:
-        """Test the model on the server's data, and every `evaluate_every` rounds also at the clients."""
-        validation = validation_data(self)
-        part, dataset = (None, self.dataset) if validation is None else ("validation", validation)
-        if dataset.implemented:
-            this.result = self.__evaluation.at_server(self.model(), dataset(), part) | this.cohort.metrics
-            self.logger.info("round %d test result is: %s", this.shown, this.result)
-        elif this.cohort.metrics:
-            this.result = dict(this.cohort.metrics)
-        for_result = self.algorithm.partial is True and this.number + 1 == this.cohort.rounds
-        if self.evaluate_every and (for_result or (this.number + 1) % self.evaluate_every == 0):
-            this.evaluation = self._evaluate()
-
     def _evaluate(self, part: str | None = None) -> dict[str, Any]:
         busy, timeout_s = self._answers.missing, self.deadline.seconds
-        return self.__evaluation.at_clients(
+        return self._round_tests.at_clients(
             self.model(), part, goal=self.goal, without=busy, timeout_s=timeout_s
         )
 
-    def __count(self, this: Round, progress: Progress) -> None:
-        """Add a round to the progress, and keep its model if it is the best so far."""
-        result = this.measured if self.algorithm.partial is True else this.result
-        progress.add(this.seconds, this.nbytes + this.unseen_nbytes, result)
-        this.totals = progress.totals()
-        progress.clients_validate |= self.__evaluation.clients_validate
-        if self.goal.metric is not None:
-            self.goal.record(
-                progress, this.measured, self.model().get_params(), tests=self.__evaluation.tests
-            )
+    def _cancel_open_calls(self) -> None:
+        self._answers.cancel()
 
-    def _tell(self, this: Round) -> None:
-        self.round_completed.emit(args=this.to_args())
-        self.metrics.log(this.number + 1, **this.to_metrics())
-
-    def __begin_run(self, rounds: int) -> Progress:
-        progress, self._interrupted = self._interrupted, None
-        if progress is None:
-            progress = self._progress = Progress()
-            self.save_checkpoint()
-        else:
-            self.logger.info("continuing with round %d", progress.rounds_done + 1)
+    def _before_rounds(self) -> None:
         self.__roles.ask()
         self._merging.change(self.algorithm, late_answers=bool(self.late_weight))  # a subclass may set them
         self._merging.describe(self.model())
@@ -401,46 +261,7 @@ class FLCoordinator(Role):
             )
         if self.min_clients is not None or not self._waits:
             self._clients.wait_for(self.min_clients, self.logger)
-        self.metrics.log(progress.rounds_done, steps=rounds, participants=[])
-        return progress
-
-    def __end_run(self, progress: Progress, rounds: int, reason: str | None) -> dict[str, Any] | None:
-        """Go back to the best model, if there is one, and test it. Return the metrics of its round."""
-        if self.keeps_checkpoints:  # with the last model, if the best one replaces it
-            params = progress.best and copy.deepcopy(self.model().get_params())
-            self.__finished = {"rounds": rounds, "progress": progress.to_state(), "params": params}
-        result = progress.result
-        if progress.best is not None:
-            self.model().set_params(progress.best.params)
-            result = progress.best_result(private=self.updates.private)
-        elif (metric := self.goal.metric) is not None:
-            self.logger.warning("%s had no value in any round, so the result is the last model", metric)
-        if tested := self.__test_chosen(progress):
-            step = progress.rounds_done if progress.best is None else progress.best.round + 1
-            self.metrics.log(progress.rounds_done, **tested, chosen_step=step)
-            result = {**(result or {}), **tested, "round": step - 1}
-        self.fl_completed.emit(
-            args={"rounds": progress.rounds_done, "reason": reason or "all rounds are done"}
-        )
-        self.logger.info("FL is done!!!! %s", reason or "")
-        return result
-
-    def __test_chosen(self, progress: Progress) -> dict[str, Any]:
-        """Test the chosen model on the test parts, which the rounds have not used."""
-        tested = {}
-        if validation_data(self) is not None and self.dataset.implemented:
-            tested = self.__evaluation.at_server(self.model(), self.dataset(), "test")
-        if FLCoordinator.test_at_clients.of(self) or progress.clients_validate:
-            try:
-                tested |= self._evaluate("test")
-            except RuntimeError as error:  # the trained model is still a result
-                self.logger.warning("the result lacks the test on the clients' 'dataset_test': %s", error)
-        return tested
 
     def __left_out(self) -> set[RoleInstanceID]:
         """Return the offline clients, unless the rounds wait for them."""
         return set() if self._waits else self._clients.away()
-
-    @property
-    def _waits(self) -> bool:
-        return self.keeps_checkpoints if self.wait_for_lost is None else self.wait_for_lost

@@ -7,7 +7,8 @@ arrays, or torch state dicts. The result has the types of the first one. Pushed 
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -16,9 +17,18 @@ import numpy.typing as npt
 from roleml.library.mergers.numpy import require_dict
 from roleml.library.models.arrays import as_array, as_like
 from roleml.shared.collections.merger import ValueMerger
+from roleml.shared.importing import as_class
 from roleml.shared.shares import share_of
 
-__all__ = ["CoordinateMedian", "Krum", "MultiKrum", "RobustMerger", "TrimmedMean"]
+__all__ = [
+    "CoordinateMedian",
+    "Krum",
+    "MultiKrum",
+    "RobustMerger",
+    "TrimmedMean",
+    "least_models",
+    "merger_factory",
+]
 
 Array = npt.NDArray[Any]
 Model = Mapping[str, Any]
@@ -180,3 +190,19 @@ class Krum(MultiKrum):
 
     def __init__(self, f: int) -> None:
         super().__init__(f, 1)
+
+
+def merger_factory(spec: Any) -> Callable[[], Any] | None:
+    """Return the maker of a merger, given its name, or a mapping with `type` and `options`."""
+    if isinstance(spec, Mapping):
+        return partial(as_class(spec["type"]), **(spec.get("options") or {}))
+    return None if spec is None else partial(as_class(spec))
+
+
+def least_models(spec: Any) -> int:
+    """Return the number of models from which the merger of an option tolerates a bad one; 1 for the mean."""
+    if (make := merger_factory(spec)) is None:
+        return 1
+    if isinstance(merger := make(), TrimmedMean) and merger.beta:
+        return max(3, share_of(1, 1 / merger.beta, up=True))
+    return merger.least if isinstance(merger, MultiKrum) else 3

@@ -9,4 +9,5 @@
 | a round waits for enough answers | `quorum.py`, `deadline.py`, `late_answers.py` |
 | `Cost` adds up the bytes and seconds of the learning | `cost.py` |
 | the model is tested, and the run ends | `evaluation.py`, `uncertainty.py`, `stopping.py` |
+| all coordinators share the course of a run, and its baselines | `coordinating.py`, `baselines.py` |
 """

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
@@ -21,7 +22,10 @@ from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
 from roleml.shared.errors import option_error
 
-__all__ = ["Aggregation"]
+__all__ = ["Aggregation", "Group"]
+
+Group = tuple[Any, Collection[RoleInstanceID]]
+"""The parameters of a model, and the clients that train it."""
 
 
 class Aggregation(ServerStep):
@@ -64,7 +68,7 @@ class Aggregation(ServerStep):
         self.optimizer: ServerOptimizer | None = optimizer if is_made else make_optimizer(optimizer)
         if merger is not None and not callable(merger):
             raise option_error("merger", f"is {merger!r}; pass a class, such as CoordinateMedian", TypeError)
-        self._merger, self._weighted = merger, weighted
+        self._merger, self.weighted = merger, weighted
         self._refuse_conflicts()
         step = self.updates.secure
         self.sums = step and SecureSums(role, step.threshold, step.timeout_s, pool=self.pool)
@@ -131,7 +135,42 @@ class Aggregation(ServerStep):
         # an answer may arrive when the model has already changed
         this = self.new_round(copy.deepcopy(model), number, cohort, cohort.known)
         merger = self._merger() if self._merger else None
-        return self.sum_for(this, LocalAggregator(self.optimizer, merger, weighted=self._weighted))
+        return self.sum_for(this, LocalAggregator(self.optimizer, merger, weighted=self.weighted))
+
+    def collect(
+        self, groups: Sequence[Group], this: Round, *, key: str = "", waits: bool = False, **options: Any
+    ) -> list[PartialSum]:
+        """Let each group train its model, all at the same time. Return their sums, and record all in `this`.
+
+        `key` and `waits` are those of `ClientPool.ask`, and `options` those of `PartialSum.requests`. A group
+        that is too small for a secure sum is not asked.
+
+        Raises:
+            ValueError: a client is in two groups.
+        """
+        least = self.updates.secure.threshold if self.updates.secure else 1
+        sums, members = [], {}
+        for params, clients in groups:
+            cohort = replace(this.cohort, wanted=max(len(clients), least), at_least=least)
+            sums.append(total := self.begin(params, this.number, cohort))
+            members[total] = list(clients)
+        if len({client for _, clients in groups for client in clients}) < sum(map(len, members.values())):
+            raise ValueError("a client is in two groups; give each client one model to train")
+        while members := {total: clients for total, clients in members.items() if len(clients) >= least}:
+            sum_of = {client: total for total, clients in members.items() for client in clients}
+            requests = (total.requests(clients, **options) for total, clients in members.items())
+            messages = {client: message for each in requests for client, message in each.items()}
+            for answer in self.pool.ask("train2", messages, key=key, waits=waits):
+                sum_of[answer.client].add(answer)
+            members = {  # a secure sum begins again without the clients that have left it
+                total: [each for each in clients if each not in {*total.round.lost, *total.round.failed}]
+                for total, clients in members.items()
+                if not total.complete()
+            }
+        for total in sums:
+            this.include(total.round.record())
+            this.first_error = this.first_error or total.round.first_error
+        return sums
 
     def new_round(self, params: Any, number: int, cohort: Cohort, enough: int) -> Round:
         """Return the record of a round that begins with these parameters."""

@@ -174,10 +174,12 @@ class Evaluation(Measuring):
         goal: Goal | None = None,
         without: Collection[RoleInstanceID] = (),
         timeout_s: float | None = None,
+        own: Mapping[RoleInstanceID, Any] | None = None,
     ) -> dict[str, Any]:
         """Let the online clients test a model. Return the means and the spread of their metrics.
 
-        They use their data for validation if they have any, unless `part` is `test`.
+        They use their data for validation if they have any, unless `part` is `test`. With `own`, each client
+        that has parameters there tests these instead.
 
         Raises:
             ValueError: the updates have noise, which would not hide the tests.
@@ -188,6 +190,10 @@ class Evaluation(Measuring):
         pool, sums, logger = self._aggregation.pool, self._aggregation.sums, self._role.logger
         message = Message(self.request(part), {"update": self._aggregation.sent(model.get_params())})
         messages = {client: message for client in pool.online() if client not in without}
+        if own is not None:
+            messages = {
+                each: Message(message.args, {"update": own[each]}) for each in messages if each in own
+            }
         if sums:
             return self.of_sum(pool.ask("evaluate-for-sum", messages, timeout_s=timeout_s), sums, logger)
         return self.of_clients(pool.ask("evaluate", messages, timeout_s=timeout_s), goal or Goal(), logger)

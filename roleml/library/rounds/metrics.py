@@ -12,7 +12,10 @@ from roleml.shared.errors import option_error
 __all__ = [
     "CLIENTS",
     "DETAILS",
+    "DISTANCE",
+    "MEAN_MODEL",
     "MODES",
+    "OWN",
     "PREFIXES",
     "USUAL",
     "Mode",
@@ -34,6 +37,10 @@ MODES: tuple[Mode, ...] = ("min", "max")
 
 #: the prefix of the names of metrics that the clients measured
 CLIENTS = "clients."
+#: without a server, the prefixes for the clients' own models and for their mean, as in `test_own_loss`
+OWN, MEAN_MODEL = "own_", "mean_model_"
+#: the root of the mean squared difference between their weights and those of the mean
+DISTANCE = "distance"
 #: the suffixes of names for the distribution over the clients
 DETAILS = (".q1", ".median", ".q3", ".worst", ".best")
 #: the prefixes of the names of metrics, if the data have a part for validation

@@ -19,13 +19,10 @@ from roleml.library.rounds.answers import Answer, messages_for
 from roleml.library.rounds.metrics import as_number, failed_loss, sample_count
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.server_step import ServerStep
-from roleml.library.updates.pipeline import Packed
+from roleml.library.updates.pipeline import size_of_update
 from roleml.shared.errors import option_error
 
 __all__ = ["PartialSum"]
-
-#: the fields of a `Round` with the clients of a sum
-_BY_CLIENT = ("asked", "answers", "late_answers", "lost", "empty", "failed")
 
 
 class PartialSum:
@@ -154,12 +151,9 @@ class PartialSum:
         self._repeated += (
             rest for client, rest in this.late_answers.items() if client in given["late_answers"]
         )
-        for name in _BY_CLIENT:
-            getattr(this, name).update(given[name])
+        this.include(given)
         self._step.empty.difference_update(given["answers"])
         self._step.empty.update(given["empty"])
-        this.nbytes += given["nbytes"]
-        this.update_nbytes += given["update_nbytes"]
         self.count += len(given["weights"])
 
     def to_message(self) -> dict[str, Any]:
@@ -183,9 +177,7 @@ class PartialSum:
             "repeated": list(self._repeated),
             "votes": this.votes.counts(),
             "forms": this.forms,
-            "nbytes": this.nbytes,
-            "update_nbytes": this.update_nbytes,
-            **{name: getattr(this, name).copy() for name in _BY_CLIENT},
+            **this.record(),
         }
 
     @property
@@ -323,7 +315,7 @@ class PartialSum:
         update = answer["update"]
         if update is None and not rest["data_size"]:
             return None, rest
-        nbytes = (update.nbytes if isinstance(update, Packed) else size_of(update)) + size_of(rest)
+        nbytes = size_of_update(update) + size_of(rest)
         this.nbytes += nbytes
         this.update_nbytes += nbytes
         self._algorithm.check(rest, this.params)

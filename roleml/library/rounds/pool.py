@@ -61,6 +61,7 @@ class ClientPool(Clients):
         timeout_s: float | None = None,
         quorum: int | None = None,
         waits: bool = False,
+        key: str = "",
     ) -> Iterator[Answer]:
         """Call a task of each client with its message, and yield the outcomes as they arrive.
 
@@ -71,10 +72,11 @@ class ClientPool(Clients):
             timeout_s: end after this many seconds.
             quorum: end after this many answers without an error.
             waits: wait for clients that go offline, instead of giving them up.
+            key: the key of the tasks: see `Role.call_task`.
         """
         if quorum is not None and quorum < 1:
             raise option_error("quorum", f"is {quorum}; write a number of answers, at least 1")
-        with self.calls(channel, waits=waits) as answers:
+        with self.calls(channel, key=key, waits=waits) as answers:
             answers.ask(messages)
             arrived = 0
             for answer in answers.until(Deadline(timeout_s)):

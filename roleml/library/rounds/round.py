@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -14,6 +15,9 @@ from roleml.shared.errors import option_error
 from roleml.shared.shares import share_of
 
 __all__ = ["Round", "sizes"]
+
+#: the fields of a `Round` with the clients of a sum
+_BY_CLIENT = ("asked", "answers", "late_answers", "lost", "empty", "failed")
 
 
 def sizes(
@@ -110,6 +114,18 @@ class Round:
     def measured(self) -> dict[str, Any]:
         """All metrics of the model that resulted from the round."""
         return {**(self.result or {}), **(self.evaluation or {})}
+
+    def record(self) -> dict[str, Any]:
+        """Return who has answered and who has not, and the bytes, as values that can be sent."""
+        return {name: copy.copy(getattr(self, name)) for name in (*_BY_CLIENT, "nbytes", "update_nbytes")}
+
+    def include(self, record: Mapping[str, Any]) -> None:
+        """Add the `record` of a part of this round, such as one group of clients."""
+        for name, value in record.items():
+            if name in _BY_CLIENT:
+                getattr(self, name).update(value)
+            elif name in ("nbytes", "update_nbytes"):
+                setattr(self, name, getattr(self, name) + value)
 
     def failure(self, known: int) -> RuntimeError:
         """Return the error of a round in which too many of the `known` clients have failed."""

@@ -32,7 +32,7 @@ from roleml.shared.errors import option_error
 from roleml.shared.importing import as_class
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["STEPS", "Packed", "Pipeline", "StepSpec", "read_steps"]
+__all__ = ["STEPS", "Packed", "Pipeline", "StepSpec", "read_steps", "size_of_update"]
 
 logger = logging.getLogger("roleml.updates")
 
@@ -73,6 +73,11 @@ class Packed:
     def nbytes(self) -> int:
         """The size of all arrays, in bytes."""
         return size_of([self.values, self.extras, self.others])
+
+
+def size_of_update(update: Any) -> int:
+    """Return the bytes of an update as it is sent, with or without steps."""
+    return update.nbytes if isinstance(update, Packed) else size_of(update)
 
 
 @dataclass(frozen=True)

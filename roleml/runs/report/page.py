@@ -15,6 +15,7 @@ from typing import Any
 
 from roleml.library.recorder.entries import OF_THE_WORK
 from roleml.library.recorder.logs import LOGS, LogLine
+from roleml.runs.baselines import baselines_in
 from roleml.runs.folder import PAGE
 from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, curve, log_button, number, table, text, timeline
 from roleml.runs.report.data import Reader, Run, in_order
@@ -75,6 +76,7 @@ def html(run: Run, *, live: str | None = None, top: str = "") -> str:
         "top": top,
         "summary": summary(run, result, live=live is not None),
         "statistics": _section("Statistics", figures(run.statistics.study) if run.statistics else ""),
+        "baselines": _section("Alone or together", _baselines(run)),
         "curves": _section("Curves", _curves(run, result.step)),
         "classes": _section("Classes", by_class(result)),
         "timeline": _section("Timeline", _timeline(run)),
@@ -97,6 +99,17 @@ def html(run: Run, *, live: str | None = None, top: str = "") -> str:
 
 def _section(title: str, body: str) -> str:
     return f"<h2>{escape(title)}</h2>\n{body}\n" if body else ""
+
+
+def _baselines(run: Run) -> str:
+    if (found := baselines_in(run.description and run.description.result)) is None:
+        return ""
+    note = (
+        "Alone: the model that a client has trained on its own data. Together: the result of this run. "
+        "Pooled: a model trained on the data of all clients. The mean is over all samples."
+    )
+    rows = [list(map(text, row)) for row in found.rows]
+    return f'<p>{text(found.verdict)}.</p>{table(found.heads, rows)}<p class="faint">{note}</p>'
 
 
 def _curves(run: Run, chosen: int | None) -> str:

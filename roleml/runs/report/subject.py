@@ -17,6 +17,7 @@ __all__ = ["dataset_name", "subject_of"]
 _DETAILS = {
     "model": ("model_args", "script", "start_from"),
     "data": ("target", "by", "clients", "alpha"),
+    "architecture": (),
     "algorithm": ("per_round", "epochs", "optimizer", "lr", "updates", "epsilon"),
 }
 #: the arguments that tell datasets apart

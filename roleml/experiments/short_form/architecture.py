@@ -1,0 +1,134 @@
+"""The option `architecture`: what it is given, what it refuses, and the actors that it returns."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from roleml.experiments.short_form.description import coordinating_actor
+from roleml.experiments.short_form.methods import merging_of, method_of, steps_of
+from roleml.experiments.short_form.plan import Plan
+from roleml.library.algorithms import make_algorithm
+from roleml.library.architectures import ARCHITECTURES, Architecture, Clients, Setup, make_architecture
+from roleml.library.compat import declared
+from roleml.library.rounds.baselines import ALONE, POOLED
+from roleml.library.trainers.alone import LoneTrainer
+from roleml.library.updates.pipeline import read_steps
+from roleml.library.updates.step import Stage
+from roleml.shared.errors import option_error
+
+__all__ = ["architecture_of", "clients_of", "layout_of", "used_features", "with_baselines"]
+
+Config = dict[str, Any]
+
+_OF_STAGES = {
+    Stage.CLIP: "clip",
+    Stage.NOISE: "noise",
+    Stage.SELECT: "selection",
+    Stage.SUM: "secure-sum",
+}
+_KEYS = ("profiles", "roles", "relationship_rules", "relationships", "fleet")
+
+
+def architecture_of(plan: Plan) -> Architecture:
+    """Return the architecture. Raises ValueError or TypeError if it is invalid, or refuses an option."""
+    try:
+        found = make_architecture(plan.options.architecture)
+    except (ValueError, TypeError) as error:
+        raise option_error("architecture", f"is wrong: {error}", type(error)) from error
+    for feature, option in used_features(plan):
+        if feature not in found.supports:
+            value = plan.given[option]
+            shown = value if isinstance(value, str) else json.dumps(value)
+            reason = found.reasons.get(feature, f"its class does not list {feature!r} in 'supports'")
+            others = [name for name, each in ARCHITECTURES.items() if feature in each.supports]
+            raise option_error(
+                option,
+                f"is {shown}, which does not work in {_name(found)}: {reason}. Remove it, or use "
+                + " or ".join(filter(None, [", ".join(others[:-1]), others[-1]])),
+            )
+    return found
+
+
+def used_features(plan: Plan) -> Iterator[tuple[str, str]]:
+    """Yield the `FEATURES` of a training, each with the option that asks for it. The gravest come first."""
+    options, method = plan.options, method_of(plan)
+    if options.script:
+        yield "script", "script"
+    if options.epsilon:
+        yield "records" if options.of == "records" else "noise", "epsilon"
+    if options.clip and options.of == "clients":
+        yield "clip", "clip"
+    for spec in read_steps(steps_of(plan, of_changes=False))[::-1]:
+        if "updates" in plan.given:
+            yield "noise" if spec.cls.private else _OF_STAGES.get(spec.cls.stage, "rounding"), "updates"
+    algorithm = make_algorithm(method.algorithm)
+    if declared(algorithm, "acts_at_server") or algorithm.reports is True or algorithm.partial is True:
+        yield "server-algorithm", "algorithm"
+    elif algorithm.options():
+        yield "client-algorithm", "algorithm"
+    yield from ((name, "algorithm") for name in merging_of(plan))
+    if options.per_round is not None:
+        yield "per-round", "per_round"
+
+
+def clients_of(plan: Plan) -> Clients:
+    if not plan.share:
+        return Clients(None)
+    if plan.data is not None and plan.data.parts.natural and plan.data.clients[0] != "0":
+        return Clients(list(plan.data.clients))
+    return Clients([f"client{i + 1}" for i in range(plan.clients)])
+
+
+def layout_of(architecture: Architecture, setup: Setup) -> Config:
+    """Return the actors, roles and relationships of an architecture. Raises ValueError if it has none."""
+    name = _name(architecture)
+    try:
+        layout = architecture.build(setup)
+    except ValueError as error:
+        raise option_error("architecture", f"is {name}: {error}") from error
+    if not isinstance(layout, Mapping) or layout.keys() - set(_KEYS) or "roles" not in layout:
+        raise option_error(
+            "architecture", f"is {name}, whose 'build' must return a dict of {', '.join(_KEYS)}"
+        )
+    if coordinating_actor(layout["roles"]) is None:
+        raise option_error(
+            "architecture", f"is {name}, whose 'build' must give one actor the role 'coordinator'"
+        )
+    # only standing devices may be too few
+    return {
+        key: each for key, each in layout.items() if each and (key != "fleet" or setup.clients.names is None)
+    }
+
+
+def with_baselines(layout: Config, setup: Setup) -> Config:
+    """Return a layout with the trainers of the baselines: one beside each client's, and one with all data."""
+    actor = str(coordinating_actor(layout["roles"]))
+    roles = {**layout["roles"]}
+
+    def alone(trainer: Mapping[str, Any]) -> Config:
+        model = {
+            key: each for key, each in setup.elements["model"].items() if not key.startswith("serializer")
+        }
+        return {
+            "class": Setup.role(LoneTrainer)["class"],
+            "callers": actor,
+            "impl": {**trainer["impl"], "model": model},
+        }
+
+    roles[Clients.ALL] = {**roles[Clients.ALL], ALONE: alone(setup.client_role)}
+    if setup.pooled_role is None:
+        return {**layout, "roles": roles}
+    rules = layout.get("relationship_rules", {})
+    return {
+        **layout,
+        "profiles": [*layout["profiles"], {"name": POOLED}],
+        "roles": {**roles, POOLED: {ALONE: alone(setup.pooled_role)}},
+        "relationship_rules": {**rules, actor: {**rules.get(actor, {}), POOLED: f"{POOLED}/{ALONE}"}},
+    }
+
+
+def _name(architecture: Architecture) -> str:
+    cls = type(architecture)
+    return next((name for name, each in ARCHITECTURES.items() if each is cls), cls.__name__)

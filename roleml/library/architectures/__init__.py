@@ -1,0 +1,23 @@
+"""Architectures: who trains with whom. docs/architectures.md compares them, and builds a further one.
+
+Each has a file with its roles, and with an `Architecture` that places these roles on actors.
+"""
+
+from __future__ import annotations
+
+from roleml.library.architectures.base import FEATURES, Architecture
+from roleml.library.architectures.coordinator import Coordinator
+from roleml.library.architectures.observer import Observer
+from roleml.library.architectures.registry import ARCHITECTURES, make_architecture
+from roleml.library.architectures.setup import Clients, Setup
+
+__all__ = [
+    "ARCHITECTURES",
+    "FEATURES",
+    "Architecture",
+    "Clients",
+    "Coordinator",
+    "Observer",
+    "Setup",
+    "make_architecture",
+]

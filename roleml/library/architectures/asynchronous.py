@@ -1,0 +1,189 @@
+"""A server that waits for nobody: it steps whenever its buffer has enough updates (FedBuff).
+
+Nguyen et al., "Federated Learning with Buffered Asynchronous Aggregation", AISTATS 2022 (arXiv:2106.06639).
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from typing import Any, Literal
+
+from roleml.core.context import RoleInstanceID
+from roleml.library.architectures.base import Architecture, require_count
+from roleml.library.architectures.coordinator import Coordinator
+from roleml.library.architectures.setup import Clients, Setup
+from roleml.library.architectures.turns import Turns
+from roleml.library.mergers.robust import least_models
+from roleml.library.models.arrays import named
+from roleml.library.models.parameters import moved
+from roleml.library.rounds.answers import Answer
+from roleml.library.rounds.partial_sum import PartialSum
+from roleml.library.rounds.round import Round
+from roleml.library.updates.pipeline import size_of_update
+from roleml.shared.errors import option_error
+from roleml.shared.shares import share_of
+from roleml.shared.units import counted
+
+__all__ = ["Async", "BufferedServer"]
+
+
+@dataclass(frozen=True)
+class Async(Architecture):
+    """Asynchronous training. A round ends when the server has merged as many updates as there are clients."""
+
+    buffer: int | None = None
+    """The number of updates for a step of the server; by default half of `concurrency`, and at most 10."""
+    concurrency: int | None = None
+    """The number of clients that train at the same time; by default all, or `per_round`."""
+    staleness_power: float = 0.5
+    """An update that is `s` steps old has the weight `1 / (1 + s) ** staleness_power`."""
+    max_staleness: int | None = None
+    """Older updates are dropped."""
+    rate: float = 1.0
+    """The server's learning rate."""
+    next_model: Literal["at-once", "after-step"] = "at-once"
+    """When a client whose update is in the buffer may train again."""
+
+    supports = Architecture.supports | {"optimizer", "per-round"}
+    reasons = {
+        "server-algorithm": "the algorithm needs updates of the same model",
+        "noise": "fast clients send more updates than the noise is calculated for",
+        "secure-sum": "a sum would hide the staleness of each update",
+        "script": "only the architecture server leads scripts",
+    }
+
+    def __post_init__(self) -> None:
+        for name, least in (("buffer", 1), ("concurrency", 1), ("max_staleness", 0)):
+            if getattr(self, name) is not None:
+                require_count(name, getattr(self, name), least)
+        if not isinstance(self.rate, int | float) or not 0 < self.rate < math.inf:
+            raise option_error("rate", f"is {self.rate!r}; write a number above 0")
+        if not isinstance(self.staleness_power, int | float) or not 0 <= self.staleness_power < math.inf:
+            raise option_error(
+                "staleness_power", f"is {self.staleness_power!r}; write a number of at least 0"
+            )
+        if self.next_model not in ("at-once", "after-step"):
+            raise option_error("next_model", f"is {self.next_model!r}; write at-once or after-step")
+
+    def sizes(self, clients: int, per_round: int | float | None, least: int) -> tuple[int, int, int]:
+        """Return the number of updates in a round, the concurrency, and the size of the buffer."""
+        each = max(1, share_of(clients, per_round)) if isinstance(per_round, float) else per_round or clients
+        concurrency = self.concurrency or each
+        return each, concurrency, self.buffer or max(least, min(10, concurrency // 2))
+
+    def build(self, setup: Setup) -> dict[str, Any]:
+        least = least_models(setup.options.get("merger"))
+        if (self.buffer or least) < least:
+            raise option_error("buffer", f"is {self.buffer}, and the run's merger needs {least} updates")
+        needed = max(least, self.concurrency or 1, self.buffer or 1)
+        if setup.clients.names is not None and needed > (known := len(setup.clients.names)):
+            raise ValueError(f"its buffer and concurrency need {needed} clients, and the run has {known}")
+        for step in setup.options.get("updates", ()):
+            if named(named(step).get("clip")).get("quantile") is not None:
+                raise ValueError("'clip' with a quantile needs rounds in which all clients train one model")
+        own = {"per_round": setup.per_round, "limits_turns": "records" in setup.uses or None}
+        return {
+            "profiles": [{"name": "server"}],
+            "roles": {
+                Clients.ALL: {"trainer": setup.trainer("server")},
+                "server": {"coordinator": setup.coordinator(BufferedServer, fedbuff=asdict(self), **own)},
+            },
+            "relationship_rules": {"server": {"client": f"{Clients.ALL}/trainer"}},
+            "fleet": {"at_least": needed},
+        }
+
+    def describe(self, setup: Setup) -> str:
+        if setup.clients.names is None:
+            return "the server steps whenever its buffer is full"
+        least = least_models(setup.options.get("merger"))
+        each, concurrency, buffer = self.sizes(len(setup.clients.names), setup.per_round, least)
+        return (
+            f"{concurrency} train at a time, and the server steps after {counted(buffer, 'update')}; a round "
+            f"has {each}"
+        )
+
+
+class BufferedServer(Coordinator):
+    """FedBuff's server. Clients train on while it steps, and while it tests."""
+
+    def __init__(
+        self,
+        fedbuff: Mapping[str, Any] | None = None,
+        per_round: int | float | None = None,
+        limits_turns: bool = False,
+        **options: Any,
+    ) -> None:
+        """
+        Args:
+            fedbuff: the options of `Async`.
+            per_round: the number of updates in a round, or its share of the clients.
+            limits_turns: let no client train more often than there are rounds, as its privacy budget needs.
+            options: see `Coordinator`.
+        """
+        super().__init__(**options)
+        self.aggregation.change(self.algorithm, late_answers=True)
+        self.aggregation.weighted = False
+        self.fedbuff, self.per_round = Async(**(fedbuff or {})), per_round
+        self.is_robust, self.least = options.get("merger") is not None, least_models(options.get("merger"))
+        self.turns = Turns(self, "train2", limited=limits_turns)
+        #: the number of steps so far, and the updates by which the last round has exceeded its number
+        self.version = self.surplus = 0
+        self._versions: dict[RoleInstanceID, int] = {}
+
+    def train_round(self, this: Round) -> None:
+        known = max(1, len(self.pool.all() - self.aggregation.empty))
+        wanted, concurrency, buffer = self.fedbuff.sizes(known, self.per_round, self.least)
+        merged, draw = self.surplus, random.Random(f"{self.ctx.seed}/{this.number}")
+        while merged < wanted:
+            total = self.aggregation.begin(self.model(), this.number)
+            while total.count < buffer:
+                free = self.turns.free(this, without=self._waiting(total))
+                chosen = draw.sample(free, max(0, min(len(free), concurrency - self.turns.busy)))
+                self._versions |= dict.fromkeys(chosen, self.version)
+                if (answer := self.turns.next(total.requests(chosen, num_epochs=self.epochs))) is None:
+                    break  # nobody else can train
+                self._add(total, answer, this)
+            this.include(total.round.record())
+            if not total.count:
+                break
+            self.model().set_params(self._stepped(total.round.params, total.next_model()))
+            self.version, merged = self.version + 1, merged + total.count
+        self.surplus = max(0, merged - wanted)
+
+    def _waiting(self, total: PartialSum) -> set[RoleInstanceID]:
+        """Return the clients that must wait for the next step. A robust merger gives each one vote."""
+        waits = self.is_robust or self.fedbuff.next_model == "after-step"
+        return {*total.round.failed, *((*total.round.answers, *total.round.late_answers) if waits else ())}
+
+    def _add(self, total: PartialSum, answer: Answer, this: Round) -> None:
+        staleness, limit = self.version - self._versions[answer.client], self.fedbuff.max_staleness
+        if limit is not None and staleness > limit and answer.error is None:
+            this.late.add(answer.client)
+            this.nbytes += size_of_update(named(answer.value).get("update"))
+        elif staleness or answer.client in total.round.answers:
+            total.add(answer, late_weight=(1 + staleness) ** -self.fedbuff.staleness_power)
+        else:
+            total.add(answer)
+
+    def _stepped(self, before: Any, mean: Any) -> Any:
+        """Apply the server's rate to the trained entries."""
+        if self.fedbuff.rate == 1:
+            return mean
+        if not isinstance(mean, Mapping):
+            return moved(before, before, mean, self.fedbuff.rate)
+        trained = self.aggregation.entries.trained(before)
+        return {**mean, **moved(trained, trained, mean, self.fedbuff.rate)}
+
+    def _cancel_open_calls(self) -> None:
+        self.turns.cancel()
+
+    def state_dict(self) -> dict[str, Any]:
+        return {**super().state_dict(), "surplus": self.surplus, "turns": dict(self.turns.taken)}
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        super().load_state_dict(state_dict)
+        self.surplus = state_dict["surplus"]
+        self.turns.taken.update(state_dict["turns"])

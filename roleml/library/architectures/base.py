@@ -1,0 +1,66 @@
+"""The base class of architectures."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from typing import Any, ClassVar
+
+from roleml.library.architectures.setup import Setup
+from roleml.shared.errors import option_error
+
+__all__ = ["FEATURES", "Architecture", "require_count"]
+
+FEATURES = {
+    "client-algorithm": "algorithms that act at the clients: `fedprox`, `ditto`",
+    "server-algorithm": "algorithms that also act at the server: `scaffold`, `fednova`, `fedbn`",
+    "optimizer": "server optimisers, such as `fedadam`",
+    "merger": "robust mergers: `median`, `trimmed-mean`",
+    "rounding": "fewer bits: `int8`, `int4`, `half`, `zstd`",
+    "selection": "fewer numbers: `small`, `tiny`, `top-k`, `random-k`, `low-rank`",
+    "clip": "`clip`",
+    "noise": "noise for clients: `epsilon`",
+    "records": "noise for records: `epsilon` with `of: records`",
+    "secure-sum": "`secure-sum`",
+    "per-round": "`per_round`",
+    "script": "`script`",
+}
+"""The options that not every architecture can serve, by their names in `Architecture.supports`."""
+
+
+class Architecture(ABC):
+    """A way to train together. The arguments of its constructor are its options."""
+
+    supports: ClassVar[frozenset[str] | set[str]] = frozenset(
+        {"client-algorithm", "merger", "rounding", "selection", "clip", "records"}
+    )
+    """The `FEATURES` that its roles honour. A run with another one is refused before it starts.
+
+    The default is right for a `Coordinator` that trains with `train_groups`.
+    """
+
+    reasons: ClassVar[Mapping[str, str]] = {}
+    """For some of the other features, the reason why they do not work."""
+
+    sends_changes: ClassVar[bool] = True
+    """False if a receiver does not know the model from which a sender has trained. `delta` is left out."""
+
+    @abstractmethod
+    def build(self, setup: Setup) -> dict[str, Any]:
+        """Return the `profiles`, `roles` and `relationship_rules` of a configuration, or `relationships`.
+
+        The clients' profile is added. One actor has the role `coordinator`, whose task `run` is the training.
+
+        Raises:
+            ValueError: an option does not fit the setup.
+        """
+
+    def describe(self, setup: Setup) -> str:
+        """Return a line for the summary that precedes a run."""
+        return ""
+
+
+def require_count(option: str, value: Any, least: int = 1) -> None:
+    """Raise ValueError unless an option is a whole number of at least `least`."""
+    if not isinstance(value, int) or isinstance(value, bool) or value < least:
+        raise option_error(option, f"is {value!r}; write a whole number of at least {least}")

@@ -1,0 +1,360 @@
+"""Peers without a server. Each trains its own model, and merges it with the models of its neighbours.
+
+In rounds, this is local decentralised SGD: Koloskova et al., "A Unified Theory of Decentralized SGD with
+Changing Topology and Local Updates", ICML 2020 (arXiv:2003.10422). Without rounds, it is gossip learning:
+Ormandi et al., "Gossip Learning with Linear Models on Fully Distributed Data", 2013 (arXiv:1109.1396).
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Literal
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.base import Role
+from roleml.core.role.channels import MemberChange, MemberHandler, Service, Task
+from roleml.core.role.exceptions import RoleInteractionError
+from roleml.core.role.types import ErrorHandlingStrategy, Message
+from roleml.library.architectures.base import Architecture, require_count
+from roleml.library.architectures.graphs import GRAPHS, neighbours_in
+from roleml.library.architectures.observer import Observer
+from roleml.library.architectures.setup import Clients, Setup
+from roleml.library.architectures.turns import Turns
+from roleml.library.mergers.robust import least_models, merger_factory
+from roleml.library.models.entries import Entries
+from roleml.library.models.parameters import fitted
+from roleml.library.rounds.aggregation import Aggregation
+from roleml.library.rounds.answers import Answer, messages_for
+from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.round import Round
+from roleml.library.updates.pipeline import Pipeline, read_steps, size_of_update
+from roleml.library.updates.step import Stage
+from roleml.shared.errors import option_error
+from roleml.shared.suggestions import did_you_mean
+from roleml.shared.units import counted
+
+__all__ = ["Gossip", "GossipObserver", "Peer"]
+
+PEER = "peer"
+
+
+class Peer(Role):
+    """A peer. The role `trainer` of its actor trains its model. The relationship `peer` has the others."""
+
+    def __init__(
+        self, updates: Sequence[Any] = (), merger: Any = None, graph: Mapping[str, Any] | None = None
+    ) -> None:
+        """
+        Args:
+            updates: the steps between two peers.
+            merger: a robust merger: see `merger_factory`.
+            graph: the arguments of `neighbours_in`, if the relationship has all peers, and not only the
+                neighbours.
+        """
+        super().__init__()
+        self.graph, self.pool = graph, ClientPool(self, PEER)
+        self.merging = Aggregation(self, self.pool, merger=merger_factory(merger))
+        self.steps = Pipeline(updates, merges=False)
+        #: the own model, and the run that it belongs to
+        self.params: Any = None
+        self.run = ""
+        #: the number of the last round of training, and its model as the neighbours get it
+        self.offer: tuple[int, Any] = (-1, None)
+        self.inbox: dict[RoleInstanceID, Any] = {}
+
+    @MemberHandler(PEER)
+    def on_peer(self, peer: RoleInstanceID, change: MemberChange) -> None:
+        self.pool.record(peer, change)
+
+    def neighbours(self) -> list[RoleInstanceID]:
+        if self.graph is None:
+            return sorted(self.pool.all())
+        me = self.id.actor_name
+        names = sorted({me, *(each.actor_name for each in self.pool.all())})
+        return [RoleInstanceID(name, self.name) for name in neighbours_in(peers=names, **self.graph)[me]]
+
+    # in rounds
+
+    @Task(expand=True, checkpoint=True)
+    def train(self, observer: RoleInstanceID, number: int, start: Any, **request: Any) -> dict[str, Any]:
+        """Train the own model, and offer it to the neighbours. Return the rest of the trainer's answer."""
+        self._start(observer, **start)
+        answer = self._train(**request)
+        self.offer = number, self.steps.pack(self.params, self.params, self)[0]
+        return answer
+
+    @Service(expand=True)
+    def get_offer(self, _: RoleInstanceID, number: int) -> dict[str, Any] | None:
+        """Return the trained model of a round, with the number of neighbours."""
+        offered, update = self.offer
+        return {"update": update, "degree": len(self.neighbours())} if offered == number else None
+
+    @Task(expand=True, checkpoint=True)
+    def mix(
+        self,
+        observer: RoleInstanceID,
+        number: int,
+        start: Any,
+        absent: Collection[RoleInstanceID],
+        waits: bool,
+    ) -> dict[str, Any]:
+        """Average with the neighbours. Return the new model, to be measured, and the bytes received.
+
+        Two neighbours give each other the same (Metropolis) weight, so the mean of all models stays the same.
+        The weight of a neighbour without an offer stays with this peer.
+        """
+        self._start(observer, **start)
+        neighbours = self.neighbours()
+        errors = ErrorHandlingStrategy.RETRY if waits else ErrorHandlingStrategy.KEEP
+        asked = [each for each in neighbours if each not in absent]
+        answers = self.call_group(asked, "get-offer", {"number": number}, on_error=errors)
+        offers = {peer: each for peer, each in answers if isinstance(each, Mapping)}
+        updates = {peer: each["update"] for peer, each in offers.items()}
+        weights = {peer: 1 / (1 + max(len(neighbours), each["degree"])) for peer, each in offers.items()}
+        self._merge(number, updates, weights, 1 - math.fsum(weights.values()))
+        return {"model": self.params, "nbytes": sum(map(size_of_update, updates.values()))}
+
+    # without rounds
+
+    @Task(expand=True, checkpoint=True)
+    def take_turn(self, observer: RoleInstanceID, number: int, start: Any, **request: Any) -> dict[str, Any]:
+        """Merge the models that have arrived, train, and pass the result to a random neighbour."""
+        self._start(observer, **start)
+        arrived = {peer: self.inbox.pop(peer) for peer in list(self.inbox)}
+        self._merge(number, arrived, dict.fromkeys(arrived, 1.0), 1.0)
+        answer, nbytes = self._train(**request), 0
+        if online := sorted(set(self.neighbours()) - self.pool.away()):
+            peer = random.Random(f"{self.ctx.seed}/{self.id}/{number}").choice(online)
+            update = self.steps.pack(self.params, self.params, self)[0]
+            try:
+                self.call(peer, "receive", payloads={"update": update})
+                nbytes = size_of_update(update)
+            except RoleInteractionError as error:
+                self.logger.info("%s has not taken the model: %s", peer, error)
+        return {**answer, "model": self.params, "nbytes": nbytes}
+
+    @Service(expand=True)
+    def receive(self, caller: RoleInstanceID, update: Any) -> None:
+        """Keep a neighbour's latest model for the next turn."""
+        self.inbox[caller] = update
+
+    # in both modes
+
+    def _start(self, observer: RoleInstanceID, run: str, kinds: Mapping[str, Any]) -> None:
+        """Get the first model of a run. After a restart without a checkpoint, get the last measured one."""
+        self.merging.entries = Entries(kinds)
+        if run != self.run:
+            self.params, self.run, self.offer = self.call(observer, "get-own-model"), run, (-1, None)
+        self.steps.request(self.merging.entries.untrained(self.params))
+
+    def _train(self, training: Mapping[str, Any], key: str) -> dict[str, Any]:
+        task = self.call_task("trainer", "train2", training, {"update": self.params}, key=key)
+        answer = dict(task.result())
+        if (update := answer.pop("update")) is not None:  # else it has no samples, and only passes models on
+            unchecked = self.merging.entries.without_form(self.params)
+            self.params = fitted(update, self.params, unchecked=unchecked)
+        return answer
+
+    def _merge(
+        self,
+        number: int,
+        updates: Mapping[RoleInstanceID, Any],
+        weights: Mapping[RoleInstanceID, float],
+        own: float,
+    ) -> None:
+        total = self.merging.begin(self.params, number)
+        message = total.requests([self.id, *updates])[self.id]
+        total.add(Answer(self.id, message, {"update": self.params, "data_size": own}))
+        for peer, update in updates.items():
+            try:
+                params = self.steps.unpack(update, self.params, self, peer)
+                total.add(Answer(peer, message, {"update": params, "data_size": weights[peer]}))
+            except ValueError as error:
+                total.add(Answer(peer, message, None, error))
+        self.params = total.next_model()
+
+    def state_dict(self) -> dict[str, Any]:
+        return {"params": self.params, "run": self.run, "offer": self.offer, "steps": self.steps.state_dict()}
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        self.params, self.run, self.offer = (state_dict[name] for name in ("params", "run", "offer"))
+        self.steps.load_state_dict(state_dict["steps"])
+
+
+class GossipObserver(Observer):
+    """The clock and the record of the relationship `peer`. It takes no part in the learning."""
+
+    def __init__(self, in_rounds: bool = True, limits_turns: bool = False, **options: Any) -> None:
+        """`limits_turns` is that of `BufferedServer`."""
+        super().__init__(**options)
+        self.in_rounds, self.peers = in_rounds, ClientPool(self, PEER)
+        self.turns = Turns(self, "take-turn", limited=limits_turns, pool=self.peers)
+
+    @MemberHandler(PEER)
+    def on_peer(self, peer: RoleInstanceID, change: MemberChange) -> None:
+        self.peers.record(peer, change)
+
+    @Service(expand=True)
+    def get_own_model(self, peer: RoleInstanceID) -> Any:
+        """Return the last model that a peer has reported, or else the first model of the run."""
+        return self.models().get(_trainer(peer), self.first_params)
+
+    def train_round(self, this: Round) -> None:
+        assert self._progress is not None
+        start = {"run": self._progress.run, "kinds": self.aggregation.entries.kinds}
+        training = {"num_epochs": self.epochs, **self.algorithm.options()}
+        (self._in_round if self.in_rounds else self._without_rounds)(this, start, training)
+
+    def _in_round(self, this: Round, start: Mapping[str, Any], training: Mapping[str, Any]) -> None:
+        waits, key, args = self._waits, self.next_key(), {"number": this.number, "start": start}
+        peers = sorted(self.peers.all()) if waits else self.peers.online()
+        messages = dict.fromkeys(peers, Message({**args, "training": training, "key": key}, {}))
+        for answer in self.peers.ask("train", messages, key=key, waits=waits):
+            self._record(answer, this)
+        peers = [peer for peer in peers if _trainer(peer) not in this.lost]
+        absent = sorted(self.peers.all().difference(peers))
+        messages = dict.fromkeys(peers, Message({**args, "absent": absent, "waits": waits}, {}))
+        for answer in self.peers.ask("mix", messages, key=key, waits=waits):
+            self._record(answer, this)
+
+    def _without_rounds(self, this: Round, start: Mapping[str, Any], training: Mapping[str, Any]) -> None:
+        """Let each peer begin a turn as soon as its last one has ended. A round has a turn per peer."""
+        failed: set[RoleInstanceID] = set()
+        for _ in self.peers.all():
+            free = self.turns.free(this, without=failed)
+            args = {"start": start, "training": training, "key": ""}
+            turns = {peer: {**args, "number": self.turns.taken[peer]} for peer in free}
+            if (answer := self.turns.next(messages_for(turns, {}))) is None:
+                break
+            self._record(answer, this)
+            failed |= {answer.client} if _trainer(answer.client) in this.failed else set()
+
+    def _record(self, answer: Answer, this: Round) -> None:
+        client = _trainer(answer.client)
+        this.asked.add(client)
+        if answer.lost:
+            this.lost.add(client)
+        elif answer.error is not None:
+            this.first_error, this.failed[client] = this.first_error or answer.error, str(answer.error)
+            self.logger.warning("round %d continues without %s: %s", this.shown, answer.client, answer.error)
+        else:
+            told = dict(answer.value)
+            if "model" in told:
+                self.models()[client] = told.pop("model")
+                this.nbytes += (nbytes := told.pop("nbytes"))
+                this.update_nbytes += nbytes
+            if told.get("data_size") == 0:
+                self.aggregation.leave_out(client, this)
+            elif told:
+                this.answers[client] = told
+
+    def _cancel_open_calls(self) -> None:
+        self.turns.cancel()
+
+    def state_dict(self) -> dict[str, Any]:
+        return {**super().state_dict(), "turns": dict(self.turns.taken)}
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        super().load_state_dict(state_dict)
+        self.turns.taken.update(state_dict["turns"])
+
+
+@dataclass(frozen=True)
+class Gossip(Architecture):
+    """Peers on a graph."""
+
+    graph: Any = "ring"
+    """One of `GRAPHS`, or a list of edges, each of which is a pair of clients."""
+    degree: int | None = None
+    """The number of neighbours in a `random` graph; by default 4."""
+    mode: Literal["rounds", "push"] = "rounds"
+    """With `push`, no peer waits: each trains at its own pace, and passes its model to one neighbour."""
+
+    supports = frozenset({"client-algorithm", "merger", "rounding", "records"})
+    reasons = {
+        **dict.fromkeys(("server-algorithm", "optimizer", "noise", "script"), "it needs a server"),
+        **dict.fromkeys(("selection", "clip"), "it is for changes of a common model, and peers have none"),
+        "secure-sum": "a peer has too few neighbours to hide one in their sum",
+        "per-round": "each peer trains in each round",
+    }
+    sends_changes = False
+
+    def __post_init__(self) -> None:
+        edges = self.graph if isinstance(self.graph, list | tuple) else [None]
+        if self.graph not in GRAPHS and not all(isinstance(e, list | tuple) and len(e) == 2 for e in edges):
+            hint = did_you_mean(str(self.graph), GRAPHS, list_all_up_to=4)
+            raise option_error(
+                "graph", f"is {self.graph!r}, not a name or edges such as [[1, 2], [2, 3]]{hint}"
+            )
+        if self.degree is not None:
+            require_count("degree", self.degree, 2)
+            if self.graph != "random":
+                raise option_error("degree", "needs 'graph: random'")
+        if self.mode not in ("rounds", "push"):
+            raise option_error("mode", f"is {self.mode!r}; write rounds or push")
+
+    def build(self, setup: Setup) -> dict[str, Any]:
+        updates, merger, actors = (
+            setup.options.get("updates"),
+            setup.options.get("merger"),
+            setup.clients.actors,
+        )
+        if any(spec.cls.stage == Stage.CHANGE for spec in read_steps(updates or [])):
+            raise ValueError("'delta' is for changes of a common model, and peers have none; remove it")
+        if merger is not None and self.mode == "push":
+            raise ValueError("with 'mode: push', a peer has too few models for a robust merger; use rounds")
+        graph, least = self._graph(setup), least_models(merger)
+        near = {} if actors is None else neighbours_in(peers=actors, **graph)
+        for peer in (peer for peer, each in near.items() if len(each) < max(least - 1, 1)):
+            needs = "the run's merger needs" if merger else "gossip needs"
+            raise ValueError(
+                f"{peer} has {counted(len(near[peer]), 'neighbour')}, and {needs} {max(least - 1, 1)}"
+            )
+        if actors is None and least > 3 and self.graph != "complete" and graph["degree"] < least - 1:
+            raise ValueError(
+                f"the run's merger needs {least - 1} neighbours; use a random graph of that degree"
+            )
+        peer = setup.role(Peer, updates=updates, merger=merger, graph=None if near else graph)
+        own = {"in_rounds": self.mode == "rounds", "limits_turns": "records" in setup.uses or None}
+        observer = GossipObserver.configured(setup, updates=None, merger=None, **own)
+        peers = f"{Clients.ALL}/{PEER}"
+        return {
+            "profiles": [{"name": "observer"}],
+            "roles": {
+                Clients.ALL: {
+                    "trainer": setup.trainer("observer"),
+                    PEER: {**peer, "callers": ["observer", peers]},
+                },
+                "observer": {"coordinator": {**observer, "callers": [peers]}},
+            },
+            "relationships": {name: {PEER: [f"{each}/{PEER}" for each in near[name]]} for name in near},
+            "relationship_rules": {
+                "observer": {"client": f"{Clients.ALL}/trainer", PEER: peers},
+                **({} if near else {Clients.ALL: {PEER: peers}}),
+            },
+            "fleet": {"at_least": max(least, 2, graph["degree"] + 1 if self.graph == "random" else 0)},
+        }
+
+    def describe(self, setup: Setup) -> str:
+        shape = {"complete": "the complete graph", "random": f"a random graph of degree {self.degree or 4}"}
+        where = shape.get(self.graph, f"a {self.graph}") if isinstance(self.graph, str) else "the given edges"
+        does = "averages with its neighbours" if self.mode == "rounds" else "passes its model to a neighbour"
+        return f"peers on {where}; each trains, and {does}; the result is their mean model"
+
+    def _graph(self, setup: Setup) -> dict[str, Any]:
+        """Return the arguments of `neighbours_in`, except for the peers."""
+        graph = self.graph
+        if not isinstance(graph, str):
+            graph = [[setup.clients.actor_of(end) for end in edge] for edge in graph]
+        return {
+            "graph": graph,
+            "degree": self.degree or (4 if graph in ("random", "torus") else 2),
+            "seed": setup.seed,
+        }
+
+
+def _trainer(peer: RoleInstanceID) -> RoleInstanceID:
+    return RoleInstanceID(peer.actor_name, "trainer")

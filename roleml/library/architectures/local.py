@@ -1,0 +1,50 @@
+"""Each client trains alone. This is the lower baseline: training together should be better."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from roleml.library.architectures.base import FEATURES, Architecture
+from roleml.library.architectures.observer import Observer
+from roleml.library.architectures.setup import Clients, Setup
+from roleml.library.rounds.round import Round
+
+__all__ = ["Local", "LocalObserver"]
+
+
+class LocalObserver(Observer):
+    """An observer that lets each client continue with its own model."""
+
+    scores_own_models = True
+
+    def train_round(self, this: Round) -> None:
+        clients, models, first = self.clients(), self.models(), self.first_params
+        trained = self.train_groups(this, [(models.get(client, first), [client]) for client in clients])
+        models.update(
+            (client, own) for client, own in zip(clients, trained, strict=True) if client in this.answers
+        )
+        this.nbytes = this.update_nbytes = 0  # the models travel only to be measured
+
+
+class Local(Architecture):
+    """Clients that share nothing."""
+
+    supports = frozenset({"records"})
+    reasons = {
+        **dict.fromkeys(FEATURES.keys() - supports, "no client uses the updates of another"),
+        "per-round": "each client trains in each round",
+        "script": "only a server leads scripts",
+    }
+
+    def build(self, setup: Setup) -> dict[str, Any]:
+        return {
+            "profiles": [{"name": "observer"}],
+            "roles": {
+                Clients.ALL: {"trainer": setup.trainer("observer")},
+                "observer": {"coordinator": LocalObserver.configured(setup)},
+            },
+            "relationship_rules": {"observer": {"client": f"{Clients.ALL}/trainer"}},
+        }
+
+    def describe(self, setup: Setup) -> str:
+        return "each client trains alone; the metrics are means over the clients' own models"

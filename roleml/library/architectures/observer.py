@@ -1,0 +1,159 @@
+"""The coordinator of clients that have a model each. It measures their models, and gives them none."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Mapping
+from typing import Any, ClassVar
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.elements import Element
+from roleml.core.role.types import Message
+from roleml.library.architectures.coordinator import Coordinator
+from roleml.library.architectures.setup import Setup
+from roleml.library.models.arrays import as_array, is_numeric, named
+from roleml.library.peers.consensus import spread
+from roleml.library.rounds.aggregation import Aggregation
+from roleml.library.rounds.answers import Answer
+from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, of_part, summary
+from roleml.library.rounds.round import Round
+from roleml.library.rounds.stopping import Progress
+
+__all__ = ["Observer", "OwnModels"]
+
+#: the largest number of own models that a round tests on the observer's data
+SAMPLE = 32
+
+
+class OwnModels(dict[RoleInstanceID, Any]):
+    """The parameters of each client's model."""
+
+    def get_params(self) -> dict[str, Any]:
+        """Return all entries under names such as `client1/weight`, for a file."""
+        return {
+            f"{client.actor_name}/{name}": value
+            for client, params in self.items()
+            for name, value in (named(params) or {"params": params}).items()
+        }
+
+
+class Observer(Coordinator):
+    """A coordinator whose `train_round` leaves each client's parameters in `models()`.
+
+    The element `model` becomes their mean. The metrics also have the `distance` of the models from that mean.
+    The result has the spread of their scores, as `test_own_accuracy.worst` and so on.
+    """
+
+    models: Element[OwnModels] = Element(OwnModels, default_constructor=OwnModels)
+
+    scores_own_models: ClassVar[bool] = False
+    """True if metrics such as `accuracy` are those of the own models, and not of their mean."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self.__means = Aggregation(self, weighted=False)
+        self.first_params: Any = None
+        """The parameters with which the run has begun."""
+        #: the models of the last round, and of those that may become the result
+        self.__candidates: dict[int, dict[RoleInstanceID, Any]] = {}
+
+    @classmethod
+    def configured(cls, setup: Setup, **options: Any) -> dict[str, Any]:
+        """Work like `Setup.coordinator`. The run also saves the own models, as `own-models.npz`."""
+        role = setup.coordinator(cls, **options)
+        writer = "roleml.library.recorder.model_file.write_npz"
+        role["impl"]["models"] = {"serializer": writer, "serializer_destination": "$run/own-models.npz"}
+        return role
+
+    def state_dict(self) -> dict[str, Any]:
+        return {**super().state_dict(), "first": self.first_params, "candidates": dict(self.__candidates)}
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        super().load_state_dict(state_dict)
+        self.first_params, self.__candidates = state_dict["first"], dict(state_dict["candidates"])
+
+    def _before_rounds(self) -> None:
+        super()._before_rounds()
+        assert self._progress is not None
+        if not self._progress.rounds_done:
+            self.first_params = copy.deepcopy(self.aggregation.sent(self.model().get_params()))
+            self.__candidates.clear()
+        self.__use(self.__candidates.get(self._progress.rounds_done - 1, {}))
+
+    def _test(self, this: Round) -> None:
+        total = self.__means.begin(self.model(), this.number)
+        sent = Message({}, {"update": total.round.sent})
+        total.round.asked.update(self.models())
+        for client, params in self.models().items():
+            total.add(Answer(client, sent, {"update": params, "data_size": 1}))
+        self.model().set_params(total.next_model())
+        super()._test(this)
+        if self.models():
+            this.result = {**(this.result or {}), DISTANCE: self.__distance()}
+
+    def _tell(self, this: Round) -> None:
+        assert self._progress is not None
+        rounds = [each.round for each in (self._progress.best, self._progress.runner_up) if each is not None]
+        self.__candidates = {number: each for number, each in self.__candidates.items() if number in rounds}
+        self.__candidates[this.number] = dict(self.models())
+        super()._tell(this)
+
+    def _test_on(self, dataset: Any, part: str | None) -> dict[str, Any]:
+        if not (self.scores_own_models and self.models()):
+            return super()._test_on(dataset, part)
+        clients = sorted(self.models())
+        some = clients if part == "test" else clients[:: -(-len(clients) // SAMPLE)]
+        found = self.__of_own_models(some, dataset)
+        if part == "test":
+            found |= {MEAN_MODEL + name: each for name, each in super()._test_on(dataset, None).items()}
+        return of_part(
+            part, found if part != "validation" else {name: found[name] for name in found if "." not in name}
+        )
+
+    def _evaluate(self, part: str | None = None) -> dict[str, Any]:
+        own = self.models() if self.scores_own_models else None
+        return self._round_tests.at_clients(self.model(), part, goal=self.goal, own=own)
+
+    def _test_chosen(self, progress: Progress) -> dict[str, Any]:
+        if progress.best is not None:
+            self.__use(self.__candidates[progress.best.round])
+        tested = super()._test_chosen(progress)
+        if self.scores_own_models or not self.models():
+            return tested
+        if self.dataset.implemented:
+            found = self.__of_own_models(sorted(self.models()), self.dataset())
+        elif any(name.startswith(CLIENTS) for name in tested):
+            at_clients = self._round_tests.at_clients(self.model(), "test", goal=self.goal, own=self.models())
+            found = {name.removeprefix(f"{CLIENTS}test_"): each for name, each in at_clients.items()}
+        else:
+            return tested
+        return tested | of_part("test", {OWN + name: each for name, each in found.items()})
+
+    def __of_own_models(self, clients: list[RoleInstanceID], dataset: Any) -> dict[str, Any]:
+        """Test the models of some clients on the same data. Return the mean and the spread of each number."""
+        model, tests = self.model(), []
+        mean = copy.deepcopy(model.get_params())
+        try:
+            for client in clients:
+                model.set_params(self.models()[client])
+                tested = super()._test_on(dataset, "test")
+                tests.append((1.0, {name: each for name, each in tested.items() if isinstance(each, float)}))
+        finally:
+            model.set_params(mean)
+        found = summary(tests, self.goal.mode_of)
+        return {name.removeprefix(f"{CLIENTS}test_"): each for name, each in found.items()}
+
+    def __distance(self) -> float:
+        models = (
+            self.aggregation.entries.trained(named(each) or {"": each}) for each in self.models().values()
+        )
+        return spread([{name: as_array(v) for name, v in each.items() if is_numeric(v)} for each in models])
+
+    def _leave_best_so_far(self) -> dict[str, Any] | None:
+        if (result := super()._leave_best_so_far()) is not None:
+            self.__use(self.__candidates[result.get("round", max(self.__candidates))])
+        return result
+
+    def __use(self, models: Mapping[RoleInstanceID, Any]) -> None:
+        self.models().clear()
+        self.models().update(models)

@@ -1,0 +1,47 @@
+"""All training data in one place. This is the upper baseline, which only a simulation has."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from roleml.library.architectures.base import FEATURES, Architecture
+from roleml.library.architectures.coordinator import Coordinator
+from roleml.library.architectures.setup import Clients, Setup
+from roleml.library.rounds.round import Round
+
+__all__ = ["Pooled", "PooledCoordinator"]
+
+
+class PooledCoordinator(Coordinator):
+    """A coordinator whose only trainer is the member of the relationship `pool`. The clients only test."""
+
+    def train_round(self, this: Round) -> None:
+        (params,) = self.train_groups(this, [(self.model().get_params(), self.ctx.members("pool"))])
+        self.model().set_params(params)
+        this.nbytes = this.update_nbytes = 0  # one machine has the model and the data
+
+
+class Pooled(Architecture):
+    """One trainer with the training data of all clients."""
+
+    supports = frozenset({"records"})
+    reasons = {
+        **dict.fromkeys(FEATURES.keys() - supports, "one trainer has all data, and sends no updates"),
+        "script": "only a server leads scripts",
+    }
+
+    def build(self, setup: Setup) -> dict[str, Any]:
+        if setup.pooled_role is None:
+            raise ValueError("it needs all data in one place, and standing devices keep theirs; simulate it")
+        return {
+            "profiles": [{"name": "server"}, {"name": "pool"}],
+            "roles": {
+                Clients.ALL: {"trainer": setup.trainer("server")},
+                "pool": {"trainer": {**setup.pooled_role, "callers": "server"}},
+                "server": {"coordinator": setup.coordinator(PooledCoordinator)},
+            },
+            "relationship_rules": {"server": {"client": f"{Clients.ALL}/trainer", "pool": "pool/trainer"}},
+        }
+
+    def describe(self, setup: Setup) -> str:
+        return "one trainer has the training data of all clients"

@@ -1,0 +1,46 @@
+"""One server, which averages the models of its clients in rounds. Its roles are in `library/federated`.
+
+McMahan et al., "Communication-Efficient Learning of Deep Networks from Decentralized Data", AISTATS 2017
+(arXiv:1602.05629).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from roleml.library.architectures.base import FEATURES, Architecture
+from roleml.library.architectures.setup import Clients, Setup
+
+__all__ = ["Server", "aggregator_role"]
+
+
+class Server(Architecture):
+    """The tutorial's server: a coordinator, a selector, a configurator and an aggregator."""
+
+    supports = frozenset(FEATURES)
+
+    def build(self, setup: Setup) -> dict[str, Any]:
+        cls = "script-coordinator" if "script" in setup.uses else "coordinator"
+        of_others = {"epochs": None, "merger": None, "optimizer": None}
+        server = {
+            "client-selector": "random-selector",
+            "configurator": setup.role("configurator", num_epochs=setup.options["epochs"]),
+            "aggregator": aggregator_role(setup.options.get("merger"), setup.options.get("optimizer")),
+            "coordinator": setup.coordinator(cls, clients=setup.per_round or 1.0, **of_others),
+        }
+        return {
+            "profiles": [{"name": "server"}],
+            "roles": {Clients.ALL: {"trainer": setup.trainer("server")}, "server": server},
+            "relationship_rules": {"server": {"client": f"{Clients.ALL}/trainer"}},
+        }
+
+
+def aggregator_role(merger: Any = None, optimizer: Any = None) -> dict[str, Any]:
+    """Return the role `aggregator` for a robust merger, a server optimiser, or neither."""
+    if isinstance(merger, Mapping):
+        merger = {"class": merger["type"], "constructor_args": merger["options"]}
+    if merger is not None:
+        return {"class": "aggregator", "impl": {"merger": merger}}
+    mean = {"class": "weighted-aggregator", "impl": {"merger": "weighted-average"}}
+    return mean if optimizer is None else {**mean, "options": {"optimizer": optimizer}}

@@ -1,0 +1,115 @@
+"""The answer to a site's first question: is the common model better than training alone?"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.channels import MemberChange
+from roleml.core.role.exceptions import RoleInteractionError
+from roleml.core.role.types import Message
+from roleml.library.rounds.aggregation import Aggregation
+from roleml.library.rounds.metrics import checked_test, plain_name
+from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.scores import Tally
+from roleml.library.rounds.stopping import Goal
+from roleml.shared.errors import option_error
+
+__all__ = ["ALONE", "POOLED", "Baselines"]
+
+ALONE = "alone"
+"""The role beside each client's trainer that trains the client's own model: see `LoneTrainer`."""
+POOLED = "pooled"
+"""The relationship with the `LoneTrainer` that has the data of all clients."""
+
+
+class Baselines:
+    """The comparison of three models on each client's test data: `local`, `common` and `pooled`."""
+
+    def __init__(
+        self,
+        aggregation: Aggregation,
+        scores: Sequence[str],
+        epochs: int = 1,
+        names: Mapping[str, str] | None = None,
+    ) -> None:
+        """`epochs` are those of a round. `names` has the name under which the result lists an actor."""
+        if aggregation.updates.private or aggregation.updates.secure:
+            raise option_error("baselines", "would reveal the scores of single clients, which this run hides")
+        self._aggregation, self._role, self._scores = aggregation, aggregation.role, list(scores)
+        self._epochs, self._names = epochs, names or {}
+        self._pool = ClientPool(self._role)
+
+    def record(self, client: RoleInstanceID, change: MemberChange) -> None:
+        """Record a change of a client's presence, which also holds for the role `alone` of its actor."""
+        for each in (client, RoleInstanceID(client.actor_name, ALONE)):
+            self._pool.record(each, change)
+
+    def compare(self, model: Any, rounds: int, goal: Goal) -> dict[str, Any]:
+        """Train the baselines for as many rounds as the run, each with its own choice of the best round.
+
+        Return the main `metric`; for each of the `clients`, its test `samples` and the metrics of each
+        model; and the `mean` of these metrics over the samples of the clients that have tested all models.
+        """
+        clients = self._pool.online()
+        alone = [RoleInstanceID(each.actor_name, ALONE) for each in clients]
+        metric = goal.metric and plain_name(goal.metric)
+        test = {"part": "test", "scores": self._scores}
+        training = {"rounds": rounds, "num_epochs": self._epochs, "scores": self._scores}
+        training |= {"goal": {"metric": metric, "patience": goal.patience, "mode": goal.mode}}
+        common = Message(test, {"update": self._aggregation.sent(model.get_params())})
+        tests = {
+            "local": self._tests("train-alone", dict.fromkeys(alone, Message(training, {}))),
+            "common": self._tests("evaluate", dict.fromkeys(clients, common)),
+        }
+        for pool in self._role.ctx.members(POOLED):
+            trained = self._role.call_task(pool, "train-alone", {**training, "returns_model": True}).result()
+            tests["pooled"] = self._tests("evaluate", dict.fromkeys(alone, Message(test, trained)))
+        rows = {
+            actor: {
+                "samples": int(size),
+                **{kind: each[actor][1] for kind, each in tests.items() if actor in each},
+            }
+            for actor, (size, _) in sorted(tests["common"].items(), key=lambda item: (len(item[0]), item[0]))
+        }
+        whole = [row for row in rows.values() if row.keys() >= tests.keys()]
+        means = {kind: _mean([(row["samples"], row[kind]) for row in whole]) for kind in tests}
+        return {
+            "metric": metric
+            or next((name for name in ("accuracy", *means["common"]) if name in means["common"]), "loss"),
+            "clients": {self._names.get(actor, actor): row for actor, row in rows.items()},
+            "mean": means,
+        }
+
+    def _tests(
+        self, task: str, messages: Mapping[RoleInstanceID, Message]
+    ) -> dict[str, tuple[float, dict[str, float]]]:
+        """Return the number of samples and the metrics of each actor that has tested a model."""
+        found = {}
+        for answer in self._pool.ask(task, messages):
+            try:
+                size, metrics = checked_test(answer.result())
+                if size and self._scores:
+                    (tally := Tally(self._scores)).add(answer.value.get("tally"))
+                    metrics |= {
+                        name: each for name, each in tally.scores().items() if isinstance(each, float)
+                    }
+            except (ValueError, RoleInteractionError) as error:
+                self._role.logger.warning("the baselines lack a test of %s: %s", answer.client, error)
+                continue
+            if size:
+                found[answer.client.actor_name] = (
+                    size,
+                    {name: each for name, each in metrics.items() if "." not in name},
+                )
+        return found
+
+
+def _mean(tests: Sequence[tuple[float, Mapping[str, float]]]) -> dict[str, float]:
+    found = {}
+    for name in dict.fromkeys(name for _, metrics in tests for name in metrics):
+        if known := [(size, each[name]) for size, each in tests if not math.isnan(each.get(name, math.nan))]:
+            found[name] = math.fsum(size * value for size, value in known) / sum(size for size, _ in known)
+    return found

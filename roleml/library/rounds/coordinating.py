@@ -1,0 +1,264 @@
+"""The course of a run, which all coordinators share: rounds, their tests, the best model, and checkpoints."""
+
+from __future__ import annotations
+
+import copy
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.base import Role
+from roleml.core.role.channels import Event, MemberChange, MemberHandler, Service
+from roleml.core.role.elements import Element
+from roleml.core.role.metrics import Metrics
+from roleml.library.algorithms import saved_state
+from roleml.library.compat import validation_data
+from roleml.library.data.bases import IterableDataset
+from roleml.library.models.bases import TestableModel
+from roleml.library.rounds.aggregation import Aggregation
+from roleml.library.rounds.baselines import Baselines
+from roleml.library.rounds.evaluation import Evaluation
+from roleml.library.rounds.metrics import CLIENTS, DETAILS
+from roleml.library.rounds.presence import CLIENT
+from roleml.library.rounds.round import Round
+from roleml.library.rounds.stopping import Goal, Progress
+from roleml.shared.added import Added
+from roleml.shared.errors import option_error
+
+__all__ = ["BaseCoordinator"]
+
+
+class BaseCoordinator(Role):
+    """The base class of `FLCoordinator`, and of the `Coordinator` of other architectures.
+
+    If the actor keeps checkpoints, it saves one after each round. A run then continues with the round that
+    was not completed.
+
+    With `dataset_validation`, each round is measured on it, as `val_accuracy` and so on. `dataset` is then
+    used once, for the `test_accuracy` of the chosen model. The same holds for the clients' data.
+    """
+
+    model: Element[Any] = Element(TestableModel)
+    dataset: Element[Any] = Element(IterableDataset, optional=True)
+    dataset_validation: Element[Any] = Element(IterableDataset, optional=True)
+
+    round_completed = Event()
+    fl_completed = Event()
+    metrics = Metrics()
+
+    test_at_clients = Added(False, bool)
+
+    def __init__(
+        self,
+        aggregation: Aggregation,
+        goal: Goal,
+        rounds: int | None,
+        evaluate_every: int,
+        scores: Sequence[str],
+        test_at_clients: bool,
+        wait_for_lost: bool | None,
+        baselines: Mapping[str, Any] | None,
+    ) -> None:
+        super().__init__()
+        self.algorithm, self.updates, metric = aggregation.algorithm, aggregation.updates, goal.metric or ""
+        if metric.startswith(CLIENTS) and not evaluate_every:
+            raise option_error("metric", f"is {metric}, which the clients measure: add 'evaluate_every'")
+        if self.updates.secure and metric.endswith(DETAILS):
+            raise option_error(
+                "metric", f"is {metric}, which 'secure-sum' hides; use the mean of the clients"
+            )
+        for name, value in (("evaluate_every", evaluate_every), ("test_at_clients", test_at_clients)):
+            if value and self.updates.private:
+                raise option_error(name, "would reveal more of a client than the noise hides; remove it")
+        self.rounds, self.goal, self.wait_for_lost = rounds, goal, wait_for_lost
+        self.evaluate_every = evaluate_every
+        if test_at_clients:
+            BaseCoordinator.test_at_clients.put(self, True)
+        self._clients, self._merging = aggregation.pool, aggregation
+        self._round_tests = Evaluation(aggregation, scores)
+        self.__baselines = None if baselines is None else Baselines(aggregation, scores, **baselines)
+
+        #: the progress of the current run, or of the run that was active at the last checkpoint
+        self._progress: Progress | None = None
+        #: the progress of a run that an earlier process did not complete
+        self._interrupted: Progress | None = None
+        #: the progress of the last run, even if it was cancelled
+        self.__last = Progress()
+        #: the last complete run, which a later process with a larger option `rounds` continues
+        self.__finished: dict[str, Any] | None = None
+        #: the arguments of the last run; None if an earlier version began it
+        self.__arguments: list[Any] | None = None
+        self._running = threading.Lock()
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the progress of the run, and the states of the algorithm and of the steps for updates."""
+        return {
+            "progress": self._progress and self._progress.to_state(),
+            "finished": self.__finished,
+            "arguments": self.__arguments,
+            "algorithm": saved_state(self.algorithm),
+            "updates": self.updates.state_dict(),
+        }
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        if "algorithm" in state_dict:  # format 1 has neither algorithms nor steps for updates
+            self.algorithm.load_state_dict(state_dict["algorithm"])
+            self.updates.load_state_dict(state_dict["updates"])
+        self.__finished, self.__arguments = state_dict.get("finished"), state_dict.get("arguments")
+        if state_dict["progress"] is not None:
+            self._progress = self._interrupted = Progress.of_state(state_dict["progress"])
+
+    @Service(expand=True)
+    def get_model(self, _: RoleInstanceID) -> Any:
+        """Return the parameters of the model."""
+        return self.model().get_params()
+
+    @MemberHandler(CLIENT, initial=False)
+    def on_client(self, client: RoleInstanceID, change: MemberChange) -> None:
+        """Leave out clients that are offline, until they are back."""
+        self._clients.record(client, change)
+        if self.__baselines is not None:
+            self.__baselines.record(client, change)
+
+    @property
+    def _waits(self) -> bool:
+        return self.keeps_checkpoints if self.wait_for_lost is None else self.wait_for_lost
+
+    def _leave_best_so_far(self) -> dict[str, Any] | None:
+        """See `leave_best_so_far`."""
+        return (self._progress or self.__last).leave_best(self.model(), private=self.updates.private)
+
+    # the task `run` of a subclass calls these three
+
+    def _rounds_to_run(self, asked: int | None) -> int:
+        rounds = self.rounds if asked is None else asked
+        self.require(rounds is not None, "a run needs 'num_rounds', or the coordinator the option 'rounds'")
+        assert rounds is not None
+        return rounds
+
+    @contextmanager
+    def _exclusive_run(self, arguments: list[Any], rounds: int) -> Iterator[None]:
+        """Prepare to continue the run with these arguments, if it was interrupted or had fewer rounds."""
+        self.require(self._running.acquire(blocking=False), "another run is in progress; wait until it ends")
+        try:
+            finished, self.__finished = self.__finished, None
+            if self.__arguments not in (None, arguments):
+                self._interrupted = None
+            elif finished is not None and rounds > finished["rounds"]:
+                self._progress = self._interrupted = Progress.of_state(finished["progress"])
+                if finished["params"] is not None:
+                    self.model().set_params(finished["params"])
+            self.__arguments = arguments
+            yield
+        finally:
+            self._cancel_open_calls()
+            self.__last, self._progress = self._progress or Progress(), None
+            self._running.release()
+
+    def _run_rounds(self, rounds: int, train: Callable[[Progress], Round | str]) -> dict[str, Any] | None:
+        """Run the rounds. `train` returns the next round, or the reason why there is none."""
+        progress, reason = self.__begin_run(rounds), None
+        while progress.rounds_done < rounds and (reason := self.goal.reached(progress)) is None:
+            if isinstance(this := train(progress), str):
+                reason = this
+                self.require(progress.rounds_done, f"{self.id} cannot begin a run: {reason}")
+                break
+            self._round_tests.read_answers(this, progress)
+            self._test(this)
+            self.__count(this, progress)
+            self._tell(this)
+            self.save_checkpoint()
+        return self.__end_run(progress, rounds, reason)
+
+    # hooks
+
+    def _before_rounds(self) -> None:
+        """Prepare a run, or the rest of an interrupted one."""
+
+    def _cancel_open_calls(self) -> None:
+        """Cancel the tasks that have outlasted their round."""
+
+    def _test(self, this: Round) -> None:
+        """Test the model on the server's data, and every `evaluate_every` rounds also at the clients."""
+        validation = validation_data(self)
+        part, dataset = (None, self.dataset) if validation is None else ("validation", validation)
+        if dataset.implemented:
+            this.result = self._test_on(dataset(), part) | this.cohort.metrics
+            self.logger.info("round %d test result is: %s", this.shown, this.result)
+        elif this.cohort.metrics:
+            this.result = dict(this.cohort.metrics)
+        for_result = self.algorithm.partial is True and this.number + 1 == this.cohort.rounds
+        if self.evaluate_every and (for_result or (this.number + 1) % self.evaluate_every == 0):
+            this.evaluation = self._evaluate()
+
+    def _test_on(self, dataset: Any, part: str | None) -> dict[str, Any]:
+        return self._round_tests.at_server(self.model(), dataset, part)
+
+    def _evaluate(self, part: str | None = None) -> dict[str, Any]:
+        return self._round_tests.at_clients(self.model(), part, goal=self.goal)
+
+    def _tell(self, this: Round) -> None:
+        self.round_completed.emit(args=this.to_args())
+        self.metrics.log(this.number + 1, **this.to_metrics())
+
+    def _test_chosen(self, progress: Progress) -> dict[str, Any]:
+        """Test the chosen model on the test parts, which the rounds have not used."""
+        tested = {}
+        if validation_data(self) is not None and self.dataset.implemented:
+            tested = self._test_on(self.dataset(), "test")
+        if BaseCoordinator.test_at_clients.of(self) or progress.clients_validate:
+            try:
+                tested |= self._evaluate("test")
+            except RuntimeError as error:  # the trained model is still a result
+                self.logger.warning("the result lacks the test on the clients' 'dataset_test': %s", error)
+        return tested
+
+    def __begin_run(self, rounds: int) -> Progress:
+        progress, self._interrupted = self._interrupted, None
+        if progress is None:
+            progress = self._progress = Progress()
+            self.save_checkpoint()
+        else:
+            self.logger.info("continuing with round %d", progress.rounds_done + 1)
+        self._before_rounds()
+        self.metrics.log(progress.rounds_done, steps=rounds, participants=[])
+        return progress
+
+    def __count(self, this: Round, progress: Progress) -> None:
+        """Add a round to the progress, and keep its model if it is the best so far."""
+        result = this.measured if self.algorithm.partial is True else this.result
+        progress.rounds_done = this.number  # a hierarchy with several steps reports only some rounds
+        progress.add(this.seconds, this.nbytes + this.unseen_nbytes, result)
+        this.totals = progress.totals()
+        progress.clients_validate |= self._round_tests.clients_validate
+        if self.goal.metric is not None:
+            params = self.model().get_params()
+            self.goal.record(progress, this.measured, params, tests=self._round_tests.tests)
+
+    def __end_run(self, progress: Progress, rounds: int, reason: str | None) -> dict[str, Any] | None:
+        """Go back to the best model, if there is one, and test it. Return the metrics of its round."""
+        if self.keeps_checkpoints:  # with the last model, if the best one replaces it
+            params = progress.best and copy.deepcopy(self.model().get_params())
+            self.__finished = {"rounds": rounds, "progress": progress.to_state(), "params": params}
+        result = progress.result
+        if progress.best is not None:
+            self.model().set_params(progress.best.params)
+            result = progress.best_result(private=self.updates.private)
+        elif (metric := self.goal.metric) is not None:
+            self.logger.warning("%s had no value in any round, so the result is the last model", metric)
+        if tested := self._test_chosen(progress):
+            step = progress.rounds_done if progress.best is None else progress.best.round + 1
+            self.metrics.log(progress.rounds_done, **tested, chosen_step=step)
+            result = {**(result or {}), **tested, "round": step - 1}
+        if self.__baselines is not None:
+            result = {
+                **(result or {}),
+                "baselines": self.__baselines.compare(self.model(), rounds, self.goal),
+            }
+        self.fl_completed.emit(
+            args={"rounds": progress.rounds_done, "reason": reason or "all rounds are done"}
+        )
+        self.logger.info("FL is done!!!! %s", reason or "")
+        return result

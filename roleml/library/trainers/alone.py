@@ -1,0 +1,61 @@
+"""A trainer for baselines: it trains a model of its own, without any other."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.channels import Task
+from roleml.core.role.helpers import check_cancelled
+from roleml.library.compat import validation_data
+from roleml.library.rounds.local_training import Request
+from roleml.library.rounds.scores import Tally
+from roleml.library.rounds.stopping import Goal, Progress
+from roleml.library.trainers.epoch import EpochTrainer
+
+__all__ = ["LoneTrainer"]
+
+
+class LoneTrainer(EpochTrainer):
+    """A trainer that runs all rounds by itself, and chooses the best of them on its `dataset_validation`."""
+
+    made_on_demand = True
+    reads_gradients = False
+
+    @Task(expand=True)
+    def train_alone(
+        self,
+        caller: RoleInstanceID,
+        rounds: int,
+        num_epochs: int,
+        goal: Mapping[str, Any],
+        scores: Sequence[str] = (),
+        returns_model: bool = False,
+    ) -> dict[str, Any]:
+        """Train from the first weights, and answer like `evaluate` on the test part, or with the `update`.
+
+        `goal` has the arguments of `Goal`. Afterwards, the role has its first weights again.
+        """
+        self.require_public()
+        progress, aim, model = Progress(), Goal(**goal), self.model()
+        with self.lock, self._model_kept():
+            self.current_epoch = -1
+            while progress.rounds_done < rounds and aim.reached(progress) is None:
+                check_cancelled()
+                self._take_part(Request(caller, num_epochs))
+                progress.add(0.0, 0, None)
+                if aim.metric and validation_data(self) and (found := self._measure(caller, scores)):
+                    aim.record(progress, found, model.get_params())
+            progress.leave_best(model, private=False)
+            if returns_model:
+                return {"update": copy.deepcopy(model.get_params())}
+            return self.evaluate(caller, {"part": "test", "scores": scores}, {})  # type: ignore[arg-type]  # as a handler
+
+    def _measure(self, caller: RoleInstanceID, scores: Sequence[str]) -> dict[str, Any]:
+        answer = self.evaluate(caller, {"scores": scores}, {})  # type: ignore[arg-type]  # as a handler
+        if "tally" not in answer:
+            return dict(answer["metrics"])
+        (tally := Tally(scores)).add(answer["tally"])
+        return {**answer["metrics"], **tally.scores()}
