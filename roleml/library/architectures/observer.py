@@ -23,6 +23,7 @@ __all__ = ["Observer", "OwnModels"]
 
 #: the largest number of own models that a round tests on the observer's data
 SAMPLE = 32
+_AT_CLIENTS = f"{CLIENTS}test_"
 
 
 class OwnModels(dict[RoleInstanceID, Any]):
@@ -102,13 +103,11 @@ class Observer(Coordinator):
         if not (self.scores_own_models and self.models()):
             return super()._test_on(dataset, part)
         clients = sorted(self.models())
-        some = clients if part == "test" else clients[:: -(-len(clients) // SAMPLE)]
-        found = self.__of_own_models(some, dataset)
-        if part == "test":
-            found |= {MEAN_MODEL + name: each for name, each in super()._test_on(dataset, None).items()}
-        return of_part(
-            part, found if part != "validation" else {name: found[name] for name in found if "." not in name}
-        )
+        if part != "test":
+            found = self.__of_own_models(clients[:: -(-len(clients) // SAMPLE)], dataset)
+            return of_part(part, {name: each for name, each in found.items() if not part or "." not in name})
+        mean = {MEAN_MODEL + name: each for name, each in super()._test_on(dataset, None).items()}
+        return of_part(part, self.__of_own_models(clients, dataset, part) | mean)
 
     def _evaluate(self, part: str | None = None) -> dict[str, Any]:
         own = self.models() if self.scores_own_models else None
@@ -124,24 +123,28 @@ class Observer(Coordinator):
             found = self.__of_own_models(sorted(self.models()), self.dataset())
         elif any(name.startswith(CLIENTS) for name in tested):
             at_clients = self._round_tests.at_clients(self.model(), "test", goal=self.goal, own=self.models())
-            found = {name.removeprefix(f"{CLIENTS}test_"): each for name, each in at_clients.items()}
+            found = {name.removeprefix(_AT_CLIENTS): each for name, each in at_clients.items()}
         else:
             return tested
         return tested | of_part("test", {OWN + name: each for name, each in found.items()})
 
-    def __of_own_models(self, clients: list[RoleInstanceID], dataset: Any) -> dict[str, Any]:
+    def __of_own_models(
+        self, clients: list[RoleInstanceID], dataset: Any, part: str | None = None
+    ) -> dict[str, Any]:
         """Test the models of some clients on the same data. Return the mean and the spread of each number."""
         model, tests = self.model(), []
         mean = copy.deepcopy(model.get_params())
         try:
             for client in clients:
                 model.set_params(self.models()[client])
-                tested = super()._test_on(dataset, "test")
+                tested = of_part("test", super()._test_on(dataset, part))
                 tests.append((1.0, {name: each for name, each in tested.items() if isinstance(each, float)}))
         finally:
             model.set_params(mean)
-        found = summary(tests, self.goal.mode_of)
-        return {name.removeprefix(f"{CLIENTS}test_"): each for name, each in found.items()}
+        found = {
+            name.removeprefix(_AT_CLIENTS): each for name, each in summary(tests, self.goal.mode_of).items()
+        }
+        return {name: each for name, each in found.items() if name.count(".") < 2}  # no spread of an interval
 
     def __distance(self) -> float:
         models = (
