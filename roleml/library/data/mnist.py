@@ -23,10 +23,10 @@ from roleml.library.data.partition import check_share, split_for_clients
 from roleml.library.data.reading import read_once
 from roleml.library.data.templates import XYDataset
 
-__all__ = ["MNISTDataset", "combine", "read_idx"]
+__all__ = ["MNISTDataset", "combine", "read_idx", "read_parts"]
 
 _TYPES = {0x08: ">u1", 0x09: ">i1", 0x0B: ">i2", 0x0C: ">i4", 0x0D: ">f4", 0x0E: ">f8"}
-_FILES = {"train": "train", "test": "(t10k|test)"}
+_FILES: dict[Literal["train", "test"], str] = {"train": "train", "test": "(t10k|test)"}
 
 
 def read_idx(path: str | os.PathLike[str]) -> npt.NDArray[Any]:
@@ -93,7 +93,16 @@ class MNISTDataset(XYDataset):
         super().__init__((images[chosen] / np.float32(255)).astype(np.float32)[:, None], y[chosen])
 
 
-def _read(root: str, part: str, name: str) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
+def read_parts(folder: Path) -> dict[str, tuple[npt.NDArray[Any], npt.NDArray[Any]]]:
+    """Return the images and labels of each part that a folder has as IDX files: `train` and `test`."""
+    names = [file.name for file in folder.glob("*-images[-.]idx*")]
+    parts = [
+        part for part, word in _FILES.items() if any(re.search(f"{word}-images", name) for name in names)
+    ]
+    return {part: (each.x, each.y) for part in parts for each in [MNISTDataset(folder, part)]}
+
+
+def _read(root: str, part: Any, name: str) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
     files = [_find(Path(root), part, content, name) for content in ("images", "labels")]
     images, labels = map(read_idx, files)
     if labels.ndim == 2 and "idx2" in files[1].name:  # in QMNIST, the other columns describe the writer
@@ -107,7 +116,7 @@ def _read(root: str, part: str, name: str) -> tuple[npt.NDArray[Any], npt.NDArra
 _read_for_all = read_once(_read)
 
 
-def _find(folder: Path, part: str, content: str, name: str) -> Path:
+def _find(folder: Path, part: Any, content: str, name: str) -> Path:
     """Return the file with the images or labels of a part. Archives use `-idx3-ubyte` or `.idx3-ubyte`."""
     pattern = re.compile(rf"(?:(\w.*)-)?{_FILES[part]}-{content}[-.]idx\d-(ubyte|int)(\.gz)?")
     matches = (

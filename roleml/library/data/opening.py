@@ -15,6 +15,7 @@ import numpy as np
 from roleml.library.data.holdout import check_keys
 from roleml.library.data.layout import PART_NAMES, Placed, files_in, placed
 from roleml.library.data.leaf import is_leaf, read_leaf
+from roleml.library.data.mnist import read_parts
 from roleml.library.data.objects import image_column, is_itemised, read_objects
 from roleml.library.data.options import DataOptions
 from roleml.library.data.sources import Piece, Source, extra, name_of, some
@@ -255,7 +256,7 @@ def _loaded(path: Path, name: str) -> Any:
         (path / "state.json").exists() and any(path.glob("*.arrow"))
     ):
         return extra("datasets", "datasets", path).load_from_disk(str(path))
-    return None
+    return read_parts(path) or None
 
 
 def _as_in_keras(key: str) -> str:
