@@ -23,7 +23,7 @@ from roleml.runs.settings import settings
 from roleml.shared.module_files import installed_at
 from roleml.shared.named import Named
 
-__all__ = ["DEFINITIONS", "changed_modules", "own_code"]
+__all__ = ["DEFINITIONS", "changed_modules", "module_names", "own_code"]
 
 #: The entry for classes and functions that cannot be imported, such as those of a notebook.
 DEFINITIONS = "definitions.txt"
@@ -56,6 +56,14 @@ def own_code(sources: Sequence[str], config: Any) -> dict[str, bytes]:
             files.add(path, content)
     text = {DEFINITIONS: "\n".join(definitions.texts).encode(errors="replace")} if definitions.texts else {}
     return dict(sorted({**files.found, **text}.items()))
+
+
+def module_names(file: Path) -> tuple[str, ...]:
+    """Return the names of the files in an archive of `origin.save_code`."""
+    if not zipfile.is_zipfile(file):
+        return ()
+    with zipfile.ZipFile(file) as archive:
+        return tuple(sorted({name.partition("/")[2] for name in archive.namelist()}))
 
 
 def changed_modules(file: Path, sources: Sequence[str]) -> list[str]:

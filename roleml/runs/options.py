@@ -17,6 +17,8 @@ OPTIONS = "options"
 IN_SWEEP = "position_in_sweep"
 #: the options that do not change a result, and the seed, in which repetitions differ
 _NOT_COMPARED = ("seed", "device", "workers", "track", "checkpoint", "resume")
+#: the options that the runs of earlier versions lack, with the values that they stand for
+_ADDED = {"architecture": "server", "baselines": False}
 
 
 def compared_options(runs: Sequence[Run | None]) -> list[dict[str, Any]] | None:
@@ -28,6 +30,8 @@ def compared_options(runs: Sequence[Run | None]) -> list[dict[str, Any]] | None:
         {name: value for name, value in run.details[OPTIONS].items() if name not in _NOT_COMPARED}
         for run in described
     ]
+    lacking = {name: value for name, value in _ADDED.items() if any(name in each for each in found)}
+    found = [each | {name: lacking[name] for name in lacking if name not in each} for each in found]
     checksums = [(run.settings or {}).get(DATA_CHECKSUM) for run in described]
     sources = [repr([each.get(name) for name in ("data", "test", "validation")]) for each in found]
     other_content = len(set(zip(sources, checksums, strict=True))) > len(set(sources))

@@ -144,3 +144,9 @@ def test_the_main_metrics_begin_with_the_test_and_have_no_details() -> None:
     names = ["loss", "loss.worst", "seconds", "clients.test_loss", "test_loss"]
     curves.add(Entry(0, RoleInstanceID("s", "x"), 1, dict.fromkeys(names, 1.0)))
     assert curves.means()[1] == ["test_loss", "clients.test_loss", "loss"]
+
+
+def test_a_run_without_the_option_architecture_had_a_server() -> None:
+    options = [{"lr": 1}, {"lr": 2, "architecture": "server", "baselines": False}]
+    both = [run(str(each["lr"]), {"lr": each["lr"]}, details={"options": each}) for each in options]
+    assert compare(both).settings == ["lr"]

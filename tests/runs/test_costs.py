@@ -51,6 +51,7 @@ def record(
         "test_accuracy.ci_low": value - 0.04,
         "test_accuracy.ci_high": value + 0.03,
     }
+    test |= {"test_own": 1.0} if kind == "local" else {}
     rows.append({"step": step, "chosen_step": step, **test})
     lines = (json.dumps({"time": 9.0, "source": "server/coordinator", **row}) + "\n" for row in rows)
     (run.folder / "record.jsonl").write_text("".join(lines))
@@ -139,6 +140,13 @@ def test_a_run_without_traffic_is_a_horizontal_line_and_lines_differ_in_grey() -
     assert local.get_ydata() == pytest.approx([0.61] * 101)
     assert local.get_transform() == by_bytes.get_yaxis_transform()
     assert len({line.get_marker() for line in by_bytes.lines}) == len(by_bytes.collections) == 3
+
+
+@pytest.mark.usefixtures("_study")
+def test_a_score_that_most_rows_lack_is_printed_only_on_request() -> None:
+    assert "test_own" in runs.compare().to_csv()
+    assert "test_own" in repr(runs.compare(metrics=["test_accuracy", "test_own"]))
+    assert "test_own" not in repr(runs.compare())
 
 
 def test_records_without_totals_are_added_up_or_named() -> None:

@@ -102,16 +102,22 @@ def test_a_module_that_no_run_uses_does_not_divide_the_seeds(project, monkeypatc
 def test_the_table_has_the_test_and_the_plot_the_validation():
     train(rounds=3)
     assert main(["compare", "--plot", "plot.svg", "--csv", "table.csv"]) == 0
-    drawn = set(re.findall(r"\b(?:test|val)_\w+|\bround\b(?= -->)", Path("plot.svg").read_text()))
-    assert drawn == {"val_accuracy", "val_loss", "round"}
+    drawn = set(re.findall(r"\b(?:test|validation)[ _]\w+|\bround\b(?= -->)", Path("plot.svg").read_text()))
+    assert drawn == {"validation accuracy", "validation loss", "round"}
     assert "test_accuracy" in next(csv.reader(Path("table.csv").read_text().splitlines()))
 
 
 def test_a_report_begins_with_its_subject_and_shows_equal_results_once():
     page = (train(alpha=0.5, scores=["confusion"], algorithm="fedadam").folder / "report.html").read_text()
     subject = dict(re.findall("<dt>(.*?)</dt><dd>(.*?)</dd>", page.partition("<h2>")[0]))
-    assert subject == {"model": "mlp", "data": "digits, clients=2, alpha=0.5", "algorithm": "fedadam"}
+    assert subject == {
+        "model": "mlp",
+        "data": "digits, clients=2, alpha=0.5",
+        "architecture": "server",
+        "algorithm": "fedadam",
+    }
     assert len(re.findall(r"</b>(?:clients\.)?test_accuracy", page)) == 1
+    assert len(re.findall(r"test_accuracy<small>95% CI: 0\.\d+ to 0\.\d+", page)) == 1
     assert len(re.findall("<h3>confusion matrix[^<]* test data", page)) == 1
 
 

@@ -13,10 +13,11 @@ from typing import Any, NamedTuple, cast
 
 from roleml.library.rounds.metrics import CLIENTS, MODES, Mode, mode_of, plain_name
 from roleml.library.rounds.metrics import lower_is_better as is_lower_better
+from roleml.runs.code import module_names
 from roleml.runs.compare.costs import ROUNDS, Target, against, aligned
 from roleml.runs.compare.differences import differences, identity, relevant, without_seeds
 from roleml.runs.compare.runs import RecordedRun, is_test, is_validation
-from roleml.runs.folder import CONFIG, RUN
+from roleml.runs.folder import CODE, CONFIG, RUN
 from roleml.runs.options import IN_SWEEP, compared_options
 from roleml.runs.place import AT_HUB, place_of, sites_with_other_data, with_places
 from roleml.runs.privacy import MODEL_EPSILON
@@ -170,8 +171,13 @@ def compare(
     found = {name: texts[: len(firsts)] for name, texts in found.items()}
     if labels is None:
         found = as_written([each[0].run for each in groups.values()], found)
-    # in a sweep, a setting may name other classes; the command warns if the code has changed meanwhile
-    other_code = len({code for _, code in groups} - {None}) > 1 and not labels
+    # in a sweep, a setting may name a class in another module, which is not a change of the code
+    known = {
+        (code, module_names(own[0].folder / CODE) if labels else ())
+        for (_, code), own in groups.items()
+        if code
+    }
+    other_code = len({modules for _, modules in known}) < len(known)
     if other_code or len({key for key, _ in groups}) < len(groups):
         found["code"] = [code or "unknown" for _, code in groups]
     columns = found
@@ -264,7 +270,9 @@ def main_curves(runs: Sequence[RecordedRun]) -> list[str]:
     names = [
         name for name in names if name == name.removeprefix(CLIENTS) or name[len(CLIENTS) :] not in names
     ]
-    return ([name for name in names if is_validation(name)] or names)[:MOST_METRICS]
+    names = [name for name in names if is_validation(name)] or names
+    common = [name for name in names if 2 * sum(name in run.curves for run in runs) >= len(runs)]
+    return (common or names)[:MOST_METRICS]
 
 
 def _other_names(groups: Sequence[Group]) -> dict[str, list[str]]:

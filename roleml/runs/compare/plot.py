@@ -138,7 +138,7 @@ def _panel(axes: Axes, comparison: Comparison, metric: str, axis: str) -> None:
     axes.set(xlabel=names[axis], ylabel=_title(metric))
     if unknown := [group.label for group in groups if group.count(metric) and not group.curve(metric, axis)]:
         axes.set_title(fill(f"not shown, as their {axis} are unknown: {some_of(unknown)}", 50), fontsize=8)
-    axes.xaxis.set_major_locator(MaxNLocator(5, integer=axis == ROUNDS, steps=[1, 2, 5, 10]))
+    axes.xaxis.set_major_locator(MaxNLocator(6, integer=axis == ROUNDS, steps=[1, 2, 5, 10]))
     if axis != ROUNDS and ends and max(ends) > LOGARITHMIC_FROM * min(ends) > 0:
         axes.set_xscale("log")
         axes.xaxis.set_major_locator(LogLocator(numticks=5))

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from roleml.library.rounds.metrics import CLIENTS
 from roleml.runs.compare.comparison import Comparison, Group, Value
 from roleml.runs.compare.costs import AXES, BYTES, ROUNDS, SECONDS, Target, needed
+from roleml.runs.compare.runs import is_test
 from roleml.shared.intervals import ENDS
 from roleml.shared.printable import printable, write_rows
 
@@ -224,9 +225,11 @@ def _columns(comparison: Comparison, last: int) -> Iterator[_Column]:
     """Yield the columns of each metric, and then those of the costs."""
     groups = comparison.groups
     for name in comparison.metrics:
-        repeats = not comparison.chosen and _repeats_the_server(comparison, name, last)
+        hidden = not comparison.chosen and (
+            _repeats_the_server(comparison, name, last) or _is_rare(comparison, name)
+        )
         for column in _of_metric(comparison, name, last):
-            yield column._replace(cells=()) if repeats else column
+            yield column._replace(cells=()) if hidden else column
     if comparison.target is not None:
         yield from _of_target(groups, comparison.target)
     elif not comparison.chosen:
@@ -234,6 +237,15 @@ def _columns(comparison: Comparison, last: int) -> Iterator[_Column]:
             name = f"total_{axis}"
             if any(values := [group.final(name) for group in groups]):
                 yield _of_costs(name, axis, values)
+
+
+def _is_rare(comparison: Comparison, name: str) -> bool:
+    """Tell whether most rows lack a test score, while all have another one."""
+    groups = comparison.groups
+    rows = {
+        each: sum(group.count(each) > 0 for group in groups) for each in comparison.metrics if is_test(each)
+    }
+    return name in rows and 2 * rows[name] < len(groups) == max(rows.values())
 
 
 def _repeats_the_server(comparison: Comparison, name: str, last: int) -> bool:
