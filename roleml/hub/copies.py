@@ -80,20 +80,23 @@ class Copy:
 
 
 class Warnings:
-    """The warnings in the logs of a run that goes on, each text of each actor once."""
+    """The warnings of a run that goes on, from its logs and from the hub, each once."""
 
     def __init__(self, client: HubClient, number: int, folder: Path) -> None:
         self._copy, self._reader = Copy(client, number, folder, [LOGS]), LogReader(folder / LOGS)
-        self._told: set[str] = set()
+        self._logged: set[str] = set()
+        self._of_hub: list[str] = []
 
     def new(self, view: RunView) -> list[str]:
         """Return the lines to print since the last call."""
         self._copy.update(view)
         lines = []
-        for text in dict.fromkeys(_warning(line) for line in self._reader.new() if line.is_warning):
-            if text not in self._told and len(self._told) <= _MOST_LOGGED:
-                self._told.add(text)
-                lines.append(text if len(self._told) <= _MOST_LOGGED else _MORE)
+        for text in (_warning(line) for line in self._reader.new() if line.is_warning):
+            if text not in self._logged and len(self._logged) <= _MOST_LOGGED:
+                self._logged.add(text)
+                lines.append(text if len(self._logged) <= _MOST_LOGGED else _MORE)
+        lines += [f"warning: {each}" for each in view.warnings if each not in self._of_hub]
+        self._of_hub = view.warnings
         return lines
 
 

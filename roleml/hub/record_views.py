@@ -10,6 +10,7 @@ from roleml.hub.pages import counts, mark, note
 from roleml.hub.record import Line
 from roleml.hub.site_record import SiteRecord, SiteRun
 from roleml.hub.texts import aligned
+from roleml.hub.use import is_class
 from roleml.shared.printable import printable
 from roleml.shared.units import size
 
@@ -17,13 +18,23 @@ __all__ = ["details", "line_table", "site_page", "site_question", "site_table"]
 
 #: the most ended runs on a page
 MOST_CARDS = 200
+#: the work of the library's roles, for an owner who does not know their names
+_WORK = {
+    "epoch": "trains a model, and sends its weights and scores",
+    "record-trainer": "trains a model with noise for each record, and sends its weights",
+    "script": "trains with a script, and sends its weights and scores",
+    "statistics-client": "sends counts, sums and category names of the table's columns",
+    "tree-client": "grows decision trees, and sends sums over groups of rows, or the trees",
+}
 
 
 def details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
     """Return labelled lines that say what a run does at the site, and what became of it."""
-    lines = [*run.use.lines(), ("files", str(record.files_of(run)))] if run.use else []
-    more = [("approved by", run.approved_by), ("reason", run.reason)]
-    return lines + [(label, text) for label, text in more if text]
+    lines = [("approved by", run.approved_by), ("reason", run.reason)]
+    if run.use is not None:
+        work = [text for short, text in _WORK.items() if any(is_class(role, short) for role in run.use.roles)]
+        lines[:0] = [("does", "; ".join(work)), *run.use.lines(), ("files", str(record.files_of(run)))]
+    return [(label, text) for label, text in lines if text]
 
 
 def site_table(record: SiteRecord, runs: Sequence[SiteRun]) -> list[str]:

@@ -72,12 +72,12 @@ def plain_error(text: str) -> str:
     return "".join(_PLAIN_TYPE.sub("", each) for each in _PASSED_ON.split(text)[::2])
 
 
-def remarks(run: RunView) -> list[str]:
+def remarks(run: RunView, *, warnings: bool = True) -> list[str]:
     """Return all that explains the state of a run."""
     verb = "waiting for" if run.state in OPEN else "not yet ended on"
     return [
         *reasons(run)[not run.reason :],
-        *(f"warning: {each}" for each in run.warnings),
+        *(f"warning: {each}" for each in run.warnings if warnings),
         *(f"{verb} {who} ({why})" for who, why in _grouped(run.waiting)),
     ]
 

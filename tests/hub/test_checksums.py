@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from roleml.hub.checksums import machine_secret, site_checksum
+from roleml.hub.checksums import PartChecksum, machine_secret, site_checksum
 from roleml.runs.inputs import data_checksum
 
 
@@ -16,3 +16,14 @@ def test_a_checksum_follows_the_data_and_cannot_be_computed_without_the_secret(t
     file.write_text("a\n2\n")
     assert site_checksum(configs, machine_secret(tmp_path)) not in (None, first)
     assert (site_checksum(configs, ""), site_checksum({"north": {"roles": {}}}, "secret")) == (None, None)
+
+
+def test_a_change_during_a_run_stays_known_after_it_is_undone(tmp_path) -> None:
+    file, found = tmp_path / "table.csv", []
+    configs = {"north": {"roles": {"r": {"impl": {"dataset": {"source": str(file)}}}}}}
+    for text in "aaba":
+        file.write_text(text)
+        checksum = PartChecksum(tmp_path, configs, "secret")  # as in a new process
+        found.append((checksum(), checksum.has_changed))
+    (first, _), _, (other, _), _ = found
+    assert (found, first != other) == ([(first, False)] * 2 + [(other, True)] * 2, True)

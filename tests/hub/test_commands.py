@@ -6,6 +6,7 @@ import contextlib
 import http.client
 import io
 import json
+import re
 import threading
 import zipfile
 from collections.abc import Iterator
@@ -18,11 +19,14 @@ import pytest
 import yaml
 
 from roleml.cli.main import main
+from roleml.core.context import RoleInstanceID
 from roleml.hub.client import HubClient
 from roleml.hub.messages import DeviceView, Overview, RunView
 from roleml.hub.site import Site
 from roleml.hub.submission import Submission
 from roleml.hub.texts import device_table, run_table
+from roleml.library.recorder.entries import Entry
+from roleml.library.recorder.logs import LogLine
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
@@ -332,3 +336,33 @@ def test_a_study_that_the_run_does_not_want_is_refused(
     with_study(hub, **options)
     assert (main(["submit", "study.yaml", *flags]), hub.orders) == (2, [])
     assert error in capsys.readouterr().err
+
+
+def test_watch_prints_each_warning_once(hub: Scripted, capsys: pytest.CaptureFixture[str]) -> None:
+    hub.record()
+    texts = [("INFO", "fine"), *[("WARNING", "north/t.train raised ValueError: too few rows\n  more")] * 2]
+    logs = [LogLine(1.0, "server", level, "roleml", text).to_json() + "\n" for level, text in texts]
+    (hub.folder / "logs.jsonl").write_text("".join(logs))
+    warned = replace(RUNNING, warnings=["other data"])
+    hub.states = [
+        warned,
+        replace(warned, position="round 2/2"),
+        replace(warned, state="stopped", reason="by bob"),
+    ]
+    assert main(["watch", "7"]) == 1
+    lines = [each for each in capsys.readouterr().err.splitlines() if "warning" in each]
+    assert lines == ["warning of server: too few rows", "warning: other data"]
+
+
+def test_fetch_marks_the_best_model_of_a_stopped_run(
+    hub: Scripted, capsys: pytest.CaptureFixture[str]
+) -> None:
+    hub.record()
+    run = Run.read(hub.folder)
+    run.result, run.details["best_so_far"] = {"val_loss": 0.25, "round": 0}, True
+    run.save()
+    steps = [Entry(1.0 + n, RoleInstanceID("server", "c"), n, {"val_loss": n / 4}) for n in (1, 2)]
+    (hub.folder / "record.jsonl").write_text("".join(each.to_json() + "\n" for each in steps))
+    hub.states = [replace(RUNNING, state="stopped", reason="by alice")]
+    assert main(["fetch", "7"]) == 0
+    assert re.search(r"The best model so far: \w+ 1 of 2\n.*val_loss 0.25", capsys.readouterr().err)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from html import unescape
 
 import pytest
 
@@ -44,3 +45,24 @@ def test_a_refusal_is_marked_and_escaped() -> None:
     page = banner(RunView(1, "alice", "study", "refused", refusals={"a": "<no>"}))
     assert '<p class="faint bad">a: &lt;no&gt;</p>' in page
     assert "Download" not in page
+
+
+@pytest.mark.parametrize(
+    ("error", "lines"),
+    [
+        (
+            "HandlerError: server/coordinator.run raised RuntimeError: 2 of 2 clients failed, "
+            "the first of them client2/trainer: client2/trainer.train2 raised ValueError: "
+            "no column 'agee'; did you mean 'age'?",
+            ["failed: 2 of 2 clients failed", "b: no column 'agee'; did you mean 'age'?"],
+        ),
+        ("HandlerError: server/r.run raised KeyError: 'x'", ["failed: why", "hub: KeyError: 'x'"]),
+        ("ValueError: a, b; write c", ["failed: why", "hub: a, b; write c"]),
+    ],
+)
+def test_a_failed_run_shows_its_cause_and_keeps_the_chain_folded(error: str, lines: list[str]) -> None:
+    page = unescape(
+        banner(RunView(1, "alice", "study", "failed", "why", hosts=HOSTS, refusals={"hub": error}))
+    )
+    assert re.findall(r'<p class="faint bad">(.*?)</p>', page) == lines
+    assert (error in page.partition("<details>")[2]) == ("raised" in error)

@@ -253,3 +253,21 @@ def test_a_stopped_server_saves_its_model_and_its_successor_continues_the_run(ma
     machine.configs.clear()
     machine.run("hub")
     assert (stopped.state, Run.read(machine.results).id) == ("interrupted", stopped.id)
+
+
+@pytest.mark.parametrize("was_offline", [False, True])
+def test_a_stopped_server_leaves_the_best_model_before_it_is_saved(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, was_offline: bool
+) -> None:
+    machine.parts.conduct.side_effect = Interruption(signal.SIGTERM)
+    machine.coordinator._leave_best_so_far = machine.parts.leave_best
+    machine.parts.leave_best.return_value = {"round": 4}
+    monkeypatch.setattr(process, "refusal", lambda *_: "")
+    if was_offline:
+        (machine.folder / process.STOPPED).touch()
+    machine.run("hub")
+    assert machine.history("conduct", "cancel_tasks_of", "leave_best", "discard_role")[not was_offline :] == [
+        *("server.cancel_tasks_of", "leave_best", "server.discard_role")
+    ]
+    run = Run.read(machine.results)
+    assert (run.state, run.result, run.details["best_so_far"]) == ("interrupted", {"round": 4}, True)

@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Iterator
 from dataclasses import asdict, replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from roleml.core.actor.actor import BaseActor
+from roleml.core.context import ActorProfile, Context
 from roleml.hub.client import HubClient
 from roleml.hub.device import Device
 from roleml.hub.messages import HUB, HUB_ROLE, Activity, CheckIn, Orders, parsed
-from roleml.hub.role import Hub
+from roleml.hub.role import QUIET_S, Hub
+from roleml.hub.schedule import Schedule
 from roleml.hub.settings import DeviceSettings, HubSettings
+from roleml.hub.site_record import SiteRecord
 from roleml.hub.store import Folder, Store
 from roleml.hub.submission import Study, Submission
 from roleml.messaging.exceptions import MsgConnectionError
@@ -206,3 +211,86 @@ def test_a_device_works_only_for_runs_that_it_accepts_until_they_end(
     wait_until(lambda: "run 1 of alice: stopped; by alice" in caplog.messages)
     assert sum(each.startswith("refused run 1 of alice") for each in caplog.messages) == 1
     assert caplog.messages.count("west stands by") == 1
+
+
+def told(client: HubClient) -> list[tuple[str, int, str]]:
+    return [(each.event, each.number, each.by) for each in client.get_record()[0]]
+
+
+def test_the_hub_records_who_submitted_fetched_stopped_and_deleted(place: Place) -> None:
+    sent = submission()
+    assert [place.alice.submit(sent), place.alice.submit(sent), place.bob.submit(sent)] == [1, 1, 2]
+    (folder := place.folder / "runs" / "2").mkdir(parents=True)
+    (folder / "a").write_bytes(b"a")
+    for offset in (0, 1):
+        place.carol.ask("read-file", number=2, name="a", offset=offset)
+    for user, error in ((place.bob, "bob is not among the 'admins'"), (place.carol, "first stop it")):
+        with pytest.raises(CommandError, match=error):
+            user.delete_run(2)
+    assert [place.bob.stop_run(2), place.carol.stop_run(2), folder.exists()] == [True] * 3
+    place.carol.delete_run(2)
+    place.restart()
+    assert ([each.number for each in place.carol.overview().runs], folder.exists()) == ([1], False)
+    of_bob = [
+        ("submitted", 2, "bob"),
+        ("fetched", 2, "carol"),
+        ("stopped", 2, "bob"),
+        ("deleted", 2, "carol"),
+    ]
+    assert (told(place.bob), told(place.carol)) == (of_bob, [("submitted", 1, "alice"), *of_bob])
+    assert place.bob.submit(submission()) == 3
+
+
+def test_the_runs_of_a_removed_user_end(place: Place) -> None:
+    place.alice.submit(submission())
+    place.bob.submit(submission())
+    place.settings = replace(place.settings, users=["bob"])
+    wait_until(lambda: ("stopped", 1, "") in told(place.carol))
+    assert (place.carol.view(1).reason, place.bob.view(2).state) == (
+        "alice was removed from the hub",
+        "queued",
+    )
+
+
+def test_only_a_time_without_any_check_in_is_excused(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+    clock, excused = SimpleNamespace(now=time.time() + 1), []
+    monkeypatch.setattr("roleml.hub.role.time", SimpleNamespace(time=lambda: clock.now))
+    place.check_in(place.north)
+    monkeypatch.setattr(Schedule, "excuse_devices", lambda _, begin, end: excused.append(end - begin))
+    for role in (place.north, place.hub.roles["machine"], place.north):
+        clock.now += 1 if role is place.north else 50
+        place.check_in(role)
+    assert excused == [pytest.approx(51 - QUIET_S)]
+
+
+def test_a_hub_that_is_still_starting_is_offline(place: Place) -> None:
+    place.hub.stop()
+    actor = BaseActor(Context.build(ActorProfile(HUB)), broker=place.broker)
+    try:
+        assert next(place.alice.follow(1)) is None
+    finally:
+        actor.stop()
+
+
+def test_a_device_works_for_a_run_only_after_its_owner_has_approved_it(
+    place: Place, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("BUSY_S", "IDLE_S"):
+        monkeypatch.setattr(f"roleml.hub.device.{name}", 0.02)
+    parts, given, owner = Idle(), DeviceSettings(name="west", approve=True), SiteRecord(place.folder)
+    device = Device(lambda: given, parts, record=SiteRecord(place.folder))
+    place.start("west", {"device": device}, relationships={"hub": ["hub/hub"]})
+    for number in (1, 2):
+        place.alice.submit(submission())
+        place.accept()
+        wait_until(lambda n=number: place.alice.view(n).reason == "it waits for the approval of west")
+    owner.stop(1)
+    wait_until(lambda: place.alice.view(1).state == "refused")
+    assert (place.alice.view(1).refusals, parts.wanted) == (
+        {"west": "its rule 'approve': its owner has said no"},
+        [],
+    )
+    owner.approve("2")
+    wait_until(lambda: [number for number, _ in parts.wanted] == [2])
+    place.alice.stop_run(2)
+    wait_until(lambda: [each.state for each in owner.runs()] == ["declined", "ended"])

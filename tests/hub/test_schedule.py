@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from dataclasses import asdict, replace
 from typing import Any
 
@@ -212,3 +213,108 @@ def test_a_run_may_use_all_of_its_time(fleet: Fleet, limit: str) -> None:
     fleet.attended["alice"] = 7
     fleet.add(**{limit: 10})
     assert fleet.after() + fleet.after(10) + fleet.after(0.5) == ["running", "running", "stopped"]
+
+
+def ask_owner(fleet: Fleet, name: str, ticket: Ticket) -> None:
+    """Let a device tell that a run waits for its owner, and then stay silent."""
+    fleet.check_in(name, replace(fleet.told.pop(name), unapproved=[ticket.token]), fleet.now)
+
+
+def test_a_run_waits_for_an_approval_and_holds_up_no_other_run(fleet: Fleet) -> None:
+    first = fleet.add()
+    ask_owner(fleet, "lab2", first)
+    assert fleet.after() == ["queued"]
+    assert (first.reason, fleet.undecided(first)) == ("it waits for the approval of lab2", [])
+    second = fleet.add(devices="lab1")
+    assert fleet.after() == ["queued", "running"]
+    fleet.end(second, "stopped", "", 0)
+    fleet.told["lab2"] = CheckIn()
+    assert (fleet.after(), len(first.hosts)) == (["running", "stopped"], 3)
+
+
+@pytest.mark.parametrize(("clients", "state"), [(1, "running"), (3, "refused")])
+def test_a_run_waits_for_no_approval_that_would_change_nothing(
+    fleet: Fleet, clients: int, state: str
+) -> None:
+    ticket = fleet.add(clients)
+    ask_owner(fleet, "lab10", ticket)
+    fleet.tell("lab2", verdicts={ticket.token: "no"})
+    assert fleet.after() == [state]
+
+
+@pytest.mark.parametrize("outage_s", [40, 4000])
+def test_an_outage_of_the_broker_does_not_count_against_a_device(fleet: Fleet, outage_s: int) -> None:
+    ticket = fleet.add(wait_s=30)
+    fleet.after()
+    fleet.leave("lab1")
+    fleet.after(10)
+    fleet.now += outage_s
+    fleet.advance(fleet.now)
+    fleet.excuse_devices(10, fleet.now)
+    fleet.after(19)
+    assert ticket.waits
+    fleet.after(2)
+    assert ticket.reason == "it went on without lab1"
+
+
+def test_an_outage_of_the_broker_does_not_count_against_a_user(fleet: Fleet) -> None:
+    fleet.add(unattended_s=10)
+    fleet.attended["alice"] = 0
+    fleet.excuse_users(100)
+    assert fleet.after(110) + fleet.after(1) == ["running", "stopped"]
+
+
+def test_changed_data_stay_named_after_the_run(fleet: Fleet) -> None:
+    ticket = fleet.add()
+    fleet.after()
+    for parts in ({ticket.token: Activity(data_changed=True)}, {}):
+        fleet.tell("lab2", parts=parts)
+        fleet.after()
+    fleet.end(ticket, "stopped", "by alice", 0)
+    assert remarks(run_view(fleet, ticket, 0))[1:] == [
+        "warning: the data of lab2 have changed during the run"
+    ]
+
+
+def test_a_tick_looks_only_at_the_device_that_has_changed(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tickets = [fleet.add() for _ in range(4)]
+    for _ in range(3):
+        fleet.after()
+    looked: list[str] = []
+    monkeypatch.setattr("roleml.hub.schedule.match_actors", lambda names, _: looked.extend(names) or names)
+    fleet.tell("lab1", parts={tickets[0].token: Activity("running", for_s=5)})
+    fleet.after(1)
+    assert (looked, fleet.advance(fleet.now)) == ([], False)
+    fleet.tell("lab2", paused="it works sun")
+    fleet.after(1)
+    assert looked == ["lab2"] * 3
+
+
+def test_rosters_that_are_updated_decide_like_new_ones() -> None:
+    for seed in range(10):
+        fleets = Fleet(), Fleet()
+        for step in range(40):
+            for fleet in fleets:
+                disturb(fleet, random.Random(f"{seed} {step}"))
+            fleets[1]._rosters.clear()
+            assert fleets[0].after(8) == fleets[1].after(8)
+            one, other = ([(t.hosts, t.reason, t.refusals) for t in each.tickets.values()] for each in fleets)
+            assert one == other
+
+
+def disturb(fleet: Fleet, rng: random.Random) -> None:
+    name, ticket = rng.choice(["lab1", "lab2", "lab10"]), rng.choice(fleet.open or [None])
+    if ticket is None or rng.random() < 0.2:
+        fleet.add(
+            rng.randrange(3), labels=["gpu"] * (rng.random() < 0.3), share=True, max_seconds=50, wait_s=9
+        )
+    elif name not in fleet.told:
+        fleet.told[name] = CheckIn()
+    elif rng.random() < 0.2:
+        fleet.leave(name)
+    else:
+        changes = [{"labels": ["gpu"]}, {"labels": []}, {"paused": "x"}, {"paused": ""}, {"max_runs": 3}]
+        faults = [{"verdicts": {ticket.token: "no"}}, {"parts": {ticket.token: Activity(error="x")}}]
+        fleet.tell(name, **rng.choice(changes + faults))

@@ -19,8 +19,12 @@ from roleml.hub import supervisor as module
 from roleml.hub.checksums import machine_secret
 from roleml.hub.messages import HUB, Activity, Assignment, parsed
 from roleml.hub.settings import DeviceSettings
+from roleml.hub.site_record import SiteRecord
+from roleml.hub.submission import Study, Submission
 from roleml.hub.supervisor import BROKER, DECLARED, END, JOB, SUBMISSION, Job, Supervisor
+from roleml.hub.use import Use
 from roleml.messaging.exceptions import MsgConnectionError
+from roleml.runs.run import Run
 
 URL = "amqp://north:secret@127.0.0.1:1/study"
 ONE, TWO = Assignment(1, "alice", "one", {"client1": "north"}), Assignment(2, "bob", "two", {"a": "north"})
@@ -269,3 +273,41 @@ def test_the_queues_of_an_earlier_process_are_deleted_once_the_broker_answers(ma
     machine.after(1)
     assert machine.deleted == [({"a": {"trainer", "native"}}, {(("a", "trainer"), "done")})]
     assert not folder.exists()
+
+
+def test_the_record_gets_the_bytes_of_all_processes_and_its_owner_needs_no_hub_to_stop_them(
+    machine: Machine,
+) -> None:
+    record, sent = SiteRecord(machine.folder), Submission.of(Study("study", {}, []))
+    record.verdict(ONE, sent, Use(), asks=False)
+    machine.parts = Supervisor("north", URL, machine.folder, lambda: machine.settings, record=record)
+    machine.want(ONE)
+    for nbytes in (100, 105, 200, 210):
+        machine.started[0].report("running", nbytes=nbytes)
+        machine.after(11)
+    machine.end(-9)
+    machine.after(2)
+    machine.started[1].report("running", nbytes=7)
+    SiteRecord(machine.folder).stop(1)
+    machine.after(0)
+    assert machine.started[1].signals == [END]
+    machine.end(0)
+    machine.after(5)
+    assert [each.nbytes for each in record.lines() if each.event == "sent"] == [100, 200, 210, 217]
+    assert (len(machine.started), record.runs()[0].state) == (2, "stopped")
+
+
+@pytest.mark.parametrize(("has_ended", "servers"), [(False, 1), (True, 0)])
+def test_a_run_that_has_ended_without_a_server_gets_a_last_one(
+    machine: Machine, has_ended: bool, servers: int
+) -> None:
+    machine.begin(ONE, name=HUB)
+    with Run.begin(machine.folder / "runs" / "1") as run:
+        killed = (run.folder / "run.json").read_bytes()
+    if not has_ended:
+        (run.folder / "run.json").write_bytes(killed)
+    machine.begin(name=HUB)
+    assert (machine.folder / "parts" / "one" / module.STOPPED).exists() == bool(servers)
+    machine.end(-9)
+    machine.after(5)
+    assert (len(machine.started) - 1, list(machine.folder.glob("parts/*"))) == (servers, [])

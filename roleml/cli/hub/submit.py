@@ -146,13 +146,20 @@ def _follow(client: HubClient, number: int) -> RunView | None:
                     for line in warnings.new(view):
                         say(line)
                 logs_at_s = monotonic() + LOGS_S
-            notes = view and (view.reason, view.hanging, view.refusals, view.warnings)
-            news = view and (view.state, view.position, view.present, notes)
+            news = view and (
+                view.state,
+                view.reason,
+                view.position,
+                view.present,
+                view.hanging,
+                view.refusals,
+            )
             if news != shown and view is None:
                 say("the hub is offline; the run continues when it is back")
             elif news != shown and view is not None:
-                unusual = any(notes or ()) or view.present < len(view.hosts)
-                say("  ".join(filter(None, [view.state, *facts(view)])), *(remarks(view) if unusual else ()))
+                unusual = view.reason or view.refusals or view.hanging or view.present < len(view.hosts)
+                lines = remarks(view, warnings=view.state == "failed") if unusual else []
+                say("  ".join(filter(None, [view.state, *facts(view)])), *lines)
             shown = news
     return view
 
