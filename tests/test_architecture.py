@@ -71,6 +71,7 @@ HEAVY = {
 TIME_OF_DAY = {
     "roleml/cli/prometheus/collector.py",
     "roleml/cli/remote/tail.py",
+    "roleml/hub/process.py",
     "roleml/hub/role.py",
     "roleml/monitoring/problems.py",
     "roleml/core/actor/reports.py",

@@ -14,7 +14,7 @@ from typing import Any
 from roleml.hub.messages import parsed
 from roleml.shared.replacing import replace_text
 
-__all__ = ["LEDGER", "ROUNDING", "Charge", "Ledger"]
+__all__ = ["LEDGER", "ROUNDING", "Charge", "Ledger", "Payer"]
 
 LEDGER = "budget.json"
 #: the tolerance for sums of epsilons, as a factor
@@ -77,3 +77,37 @@ class Ledger:
 def _overlap(first: str, second: str) -> bool:
     one, other = Path(os.path.realpath(first)), Path(os.path.realpath(second))
     return one.is_relative_to(other) or other.is_relative_to(one)
+
+
+@dataclass(frozen=True)
+class Payer:
+    """The account of one run in the ledger: see `roleml.library.floors.spend`.
+
+    Unlike a checkpoint, it never goes back. So a run that repeats a round pays for it twice.
+    """
+
+    ledger: Ledger
+    digest: str
+    data: dict[str, str]
+    #: the epsilon that the run has announced, and its delta
+    limit: float
+    delta: float
+    #: the budget of each data set
+    total: float
+
+    def __call__(self, multiplier: float, probability: float | None, steps: int) -> bool:
+        from roleml.library.updates.accountant import Accountant
+
+        with self.ledger.locked():
+            account = Accountant(self.delta)
+            if before := self.ledger.charges().get(self.digest):
+                account.load_state_dict(before.account)
+            for _ in range(steps):
+                account.add(multiplier, ["row"], probability)
+            if (epsilon := account.epsilon) > self.limit * ROUNDING:
+                return False
+            others = (self.ledger.spent(name, path, self.digest) for name, path in self.data.items())
+            if max(others, default=0) + epsilon > self.total * ROUNDING:
+                raise ValueError(f"its rule 'epsilon' allows {self.total:g} for all runs, and that is spent")
+            self.ledger.store(self.digest, Charge(self.data, epsilon, account.state_dict()))
+        return True

@@ -14,8 +14,9 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import EventHandler, MemberChange, MemberHandler
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Args, Payloads
+from roleml.hub.censor import public_check_in
 from roleml.hub.keys import Keyring
-from roleml.hub.messages import HUB_ROLE, Assignment, CheckIn, Orders, parsed
+from roleml.hub.messages import HUB, HUB_ROLE, Assignment, CheckIn, Orders, parsed
 from roleml.hub.policy import refusal, use_of
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.site_record import SiteRecord
@@ -103,7 +104,8 @@ class Device(Role, Runnable):
             min_count=settings.least_rows,
             **self._keys.told(settings),
         )
-        orders = parsed(Orders, self.call(HUB_ROLE, "check-in", {"told": asdict(told)}))
+        public = told if settings.name == HUB else public_check_in(told)
+        orders = parsed(Orders, self.call(HUB_ROLE, "check-in", {"told": asdict(public)}))
         if not orders.refusal and self._keys.update(settings, orders.keys):
             self._judged = {}
         found = {each.token: self._submission(each.token) for each in orders.runs}

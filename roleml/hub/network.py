@@ -55,6 +55,8 @@ class Network:
         self.actors: dict[str, str] = {}
         #: the ids of the tasks that the Conductor of this process has called
         self.commands: set[str] = set()
+        #: returns the body that leaves this machine in place of that of a message
+        self.censor: Callable[[Envelope, Body], Body] = lambda _, body: body
         for actor in actors:
             self.session(actor)
 
@@ -110,14 +112,14 @@ class _RunTransport(Transport):
         if self.name == CONDUCTOR:
             self._network.commands.update(each.id for each in envelopes if each.kind is Kind.TASK)
         outer = [e._replace(source=self._outer(e.source), target=self._outer(e.target)) for e in envelopes]
-        self._inner.send(outer, body)
+        self._inner.send(outer, self._network.censor(envelopes[0], body) if envelopes else body)
 
     def offer(self, endpoint: str, channel: str) -> None:
         self._network.on_declared(self._inner.name, endpoint, channel + self._network.suffix)
         self._inner.offer(endpoint, channel + self._network.suffix)
 
     def publish(self, envelope: Envelope, body: Body, stamps: Stamps | None = None) -> None:
-        channel = envelope.channel + self._network.suffix
+        channel, body = envelope.channel + self._network.suffix, self._network.censor(envelope, body)
         self._inner.publish(
             envelope._replace(source=self._outer(envelope.source), channel=channel), body, stamps
         )

@@ -17,16 +17,27 @@ from pathlib import Path
 from typing import Any
 
 from roleml.experiments.experiment import CONDUCTOR
+from roleml.hub.enforcement import check_rules
 from roleml.hub.messages import HUB, Assignment
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.signatures import is_signed_by
 from roleml.hub.submission import DATA, SCRIPT, SCRIPT_FILE, Study, Submission
-from roleml.hub.use import Use, columns_in, data_at, noise_of, readings_in, steps_in
+from roleml.hub.use import Proposal, Use
 from roleml.names import SHORT_NAMES, released_name
 from roleml.runs.folder import IN_RUN
 from roleml.runs.settings import settings as values_in
 
-__all__ = ["Allowed", "is_trusted", "localised", "refusal", "require_sums", "runs_script", "use_of"]
+__all__ = [
+    "Allowed",
+    "is_trusted",
+    "localised",
+    "proposal_of",
+    "refusal",
+    "require_sums",
+    "runs_script",
+    "texts_in",
+    "use_of",
+]
 
 _CLASSES = (
     "roleml.library.*",
@@ -96,12 +107,10 @@ def refusal(settings: DeviceSettings, assignment: Assignment, submission: Submis
             localised(config, settings, study, "")
     except ValueError as error:
         return str(error)
-    if trusted:
-        return ""
     try:
-        if settings.signed_only:
+        if settings.signed_only and not trusted:
             raise ValueError("it only takes signed runs")
-        for config in configs:
+        for config in () if trusted else configs:
             _check_unsigned(config, Allowed(settings.allow), study)
     except ValueError as error:
         if not submission.signature:
@@ -109,37 +118,33 @@ def refusal(settings: DeviceSettings, assignment: Assignment, submission: Submis
         if owner in settings.trusts:
             return f"{error}, and the signature does not match its key of {owner}"
         return f"{error}, and it has no key of {owner} under 'trusts'"
+    try:
+        if settings.rules_in_force:
+            check_rules(settings, proposal_of(settings, assignment, submission), submission.digest)
+    except ValueError as error:
+        return str(error)
     return ""
 
 
 def use_of(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> Use:
     """Return the things that a run would do at this site. Raises ValueError if the site lacks its data."""
-    study, name = submission.study, settings.name or HUB
-    signed = is_trusted(settings, assignment.owner, submission)
+    return proposal_of(settings, assignment, submission).use(settings)
+
+
+def proposal_of(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> Proposal:
+    """Return the roles of a run, as this site sees them. Raises ValueError if the site lacks its data."""
+    study, hosts = submission.study, assignment.hosts
     settings = replace(settings, script=settings.script or SCRIPT_FILE)
-    configs = [
-        localised(each, settings, study, "") for each in study.configs_for(name, assignment.hosts).values()
+    own = [
+        localised(each, settings, study, "")
+        for each in study.configs_for(settings.name or HUB, hosts).values()
     ]
-    own = [role for config in configs for role in config["roles"].values()]
-    every = [
-        *own,
-        *(r for c in study.configs_for(HUB, assignment.hosts).values() for r in c["roles"].values()),
-    ]
-    named, noise = list(map(columns_in, readings_in(own))), noise_of(own, every)
-    protection = [
-        "secure-sum" if any(step == "secure-sum" for step, *_ in steps_in(every)) else "",
-        str(noise or ""),
-        f"min_count {settings.least_rows}" if settings.least_rows > 1 else "",
-    ]
-    return Use(
-        list(dict.fromkeys(str(role.get("class") if isinstance(role, Mapping) else role) for role in own)),
-        data_at(own, settings.data),
-        list({name: None for names, _ in named for name in names})
-        if named and all(whole for _, whole in named)
-        else None,
-        list(filter(None, protection)),
-        noise.epsilon if noise and noise.is_own else None,
-        signed,
+    return Proposal(
+        [role for config in own for role in config["roles"].values()],
+        [role for config in study.configs_for(HUB, hosts).values() for role in config["roles"].values()],
+        len(set(hosts.values())) or len(study.actors) or None,
+        study.fleet.max_seconds,
+        is_trusted(settings, assignment.owner, submission),
     )
 
 
@@ -281,6 +286,12 @@ def _check_script(roles: Sequence[Mapping[str, Any]], study: Study) -> None:
 def _is_plain(text: str) -> bool:
     """Tell whether a text is a number, or has no dot."""
     return "." not in text or re.fullmatch(r"-?\d+\.\d+(e[-+]\d+)?", text) is not None
+
+
+def texts_in(config: Mapping[str, Any]) -> set[str]:
+    """Return all keys and values in a configuration that are texts."""
+    values = values_in(config)
+    return {text for each in values for text in (*each.path, each.value) if isinstance(text, str)}
 
 
 def _texts(value: Any, place: _Place = ()) -> Iterator[tuple[_Place, str]]:

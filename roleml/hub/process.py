@@ -12,31 +12,49 @@ import math
 import os
 import signal
 import sys
+import threading
 import time
 from collections.abc import Collection, Sequence
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, NoReturn
 
 from roleml.core.actor.actor import Actor
+from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.context import Context
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.hosting.foreground import FAILED, NO_BROKER, describe
 from roleml.hub.activity import Reporter
+from roleml.hub.budget import Ledger, Payer
+from roleml.hub.censor import Censor
 from roleml.hub.checksums import PartChecksum
-from roleml.hub.journal import add_journal
+from roleml.hub.enforcement import floors_for, require_honoured
+from roleml.hub.journal import JOURNAL, add_journal
 from roleml.hub.messages import HUB, parsed
 from roleml.hub.network import Network
-from roleml.hub.policy import Allowed, is_trusted, localised, refusal, require_sums, runs_script
+from roleml.hub.policy import (
+    Allowed,
+    is_trusted,
+    localised,
+    proposal_of,
+    refusal,
+    require_sums,
+    runs_script,
+    texts_in,
+)
+from roleml.hub.settings import DeviceSettings
 from roleml.hub.submission import RECORDER, SCRIPT_FILE, Submission
 from roleml.hub.supervisor import BROKER, DECLARED, END, JOB, STOPPED, SUBMISSION, Job
+from roleml.hub.use import data_at
+from roleml.library.floors import impose, pay_with
 from roleml.library.secure import KEYS
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.transport import wrapped_transports
 from roleml.shared.importing import guard_names
 from roleml.shared.interruptions import Interruption, StopSignals
+from roleml.shared.units import ago
 
 __all__ = ["main"]
 
@@ -51,10 +69,14 @@ class _Builder(ActorBuilder):
 
     #: True if all roles must answer only in secure sums
     only_sums = False
+    #: the settings with the rules that all roles must declare
+    settings = DeviceSettings(min_count=1)
 
     def _build_roles(self) -> None:
+        classes = {name: role.role_class for name, role in self.roles.items()}
         if self.only_sums:
-            require_sums({name: role.role_class for name, role in self.roles.items()})
+            require_sums(classes)
+        require_honoured(self.settings, classes)
         super()._build_roles()
 
     def _create_actor(self, ctx: Context, handshakes: Sequence[str]) -> Actor:
@@ -77,10 +99,44 @@ class _Process:
         #: the configurations of this machine's actors, with its own paths
         self._local: dict[str, dict[str, Any]] = {}
         self._awaited: set[str] = set()
+        self.censor = Censor()
         self._workdir, self._only_sums = Path(job.results), False
         self._network = Network(
             os.environ.pop(BROKER), job.assignment, [*self._configs, RECORDER], cache(self._declared)
         )
+
+    def keep_rules(self) -> None:
+        """Make the rules of a device hold in this process, and censor all texts that it sends."""
+        settings, digest = self._job.settings, self._submission.digest
+        run = proposal_of(settings, self._job.assignment, self._submission)
+        data = data_at(run.own, settings.data)
+        roles = [role for config in self._configs.values() for role in config["roles"]]
+        self.censor = Censor(
+            {JOURNAL, NATIVE_ROLE_NAME, *self._configs, *roles},
+            {path: name if name in settings.data else "data" for name, path in data.items()},
+            texts_in(self._study.config),
+            lenient=run.signed and not settings.rules_in_force,
+        )
+        self._network.censor = self.censor.body
+        if settings.rules_in_force:
+            impose(floors_for(settings, run), self._folder / "floors.json")
+        if run.noise and run.noise.is_own and run.noise.epsilon:
+            total = settings.epsilon.total if settings.epsilon else math.inf
+            limit = run.noise.epsilon if settings.rules_in_force else math.inf
+            # this process runs in the folder of its part, where a relative `folder` leads elsewhere
+            pay_with(Payer(Ledger(self._folder.parent.parent), digest, data, limit, run.noise.delta, total))
+        if settings.max_seconds:
+            self._end_after(settings.max_seconds)
+
+    def _end_after(self, seconds: float) -> None:
+        """End the run so long after its first process here has begun."""
+        if not (began := self._folder / "began").exists():
+            began.touch()
+        error = f"its rule 'max_seconds' has ended the run after {ago(seconds)}"
+        end = partial(self._reporter.leave, FAILED, state="failed", error=error)
+        if (left_s := began.stat().st_mtime + seconds - time.time()) <= 0:
+            end()
+        threading.Timer(min(left_s, threading.TIMEOUT_MAX), end).start()
 
     def load_code(self) -> None:
         """Unpack the modules of a trusted run. Restrict the names and the relative paths of any other."""
@@ -109,6 +165,9 @@ class _Process:
         if checksum() and checksum.has_changed:
             logger.warning("the data differ from those with which this run began")
             self._reporter.update(data_changed=True)
+        self.censor.names.update(
+            channel for role in actor.roles.values() for channel in (*role.services, *role.tasks)
+        )
         first = {CONDUCTOR, *(self._study.experiment(self._hosts).run_spec().get("deployment_order") or ())}
         try:
             self._wait_for([each for each in self._before(name) if each in first])
@@ -154,7 +213,7 @@ class _Process:
                 own["workdir"] = Path(settings.script).parent
             self._local[name] = localised(config, settings, self._study, results)
             builder = _Builder()
-            builder.only_sums = self._only_sums
+            builder.only_sums, builder.settings = self._only_sums, settings
             builder.load_config({**self._local[name], **own})
             with wrapped_transports(self._network.connect):
                 self._actors[name] = builder.build()
@@ -202,8 +261,12 @@ def main(folder: Path) -> NoReturn:
     leads = job.settings.name == HUB
     # SIGTERM kills a server: in a clean stop, its Conductor would cancel the run.
     with StopSignals(lambda _: None, [END] if leads else [END, signal.SIGTERM]):
+        censor = Censor()
         try:
             process = _Process(folder, job, reporter)
+            if not leads:
+                process.keep_rules()
+                censor = process.censor
             process.load_code()
             (process.lead if leads else process.take_part)()
         except Interruption as interruption:
@@ -212,7 +275,9 @@ def main(folder: Path) -> NoReturn:
             logger.warning("%s", error)
             reporter.leave(NO_BROKER)
         except Exception as error:  # noqa: BLE001  # the process ends here, and the submitter reads why
-            reporter.leave(FAILED, state="failed", error=describe(error))
+            reporter.leave(
+                FAILED, state="failed", error=describe(error) if leads else censor.error(describe(error))
+            )
         reporter.leave(0, state="finished")
 
 

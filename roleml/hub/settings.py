@@ -165,6 +165,12 @@ class DeviceSettings(Rules, Settings):
         """The `min_count` that holds, with its default."""
         return self.min_count or (MIN_COUNT_WITH_KEYS if self.has_keys else 1)
 
+    @property
+    def rules_in_force(self) -> list[str]:
+        """The keys of the rules that limit what a run does."""
+        keys = ("columns", "requires", "epsilon", "max_seconds")
+        return ["min_count"] * (self.least_rows > 1) + [key for key in keys if getattr(self, key)]
+
 
 @dataclass(frozen=True)
 class HubSettings(Settings):

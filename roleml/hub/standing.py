@@ -19,6 +19,7 @@ from roleml.hosting.foreground import FAILED, run_gracefully, start
 from roleml.hosting.launch import chosen_broker
 from roleml.hosting.ready_file import prepare_ready_file, present_while
 from roleml.hub.device import Device
+from roleml.hub.enforcement import introduction
 from roleml.hub.keys import Keyring
 from roleml.hub.login import login
 from roleml.hub.messages import HUB, HUB_ROLE, parsed
@@ -179,6 +180,8 @@ def _stand_by(
         prepare_ready_file(ready_file)
     configure_logging(name)
     (keys := Keyring()).open(settings())
+    for line in () if name == HUB else introduction(settings()):
+        logger.info("%s", line)
     record = None if name == HUB else SiteRecord(folder)
     parts, failed = Supervisor(name, url, folder, settings, fault, record=record), threading.Event()
     if not parts.paused():

@@ -5,23 +5,27 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 from roleml.hub.rules import ANY
+from roleml.hub.settings import DeviceSettings
 from roleml.names import SHORT_NAMES, released_name
 from roleml.shared.collections.nested import value_at
 
 __all__ = [
     "Noise",
+    "Proposal",
     "Use",
+    "class_of",
     "columns_in",
     "data_at",
     "is_class",
-    "noise_of",
+    "is_named",
     "options_of",
     "readings_in",
-    "steps_in",
 ]
 
 #: the options of data that name columns
@@ -40,6 +44,8 @@ class Noise:
     #: None if the configuration does not limit it
     epsilon: float | None
     delta: float = _DELTA
+    #: the options of the step `noise`, if the run has its noise from that step
+    step: Mapping[str, Any] | None = None
 
     def __str__(self) -> str:
         who = "this device" if self.is_own else "the hub"
@@ -79,10 +85,60 @@ class Use:
         ]
 
 
+@dataclass(frozen=True)
+class Proposal:
+    """The configurations of the roles of a run, as one site sees them."""
+
+    #: the roles of this site, with its own paths
+    own: list[Any]
+    at_hub: list[Any]
+    #: the number of devices; None until the hub has chosen them
+    sites: int | None
+    max_seconds: float | None
+    signed: bool
+
+    @cached_property
+    def noise(self) -> Noise | None:
+        return _noise_of(self.own, self.at_hub)
+
+    @cached_property
+    def secure_sum(self) -> Mapping[str, Any] | None:
+        """The options of the step `secure-sum`, if the run has it."""
+        steps = _steps_in([*self.own, *self.at_hub])
+        return next((options for name, options, _ in steps if name == "secure-sum"), None)
+
+    def use(self, settings: DeviceSettings) -> Use:
+        """Return the summary for the owner of the site."""
+        named, noise = list(map(columns_in, readings_in(self.own))), self.noise
+        columns = list({name: None for names, _ in named for name in names})
+        protection = [
+            "" if self.secure_sum is None else "secure-sum",
+            str(noise or ""),
+            f"min_count {settings.least_rows}" if settings.least_rows > 1 else "",
+        ]
+        return Use(
+            list(dict.fromkeys(map(class_of, self.own))),
+            data_at(self.own, settings.data),
+            columns if named and all(are_all for _, are_all in named) else None,
+            list(filter(None, protection)),
+            noise.epsilon if noise and noise.is_own else None,
+            self.signed,
+        )
+
+
+def class_of(role: Any) -> str:
+    """Return the name of the class in the configuration of a role."""
+    return str(role.get("class") if isinstance(role, Mapping) else role)
+
+
+def is_named(name: Any, short: str) -> bool:
+    """Tell whether a name stands for the library's class or function with this short name."""
+    return released_name(SHORT_NAMES.get(str(name), str(name))) == released_name(SHORT_NAMES[short])
+
+
 def is_class(role: Any, short: str) -> bool:
     """Tell whether the configuration of a role names the library's class with this short name."""
-    name = str(role.get("class") if isinstance(role, Mapping) else role)
-    return released_name(SHORT_NAMES.get(name, name)) == released_name(SHORT_NAMES[short])
+    return is_named(class_of(role), short)
 
 
 def options_of(role: Any, *keys: str) -> Mapping[str, Any]:
@@ -91,7 +147,7 @@ def options_of(role: Any, *keys: str) -> Mapping[str, Any]:
     return found if isinstance(found, Mapping) else {}
 
 
-def steps_in(roles: Sequence[Any]) -> Iterator[tuple[str, Mapping[str, Any], Any]]:
+def _steps_in(roles: Sequence[Any]) -> Iterator[tuple[str, Mapping[str, Any], Any]]:
     """Yield the name and the options of each step in the `updates` of some roles, and its role."""
     for role in roles:
         steps = options_of(role).get("updates")
@@ -137,20 +193,20 @@ def columns_in(reading: Mapping[str, Any]) -> tuple[list[str], bool]:
     return list(dict.fromkeys(names)), has_inputs and has_target
 
 
-def noise_of(own: Sequence[Any], every: Sequence[Any]) -> Noise | None:
-    """Return the noise of a run, given the roles of this device and of all machines. Its own counts most."""
+def _noise_of(own: Sequence[Any], at_hub: Sequence[Any]) -> Noise | None:
+    """Return the noise of a run, given the roles of this device and of the hub. Its own counts most."""
     found = [
         Noise("records", True, _number(options.get("epsilon")), _number(options.get("delta")) or _DELTA)
         for options in (options_of(role) for role in own if is_class(role, "record-trainer"))
     ]
-    for name, options, role in steps_in([*own, *every]):
+    for name, options, role in _steps_in([*own, *at_hub]):
         if name == "noise":
             is_own, delta = options.get("at") == "clients", _number(options.get("delta")) or _DELTA
             epsilon = _own_epsilon(options, options_of(role), delta) if is_own else options.get("epsilon")
-            found.append(Noise("site", is_own, _number(epsilon), delta))
+            found.append(Noise("site", is_own, _number(epsilon), delta, options))
     found += [
         Noise("records", False, epsilon, _number(options.get("delta")) or _DELTA)
-        for options in (options_of(role, "statistics") for role in every)
+        for options in (options_of(role, "statistics") for role in at_hub)
         if (epsilon := _number(options.get("epsilon")))
     ]
     return min(found, key=lambda each: (not each.is_own, each.epsilon is None), default=None)
@@ -158,14 +214,15 @@ def noise_of(own: Sequence[Any], every: Sequence[Any]) -> Noise | None:
 
 def _own_epsilon(step: Mapping[str, Any], role: Mapping[str, Any], delta: float) -> float | None:
     """Return the cost of `noise` at the clients, without the noise that other clients add."""
-    from roleml.library.updates.accountant import Accountant
-
     multiplier, rounds = _number(step.get("multiplier")), _number(role.get("rounds"))
     together = _number(step.get("together")) or 1
-    limits = [_number(step.get("epsilon")) if together == 1 else None]
-    if multiplier and rounds and delta < 1 and limits == [None]:
-        limits.append(Accountant(delta, distance=2).epsilon_after(multiplier / math.sqrt(together * rounds)))
-    return min(filter(None, limits), default=None)
+    if together == 1 and step.get("epsilon") is not None:
+        return _number(step["epsilon"])
+    if not (multiplier and rounds and delta < 1 and find_spec("dp_accounting")):
+        return None
+    from roleml.library.updates.accountant import Accountant
+
+    return Accountant(delta, distance=2).epsilon_after(multiplier / math.sqrt(together * rounds))
 
 
 def _number(value: Any) -> float | None:

@@ -12,6 +12,7 @@ from roleml.core.role.elements import Element
 from roleml.library.analytics.integers import Array, pack
 from roleml.library.analytics.search import Columns
 from roleml.library.analytics.table import ClientTable
+from roleml.library.floors import floors
 from roleml.library.secure.role import Summand
 
 __all__ = ["TableClient"]
@@ -21,6 +22,7 @@ class TableClient(Summand):
     """The base class of the clients of a `TableServer`. One with signing keys answers only in secure sums."""
 
     answers_in_sums = True
+    honours = ("min_count", "columns", "requires")
 
     dataset: Element[ClientTable] = Element(ClientTable)
 
@@ -58,4 +60,7 @@ class TableClient(Summand):
         self.require(
             not self.has_keys,
             f"{self.id} has keys, and answers only in secure sums; add 'updates: secure-sum'",
+        )
+        self.require(
+            not floors().sites, "its rule 'requires' allows only secure sums; add 'updates: secure-sum'"
         )

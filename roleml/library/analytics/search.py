@@ -3,6 +3,9 @@
 The server asks for counts in coarse bins, and divides the bins of interest into ten, again and again. This
 finds ranges and quantiles. On the hashes of names, it finds the categories that are frequent enough to be
 named. No client sends a value, or the name of a rare category.
+
+A site with `min_count` does not rely on the server for that. It hides its rare categories from the search,
+and blurs its rare numbers.
 """
 
 from __future__ import annotations
@@ -16,8 +19,9 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from roleml.library.analytics.integers import Array, Ask, joined, split
+from roleml.library.floors import floors
 
-__all__ = ["LARGEST", "Bins", "Columns", "count", "find_categories", "find_values"]
+__all__ = ["LARGEST", "Bins", "Columns", "blurred", "count", "find_categories", "find_values"]
 
 LARGEST = 1e30
 """Larger numbers count as missing, like infinite ones."""
@@ -35,6 +39,7 @@ class Columns:
         self._columns = columns
         self._sorted: dict[str, Array] = {}
         self._names: dict[str, dict[int, bytes]] = {}
+        self._searched: dict[str, Array] = {}
 
     def numbers(self, name: str) -> Array:
         """Return a column of numbers. If the client lacks it, all values are missing."""
@@ -59,7 +64,9 @@ class Columns:
             if name in self._columns and self._columns[name].dtype == object:
                 counts = self.categories(name)
                 hashes = [_hash(category) for category in counts]
-                self._names[name] = dict(zip(hashes, map(str.encode, counts), strict=True))
+                least = floors().min_count
+                named = zip(hashes, counts, strict=True)
+                self._names[name] = {key: each.encode() for key, each in named if counts[each] >= least}
                 values = np.repeat(np.array(hashes, float), np.array([*counts.values()], int))
             else:
                 values = self.numbers(name)
@@ -68,7 +75,19 @@ class Columns:
 
     def counts(self, edges: Mapping[str, Array]) -> Array:
         """Count the values from each edge to the next. A column may have several rows of edges."""
-        return joined(np.diff(np.searchsorted(self.present(name), each)) for name, each in edges.items())
+        return joined(np.diff(np.searchsorted(self._visible(name), each)) for name, each in edges.items())
+
+    def _visible(self, name: str) -> Array:
+        """Return the values of `present` as the site lets a search find them."""
+        values, site = self.present(name), floors()
+        if site.min_count == 1:
+            return values
+        if name not in self._searched:
+            if name in self._names:
+                self._searched[name] = values[np.isin(values, list(self._names[name]))]
+            else:
+                self._searched[name] = blurred(values, site.blur)
+        return self._searched[name]
 
     def names(self, hashes: Sequence[Sequence[Any]], width: int) -> Array:
         """Return 1, the length and the bytes of the name for each pair of column and hash, or else zeros."""
@@ -78,6 +97,29 @@ class Columns:
             if (name := self._names.get(column, {}).get(number)) is not None:
                 row[:] = [1, len(name), *name[:width].ljust(width, b"\0")]
         return rows.ravel()
+
+
+def blurred(values: Array, least: int) -> Array:
+    """Replace each sorted value that occurs less often than `least` by a round number.
+
+    So many neighbours get the same number, near their median. This is microaggregation, with rounding
+    in place of the mean.
+    """
+    if least == 1 or not len(values):
+        return values
+    first = np.arange(0, max(len(values) - least, 0) + 1, least)
+    last = np.append(first[1:], len(values)) - 1
+    middle = values[(first + last) // 2]
+    inner = values[np.maximum(last - 1, first)] - values[np.minimum(first + 1, last)]
+    width = np.where(inner > 0, inner, values[last] - values[first])
+    if len(values) < least:
+        width[:] = np.inf
+    width = np.minimum(np.where(width > 0, width, np.inf), np.where(middle, np.abs(middle), 1))
+    power = np.floor(np.log10(np.maximum(width, 1 / LARGEST)))
+    up, down = 10 ** np.maximum(-power, 0), 10 ** np.maximum(power, 0)  # both are whole, so 36.6 is exact
+    counts = np.searchsorted(values, values, side="right") - np.searchsorted(values, values)
+    rounded = np.repeat(np.round(middle * up / down) * down / up, last - first + 1)
+    return np.sort(np.where(counts >= least, values, rounded))
 
 
 def _hash(name: str) -> int:

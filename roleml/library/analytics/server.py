@@ -47,6 +47,8 @@ class TableServer(Role):
 
     metrics = Metrics()
 
+    #: the largest `min_count` in the rules of the clients that have described their tables
+    _min_count_of_sites = 1
     #: see `rely_on_devices`
     __least, __waits_for_all = 0, False
 
@@ -187,6 +189,9 @@ class TableServer(Role):
         for client, reason in reasons.items():
             self.changes += 1
             self.logger.warning("continuing without %s: %s", client, reason)
+        if task == "describe":
+            asked = (table.get("min_count", 1) for table in values.values())
+            self._min_count_of_sites = max([self._min_count_of_sites, *asked])
         return dict(sorted(values.items()))
 
     def _without(self, reasons: Mapping[RoleInstanceID, str]) -> _Incomplete:

@@ -14,6 +14,7 @@ from roleml.library.analytics.integers import Array
 from roleml.library.analytics.search import LARGEST, Columns
 from roleml.library.data.data import Data, shared
 from roleml.library.data.tables.source import TableSource
+from roleml.library.floors import floors
 from roleml.shared.errors import option_error
 
 __all__ = ["ClientTable", "Table", "by_name", "common_kinds", "lacking", "read_columns"]
@@ -67,6 +68,7 @@ class ClientTable:
             "target": self.target,
             "filled": filled,  # also texts, which may be categories at a client with more rows
             "kinds": {column: kind for column, kind in self._kinds.items() if column in filled},
+            **({"min_count": floors().min_count} if floors().min_count > 1 else {}),
         }
 
     def _read(self, part: str) -> dict[str, Array]:

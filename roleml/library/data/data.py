@@ -19,6 +19,7 @@ from roleml.core.logs import warn_once
 from roleml.library.data.cache import Cache
 from roleml.library.data.copies import checksum
 from roleml.library.data.description import describe
+from roleml.library.data.guard import enough_rows
 from roleml.library.data.leaks import leaks
 from roleml.library.data.loading import Batches, Finish, Share
 from roleml.library.data.opening import open_source
@@ -30,6 +31,7 @@ from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, blocks
 from roleml.library.data.tables.inputs import inputs_of
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
+from roleml.library.floors import floors
 from roleml.shared.errors import option_error
 from roleml.shared.named import Named, with_objects
 
@@ -75,7 +77,12 @@ class Data:
 
     def indices(self, part: str = "train", client: int | str | None = None) -> Array:
         """Return the positions of samples in the source."""
-        return self.parts.indices(part, client)
+        indices = self.parts.indices(part, client)
+        if floors().least_rows == 1:
+            return indices
+        has_classes = self.targets.task == "classification" and self.targets.y.ndim == 1
+        classes = self.targets.y if has_classes else None
+        return enough_rows(indices, part, classes, self.parts.indices("train", client))
 
     def size(self, part: str = "train", client: int | str | None = None) -> int:
         """Return the number of samples."""
@@ -85,7 +92,7 @@ class Data:
         """Return samples as a dataset. Raises ValueError if the part is empty, or a file lacks a column."""
         if self._unfit:
             raise ValueError(self._unfit)
-        if not self.size(part) and (part == "train" or not self.options.share(part)):
+        if not len(self.parts.indices(part)) and (part == "train" or not self.options.share(part)):
             hint = "" if part == "train" else f"; add '{part}: 0.1' to the options of all parts"
             raise ValueError(f"{self.name} has no {self.source.noun} in the part {part!r}{hint}")
         is_device = bool(self.options.schema) and not self.clients  # its log goes to others

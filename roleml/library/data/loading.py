@@ -17,6 +17,7 @@ from roleml.library.data.options import BatchOptions, listed
 from roleml.library.data.schema import Schema
 from roleml.library.data.sources import Array, extra
 from roleml.library.data.views import DatasetBatchView, identity
+from roleml.library.floors import floors
 from roleml.library.models.fields import NamedPair
 from roleml.shared.errors import noted, option_error
 from roleml.shared.importing import load_definition
@@ -135,6 +136,10 @@ class Batches(DatasetBatchView):
         )
         self.joins_single = training and not options.drop_last
         self.prefetch = options.prefetch
+        #: a last batch with fewer samples belongs to the one before it
+        self.__least = floors().least_rows if training else 1
+        if training:
+            floors().require_batches(options.batch_size)
         datasets = share.datasets
         self.__is_drawn = training and datasets is not None and datasets.has_sampler(share.indices)
         #: True if a pass draws numbers from the global generators
@@ -145,15 +150,24 @@ class Batches(DatasetBatchView):
     @property
     def number_of_batches(self) -> int:
         if not self.__is_drawn:
-            return super().number_of_batches
+            rest = len(self) % self.batch_size
+            is_joined = self.joins_single and len(self) > self.batch_size and 1 < rest < self.__least
+            return super().number_of_batches - is_joined
         with rng_state.preserved():
             return sum(1 for _ in self._index_batches())
 
     def _index_batches(self) -> Iterator[list[int]]:
-        if not self.__is_drawn:
-            return super()._index_batches()
         share = self.dataset
-        return iter(share.datasets.drawn(share.indices, self.batch_size, drop_last=self.drop_last))
+        if self.__is_drawn:
+            batches = iter(share.datasets.drawn(share.indices, self.batch_size, drop_last=self.drop_last))
+        else:
+            batches = super()._index_batches()
+        if self.__least == 1:
+            return batches
+        found = list(batches)
+        if len(found) > 1 and len(found[-1]) < self.__least:
+            found[-2:] = [found[-2] + found[-1]]
+        return iter(found)
 
     def _batches(self) -> Iterator[Any]:
         if self.modifier is not identity or self.combiner is not combine:

@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 
+from roleml.library.data.guard import require_no_columns
 from roleml.library.data.holdout import check_keys
 from roleml.library.data.layout import PART_NAMES, Placed, files_in, placed
 from roleml.library.data.leaf import is_leaf, read_leaf
@@ -51,6 +52,9 @@ def open_source(source: Any, options: DataOptions) -> Source:
     kinds = {_kind(piece.content, options) for piece in pieces}
     if len(kinds) > 1:
         raise ValueError(f"the data are a mix of {' and '.join(sorted(kinds))}; use one kind")
+    if kinds != {"tables"}:
+        for each in pieces:
+            require_no_columns(each.content)
     if options.raw and kinds != {"arrays"}:
         raise option_error(
             "raw", f"is for datasets, loaders and arrays, and the data are {kinds.pop()}; remove it"
@@ -86,6 +90,7 @@ def _pieces(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
             for each in _in_folder(path, options, warnings) if path.is_dir() else [Piece(path)]:
                 yield Piece(_with_images(each.content), client or each.client, part or each.part)
             return
+        require_no_columns(path)
         inner = [Piece(loaded, client, part)]
     elif callable(content) and not hasattr(content, "__len__"):
         _check_function(content, part)
@@ -270,6 +275,7 @@ def _with_images(path: Path) -> Any:
     """Return the dataset in a Parquet file of Hugging Face that contains images, and else the path."""
     if suffix_of(path) != ".parquet" or not path.is_file() or not has_images(path):
         return path
+    require_no_columns(path)
     return extra("datasets", "datasets", path).Dataset.from_parquet(str(path))
 
 

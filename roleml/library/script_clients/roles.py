@@ -33,6 +33,7 @@ class ScriptTrainer(EpochTrainer):
     """A trainer whose model is a `Script`. The script reads its data itself."""
 
     answers_in_sums = True
+    honours = EpochTrainer.honours
 
     model: Element[Any] = Element(Script, default_constructor=_with_run_seed, default_destructor=Script.close)
     dataset: Element[Any] = Element(object, default_impl=("the data of the script",))

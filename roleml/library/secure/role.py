@@ -14,6 +14,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import Task
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.helpers import check_cancelled
+from roleml.library.floors import floors
 from roleml.library.secure import KEYS, THRESHOLD
 from roleml.library.secure.messages import Alarm, ForgeryError, Receipt, request_digest, require_cryptography
 from roleml.library.secure.vector import BITS, Arrays, checked, fields_of
@@ -82,7 +83,7 @@ class Summand(Role):
 
         if bits not in BITS:
             raise option_error("bits", f"is {bits!r}; write one of {BITS}")
-        threshold = max(threshold, _threshold_of_machine())
+        threshold = max(threshold, _threshold_of_machine(), floors().threshold)
         identity = read_identity(Path(os.environ[KEYS]), self.profile.name) if self.has_keys else None
         arrays, held = checked(values), self._held()
         asked = request_digest([str(caller), request] if identity else None)
@@ -107,7 +108,10 @@ class Summand(Role):
                 "unmask": side.unmask,
             }
             self.require(phase in phases, f"a secure sum has no phase {phase!r}")
-            if phase == "mask":
+            if phase == "share" and (sites := floors().sites):
+                text = f"its rule 'requires' needs {sites} sites in a secure sum"
+                self.require(len({name.partition("/")[0] for name in request["plan"].keys}) >= sites, text)
+            elif phase == "mask":
                 held.arrays = {}
             elif phase == "unmask":
                 held.side = None

@@ -43,12 +43,19 @@ def deviation_for(layout: Layout, epsilon: float, delta: float, releases: int) -
 
 
 def noisy_figures(
-    ask: Ask, layout: Layout, options: StatisticsOptions, deviation: float, *, public: bool = False
+    ask: Ask,
+    layout: Layout,
+    options: StatisticsOptions,
+    deviation: float,
+    *,
+    public: bool = False,
+    unnamed: int = 0,
 ) -> dict[str, Figures]:
     """Return the figures of each column.
 
     Unless `layout` is already `public`, add the edges that it lacks, and remove rare categories from it.
-    A column whose range is lost in the noise gets no edges.
+    A column whose range is lost in the noise gets no edges. `unnamed` is the most rows of a category that the
+    sites' own `min_count` can hide from the server.
     """
 
     def noisy(values: Any) -> Array:
@@ -60,7 +67,8 @@ def noisy_figures(
         layout[name]["edges"] = round_edges(low, high, options.bins)
     sums = tallies(ask, {name: {"edges": [0, 1], **column} for name, column in layout.items()}, clip=True)
     rows = round(noisy([next(iter(sums.values())).rows])[0])
-    named_from = options.min_count - deviation * NormalDist().inv_cdf(options.delta / 2 / len(layout))
+    known_from = options.min_count + unnamed
+    named_from = known_from - deviation * NormalDist().inv_cdf(options.delta / 2 / len(layout))
     result: dict[str, Figures] = {}
     for name, column in layout.items():
         size, counts = round(noisy([sums[name].moments.size])[0]), noisy(sums[name].counts)

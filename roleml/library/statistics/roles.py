@@ -18,6 +18,7 @@ from roleml.library.analytics.integers import Array
 from roleml.library.analytics.search import Columns, find_categories
 from roleml.library.analytics.server import TableServer
 from roleml.library.analytics.table import by_name, common_kinds, lacking
+from roleml.library.floors import floors
 from roleml.library.statistics.differences import differences
 from roleml.library.statistics.figures import Figures, Layout, exact_figures, tally
 from roleml.library.statistics.hiding import hide_clients, hide_groups
@@ -34,6 +35,7 @@ class StatisticsClient(TableClient):
     """A client that adds to the figures of all, and shows its own if it agrees."""
 
     answers_in_sums = True  # `show` needs the consent of the device's owner
+    honours = TableClient.honours
 
     def __init__(self, share: Sequence[Literal["own", "extremes"]] = ()) -> None:
         """
@@ -60,7 +62,8 @@ class StatisticsClient(TableClient):
     @Task(expand=True)
     def show(self, _: RoleInstanceID, layout: Layout, options: Mapping[str, Any], noise: float) -> Any:
         """Return this client's figures and extremes, as far as it agrees. The server hides small groups."""
-        wanted = StatisticsOptions(**options)
+        wanted, least = StatisticsOptions(**options), floors().min_count
+        self.require(wanted.min_count >= least, f"its rule 'min_count' needs 'min_count: {least}' or more")
         shown: dict[str, dict[str, Figures]] = {"own": {}, "extremes": {}}
         with self.lock:
             if "own" in self.share and noise:
@@ -106,7 +109,8 @@ class StatisticsServer(TableServer):
         else:
             releases = 1 + any("own" in table["share"] for table in tables.values())
             noise = deviation_for(layout, options.epsilon, options.delta, releases)
-            figures = noisy_figures(self.total, layout, options, noise)
+            unnamed = sum(table.get("min_count", 1) - 1 for table in tables.values())
+            figures = noisy_figures(self.total, layout, options, noise, unnamed=unnamed)
         answers = self.each("show", {"layout": layout, "options": asdict(options), "noise": noise})
         shown = {names[client]: answer for client, answer in answers.items()}
         columns = {}

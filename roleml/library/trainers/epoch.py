@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, ClassVar
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import Event, Service, Task
@@ -34,6 +34,8 @@ class EpochTrainer(SummingTrainer):
     """
 
     answers_in_sums = made_on_demand = True
+    honours: ClassVar[tuple[str, ...]] = ("min_count", "columns", "requires", "epsilon")
+    """The rules of a site that this very class keeps. A subclass has to declare them again."""
     reads_gradients = False
     """False if this very class does not use the model's gradients after a round, so they may be freed."""
     counts_its_dataset = True

@@ -11,6 +11,7 @@ from typing import Any
 
 from roleml.core.logs import warn_once
 from roleml.library.compat import declared
+from roleml.library.floors import spend
 from roleml.library.rounds.local_training import Request
 from roleml.library.trainers.dp_sgd import check_model, train_privately
 from roleml.library.trainers.epoch import EpochTrainer
@@ -29,6 +30,7 @@ class RecordTrainer(EpochTrainer):
     """
 
     answers_in_sums = made_on_demand = True
+    honours = EpochTrainer.honours
     reads_gradients = False
 
     def __init__(
@@ -119,6 +121,8 @@ class RecordTrainer(EpochTrainer):
         for _ in range(steps):
             after.add(self._multipliers[steps], ["record"], 1 / steps if steps > 1 else None)
         if after.epsilon > self.epsilon * (1 + 1e-9):
+            return None
+        if not spend(self._multipliers[steps], 1 / steps if steps > 1 else None, steps):
             return None
         self.accountant = after
         return self._multipliers[steps]

@@ -15,6 +15,7 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.library.analytics.client import TableClient
 from roleml.library.analytics.integers import Array, joined, pack
 from roleml.library.analytics.search import Columns
+from roleml.library.floors import floors
 from roleml.library.trees.forest import Forest
 from roleml.library.trees.growth import Cuts, Growth, Histograms
 from roleml.library.trees.options import TreeOptions
@@ -82,7 +83,8 @@ class _Training:
         )
 
     def own_trees(self) -> list[Tree]:
-        growth, margins, trees = Growth(self.cuts, self.options, self.problem.scale), self.margins(), []
+        options = self.problem.with_leaves_of(floors().min_count, self.options)
+        growth, margins, trees = Growth(self.cuts, options, self.problem.scale), self.margins(), []
         for step in range(self.options.local_rounds):
             seed = [self.seed, self._own_seed, len(self.forest.trees), step]
             new = growth.grow(self.problem.outputs, seed, partial(self.histograms, margins, step))
@@ -95,6 +97,7 @@ class TreeClient(TableClient):
     """The role that answers a `TreeServer` with histograms or, for bagging, with trees of its own."""
 
     answers_in_sums = True
+    honours = TableClient.honours
 
     def __init__(self) -> None:
         super().__init__()
@@ -118,7 +121,9 @@ class TreeClient(TableClient):
             for name in about["kinds"]:
                 part, least = ("all", 1) if name == table.target else ("train", min_count)
                 counts = table.columns(part).categories(name)
-                categories[name] = sorted(category for category in counts if counts[category] >= least)
+                categories[name] = sorted(
+                    category for category in counts if counts[category] >= max(least, floors().min_count)
+                )
             return {**about, "categories": categories}
 
     @Task(expand=True)

@@ -9,6 +9,7 @@ import numpy as np
 from roleml.library.analytics.integers import MOMENTS, Array, Ask, Moments, moments
 from roleml.library.analytics.search import Columns
 from roleml.library.trees.growth import Cuts, find_cuts
+from roleml.library.trees.options import TreeOptions
 
 __all__ = ["Problem"]
 
@@ -72,6 +73,12 @@ class Problem:
         if positive_weight != 1:  # XGBoost then makes one step of Newton's method from 0
             base = 2 * np.tanh((base + np.log(positive_weight)) / 2)
         return replace(self, base=base.tolist())
+
+    def with_leaves_of(self, rows: int, options: TreeOptions) -> TreeOptions:
+        """Return options with which each leaf has so many rows: fewer cannot reach `min_child_weight`."""
+        of_row = 0.5 if self.outputs > 1 else 0.25 * max(options.scale_pos_weight, 1) if self.classes else 1
+        least = (rows - 0.5) * of_row if rows > 1 else 0
+        return replace(options, min_child_weight=max(options.min_child_weight, least))
 
     def scores(self, margins: Array) -> Array:
         """Return the predicted numbers, or probabilities with the shape (rows, classes)."""

@@ -198,7 +198,9 @@ class TreeServer(TableServer):
             return self.total("histograms", length, news=self._news(), trees=growing, nodes=nodes)
 
         problem, self._participants = self._forest.problem, self.members
-        growth = Growth(self._cuts, self.options, problem.scale)
+        growth = Growth(
+            self._cuts, problem.with_leaves_of(self._min_count_of_sites, self.options), problem.scale
+        )
         return growth.grow(problem.outputs, [self.seed, self._progress.rounds_done], ask)
 
     def _bag(self, sizes: Sequence[int]) -> tuple[Scores, list[Tree]]:

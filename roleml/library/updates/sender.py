@@ -8,6 +8,7 @@ from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
+from roleml.library.floors import floors
 from roleml.library.updates.pipeline import STEPS, Pipeline, StepSpec, read_steps
 from roleml.library.updates.step import Stage
 
@@ -31,7 +32,7 @@ class Sender:
         Raises:
             ValueError, TypeError, ModuleNotFoundError, AttributeError: see `read_steps`.
         """
-        self.required = read_steps(required)
+        self.required = [*read_steps(required), *read_steps(floors().steps)]
         self.metrics: dict[str, float] = {}
         """The metrics of the last update."""
         self._role = role

@@ -12,6 +12,7 @@ from roleml.library.data.sources import Array, Quoting, blocks, key_of, name_of,
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.tables.table import Table
 from roleml.library.data.targets import positions
+from roleml.library.floors import floors
 from roleml.shared.limits import check_limit
 
 __all__ = ["Encoder", "inputs_of"]
@@ -55,8 +56,9 @@ class Encoder:
             column = table.columns[each.name]
             if each.kind == "category":
                 places = positions(column.categories, each.categories)
+                unused = (places < 0) | _are_rare(table.rows[:, column.at], places)
                 self._categories.append(
-                    (column.at, np.append(np.where(places < 0, -1, places + self._width), -1))
+                    (column.at, np.append(np.where(unused, -1, places + self._width), -1))
                 )
                 if unknown := {word for word, at in zip(column.categories, places, strict=True) if at < 0}:
                     found = f"the column {each.name!r} of {table.grids[0].name} has unknown categories"
@@ -80,3 +82,11 @@ class Encoder:
             places = inputs[np.nan_to_num(rows[:, at], nan=-1).astype(int)]
             x[places >= 0, places[places >= 0]] = 1
         return x
+
+
+def _are_rare(codes: Array, places: Array) -> Array:
+    """Tell for each code whether its input has too few rows for the site. It then counts as missing."""
+    if (least := floors().least_rows) == 1:
+        return np.zeros(len(places), bool)
+    of_rows = places[codes[~np.isnan(codes)].astype(int)] + 1
+    return np.asarray(np.bincount(of_rows, minlength=places.max(initial=-1) + 2)[places + 1] < least)

@@ -14,8 +14,8 @@ import numpy as np
 from roleml.library.data.layout import PART_NAMES
 from roleml.library.data.options import PARTS, ReadOptions, listed
 from roleml.library.data.sources import LEFT_OUT, Array, Piece, Source, key_of, some
-from roleml.library.data.tables.formats import grid_of
 from roleml.library.data.tables.keys import groups_in, repeating_identifiers, times_in
+from roleml.library.data.tables.permitted import permitted_grid
 from roleml.library.data.tables.spellings import hints, rename
 from roleml.library.data.tables.survey import Style
 from roleml.library.data.tables.table import Table, common_names
@@ -60,7 +60,7 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     Raises:
         ValueError: a table cannot be read, or lacks a column that an option names.
     """
-    grids = [grid_of(piece.content, options) for piece in pieces]
+    grids = [permitted_grid(piece, options) for piece in pieces]
     unknown = rename(grids, options.rename or {})
     schema = options.schema or {}
     agreed = {each["name"]: each["kind"] for each in schema.get("inputs", ())}

@@ -1,0 +1,104 @@
+"""The floors of a site, as the library keeps them in the process of a submitted run.
+
+A standing device derives them from its rules. They come from a file that the environment names, so they also
+hold in a script's process, and no message can change them. Anywhere else, there are none.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable
+from dataclasses import asdict, dataclass, field
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+__all__ = ["FLOORS", "Floors", "floors", "headings", "impose", "pay_with", "spend"]
+
+FLOORS = "ROLEML_FLOORS"
+#: The names of the columns that this process has read. Unlike cells, they may leave a site in errors.
+headings: set[str] = set()
+
+
+@dataclass(frozen=True)
+class Floors:
+    """The limits for the data and the answers of this process."""
+
+    #: false if the site has no rules
+    active: bool = False
+    #: the fewest rows of a category that is named
+    min_count: int = 1
+    #: the fewest rows of a part, a class, a batch, or a category that a model gets
+    least_rows: int = 1
+    #: the number of rows that a search for values cannot tell apart
+    blur: int = 1
+    #: a `path`, with the columns that `only` and `never` may be read in the files below it
+    columns: list[dict[str, Any]] = field(default_factory=list)
+    #: the steps without which no update is sent
+    steps: list[Any] = field(default_factory=list)
+    #: the fewest clients with which a secure sum begins, or 0 if none is required; and with which it ends
+    sites: int = 0
+    threshold: int = 2
+
+    def columns_of(self, file: Path) -> list[dict[str, Any]]:
+        """Return the entries of `columns` for a file or folder."""
+        found = Path(os.path.realpath(file))
+        return [
+            each
+            for each in self.columns
+            if file.is_relative_to(each["path"]) or found.is_relative_to(os.path.realpath(each["path"]))
+        ]
+
+    def require_rows(self, rows: int) -> None:
+        """Raise ValueError if there are too few rows. The error does not tell their number."""
+        if rows < self.least_rows:
+            raise ValueError(
+                f"its rule 'min_count' needs {self.least_rows} rows of each class, and in all; "
+                "choose another 'target', or a smaller share for 'test'"
+            )
+
+    def require_batches(self, size: int) -> None:
+        """Raise ValueError if the batches for training are too small."""
+        if size < self.least_rows:
+            raise ValueError(
+                f"its rule 'min_count' needs batches of {self.least_rows} rows, since a gradient reveals "
+                f"fewer; write 'batch_size: {self.least_rows}' or more"
+            )
+
+
+def floors() -> Floors:
+    """Return the floors of this process."""
+    return _read(os.environ.get(FLOORS, ""))
+
+
+def impose(given: Floors, file: Path) -> None:
+    """Make floors hold in this process and its children, with a file that only this process writes."""
+    file.write_text(json.dumps(asdict(given)), encoding="utf-8")
+    os.environ[FLOORS] = str(file)
+    _read.cache_clear()
+
+
+@cache
+def _read(file: str) -> Floors:
+    return Floors(**json.loads(Path(file).read_text(encoding="utf-8"))) if file else Floors()
+
+
+_payer: Callable[[float, float | None, int], bool] | None = None
+
+
+def pay_with(payer: Callable[[float, float | None, int], bool] | None) -> None:
+    """Let the site's ledger answer the calls of `spend` in this process."""
+    global _payer
+    _payer = payer
+
+
+def spend(multiplier: float, probability: float | None = None, steps: int = 1) -> bool:
+    """Charge Gaussian noise to the site's budget, before it is added: see `Accountant.add`.
+
+    Return False if the run has already cost its whole epsilon. After a crash, its own account may be behind.
+
+    Raises:
+        ValueError: the site's budget is spent.
+    """
+    return _payer is None or _payer(multiplier, probability, steps)

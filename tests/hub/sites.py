@@ -1,0 +1,137 @@
+"""The processes of submitted runs as threads of the test, with a tap on all that the devices send."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import threading
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import yaml
+
+from roleml.core.role.types import Message
+from roleml.hosting.foreground import describe
+from roleml.hub import network, process, server
+from roleml.hub.messages import HUB, Assignment
+from roleml.hub.packing import read_submission
+from roleml.hub.policy import refusal
+from roleml.hub.settings import DeviceSettings, read_settings
+from roleml.hub.supervisor import BROKER, SUBMISSION, Job
+from roleml.library import floors
+from roleml.library.data import data
+from roleml.library.data.cache import Cache
+from roleml.library.secure import KEYS
+from roleml.library.secure.identity import write_keys
+from roleml.messaging.codec import Codec
+
+
+@dataclass
+class Seen:
+    """All that has left the devices in one run."""
+
+    #: the refusals and the errors of the devices' processes
+    reasons: list[str] = field(default_factory=list)
+    #: the decoded bodies of their messages, and those that they have received
+    sent: list[Any] = field(default_factory=list)
+    asked: list[Any] = field(default_factory=list)
+    #: the error of the server, and the folder that the submitter can fetch
+    error: str = ""
+    folder: Path = Path()
+
+
+class Sites:
+    """Devices with the same rules. Each has the table `NAME.csv` of the folder as `patients`."""
+
+    def __init__(self, folder: Path, patch: pytest.MonkeyPatch, *names: str, keys: bool = True) -> None:
+        self.folder, self.names, self._patch, self._number = folder, names, patch, 0
+        patch.setenv(floors.FLOORS, "")
+        patch.setattr(floors, "_payer", None)
+        patch.setattr(process, "guard_names", lambda _: None)  # it would hold for all later tests
+        patch.setattr(server, "LAST_LOGS_S", 0)
+        patch.setattr(network._RunTransport, "__init__", self._tapped(network._RunTransport.__init__))
+        if keys:
+            write_keys(folder / "keys", [*names, "client1", "client2"])
+            patch.setenv(KEYS, str(folder / "keys"))
+
+    def settings(self, name: str, rules: Any) -> DeviceSettings:
+        own = {"name": name, "folder": name, "data": {"patients": f"{name}.csv"}}
+        (self.folder / f"{name}.yaml").write_text(yaml.safe_dump({**own, **rules}))
+        return read_settings(DeviceSettings, self.folder / f"{name}.yaml")
+
+    def run(self, study: Any, rules: Any, *, judges: bool = True) -> Seen:
+        """Make a run. Without `judges`, the devices start it unchecked, so that only their floors hold."""
+        (self.folder / "study.yaml").write_text(yaml.safe_dump(study, sort_keys=False))
+        os.environ[floors.FLOORS], self._number = "", self._number + 1
+        submission = read_submission(self.folder / "study.yaml")
+        hosts = dict(zip(submission.study.actors or self.names, self.names, strict=False))
+        run = Assignment(self._number, "alice", os.urandom(8).hex(), hosts)
+        seen = self._seen = Seen(folder=self.folder / "results" / str(run.number))
+        machines = {name: self.settings(name, rules) for name in hosts.values()}
+        seen.reasons += filter(None, (refusal(each, run, submission) for each in machines.values() if judges))
+        if seen.reasons:
+            return seen
+        for name in ("_sources", "_divided"):
+            self._patch.setattr(data, name, Cache())
+        parts = [self._process(each, run, submission) for each in machines.values()]
+        with contextlib.ExitStack() as stack:
+            if all([self._start(part, stack) for part in parts]):  # noqa: C419  # each device tries
+                hub = self._process(replace(DeviceSettings(), name=HUB), run, submission)
+                try:
+                    hub.lead()
+                except Exception as error:  # as in `process.main`
+                    seen.error = describe(error)
+        return seen
+
+    def _process(self, settings: DeviceSettings, run: Assignment, submission: Any) -> Any:
+        folder = self.folder / str(settings.name) / "parts" / run.token
+        results = self._seen.folder if settings.name == HUB else folder / "results"
+        for each in (folder, results):
+            each.mkdir(parents=True)
+        (folder / SUBMISSION).write_bytes(submission.pack())
+        os.environ[BROKER] = f"embedded://{run.token}"
+        started = threading.Event()
+        reporter = SimpleNamespace(
+            actors=[], started=started, update=lambda **_: started.set(), on_progress=lambda _: None
+        )
+        part = process._Process(folder, Job(run, settings, str(results)), reporter)
+        if settings.name != HUB:
+            part._end_after = part._wait_for = lambda _: None  # no timer, and the server starts last
+            part.keep_rules()
+        part.load_code()
+        return part
+
+    def _start(self, part: Any, stack: contextlib.ExitStack) -> bool:
+        reporter, before = part._reporter, len(self._seen.reasons)
+
+        def work() -> None:
+            try:
+                part.take_part()
+            except Exception as error:  # as in `process.main`
+                self._seen.reasons.append(part.censor.error(describe(error)))
+                reporter.started.set()
+
+        (thread := threading.Thread(target=work)).start()
+        stack.callback(thread.join)
+        stack.callback(lambda: [actor.stop(1) for actor in reporter.actors])
+        assert reporter.started.wait(120)
+        return len(self._seen.reasons) == before
+
+    def _tapped(self, original: Any) -> Any:
+        codec = Codec(usual=Message)
+
+        def tap(target: Any, method: str, found: list[Any]) -> None:
+            call = getattr(target, method)
+            setattr(target, method, lambda *all: (found.append(codec.decode(all[1])), call(*all))[1])
+
+        def init(transport: Any, name: str, inner: Any, net: Any, *, at_hub: bool) -> None:
+            original(transport, name, inner, net, at_hub=at_hub)
+            if not at_hub:
+                tap(inner, "send", self._seen.sent)
+                tap(inner, "publish", self._seen.sent)
+                tap(transport, "deliver", self._seen.asked)
+
+        return init
