@@ -27,7 +27,7 @@ NOT_RUN = {
     "runs the tests or the benchmarks": r": (make unit|make bench|python benchmarks/steps)",
     "downloads a model": r"^fine-tuning\.md: roleml train ",
     "needs Docker's registry": r": (docker compose |brokers/make-env\.sh)",
-    "needs the machines of a hub and its devices": r"^standing-devices\.md: ",
+    "needs the machines of a hub and its devices": r"^(standing-devices|site-record)\.md: ",
     "is run by test_readme.py": r"^README\.md: make demo",
     "is run by test_examples.py": r"^examples\.md: python examples/tutorial/fedavg\.py$",
 }

@@ -29,7 +29,7 @@ _WORK = {
 
 
 def details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
-    """Return labelled lines that say what a run does at the site, and what became of it."""
+    """Return labelled lines that say what a run does at the site, and its outcome."""
     lines = [("approved by", run.approved_by), ("reason", run.reason)]
     if run.use is not None:
         work = [text for short, text in _WORK.items() if any(is_class(role, short) for role in run.use.roles)]

@@ -113,7 +113,7 @@ class SiteRecord(Record):
     # for the owner
 
     def find(self, id: str) -> SiteRun:
-        """Return a run. Raises CommandError if there is none with this id."""
+        """Return a run. Raises CommandError if no run has this id."""
         for run in self.runs():
             if run.id == id:
                 return run
