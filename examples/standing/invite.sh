@@ -3,6 +3,7 @@
 # container. The hub is also a user, so that 'docker compose exec hub roleml submit' works.
 set -eu
 
+rm -f /study/*.invitation  # they would keep the keys of another ROLEML_DEVICE_FILE
 roleml hub init /study --devices north,south,west --users hub --admins alice --device-file "$ROLEML_DEVICE_FILE"
 
 deliver() { # FILE VOLUME

@@ -44,14 +44,19 @@ _OF_HUB = "# The file of 'roleml hub'. It has a password. To add names, repeat '
 def invite_device(
     folder: Path, name: str, login: Mapping[str, str], sites: list[str], changes: Mapping[str, Any]
 ) -> Path:
-    """Write the invitation of a device, with safe rules. ``changes`` add to them, or replace them."""
+    """Write the invitation of a device, with safe rules. ``changes`` add to them, or replace them.
+
+    An existing invitation keeps its other keys, since a device may be using it.
+    """
+    if (file := folder / f"{name}{SUFFIX}").exists():
+        return _write(file, _changed(read_text(file), {**changes, **login}))
     rules = without_empty({**SAFE_RULES, "sites": sites, **changes})
     explained = [
         f"# {key}: {DEVICE_FILE.fields[key].description}\n{_entry(key, value)}\n"
         for key, value in rules.items()
     ]
     own = _entries({"name": name, "folder": f"roleml-{name}", **login})
-    return _write(folder / f"{name}{SUFFIX}", "\n".join([_OF_DEVICE.format(name=name), *explained, own]))
+    return _write(file, "\n".join([_OF_DEVICE.format(name=name), *explained, own]))
 
 
 def invite_user(folder: Path, name: str, login: Mapping[str, str], pages: str | None) -> Path:
@@ -62,21 +67,30 @@ def invite_user(folder: Path, name: str, login: Mapping[str, str], pages: str | 
 
 def write_hub_file(file: Path, values: Mapping[str, Any]) -> None:
     """Write these keys. The other keys and the comments of an existing file stay."""
-    text = read_text(file) if file.exists() else _OF_HUB
+    _write(file, _changed(read_text(file) if file.exists() else _OF_HUB, values))
+
+
+def _changed(text: str, values: Mapping[str, Any]) -> str:
     for key, value in values.items():
         root = yaml.compose(text)
-        if root is not None and root.flow_style:  # a file of the form {...}
+        if isinstance(root, yaml.MappingNode) and root.flow_style:  # a file of the form {...}
             text = _entries(yaml.safe_load(text))
             root = yaml.compose(text)
         for name, node in root.value if root else ():
             if name.value == key:
-                last = node.value[-1] if isinstance(node, yaml.SequenceNode) and not node.flow_style else node
-                end = len(text[: last.end_mark.index].rstrip())
+                end = len(text[: _end(node)].rstrip())
                 text = text[: name.start_mark.index] + _entry(key, value) + text[end:]
                 break
         else:
             text = f"{text.rstrip()}\n{_entry(key, value)}\n"
-    _write(file, text)
+    return text
+
+
+def _end(node: yaml.Node) -> int:
+    """Return the position after a value. The mark of a block would include the comments that follow it."""
+    if isinstance(node, yaml.CollectionNode) and not node.flow_style:
+        return _end(node.value[-1][1] if isinstance(node, yaml.MappingNode) else node.value[-1])
+    return int(node.end_mark.index)
 
 
 def _entries(values: Mapping[str, Any]) -> str:

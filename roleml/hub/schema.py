@@ -14,7 +14,7 @@ from roleml.library.data.schema import Input, Schema
 from roleml.library.data.sources import key_of, name_of, some
 from roleml.shared.usage import CommandError
 
-__all__ = ["OWN_SCHEMA", "has_noise", "schema_of", "study_of"]
+__all__ = ["OWN_SCHEMA", "has_noise", "least_in_sum", "schema_of", "study_of"]
 
 logger = logging.getLogger("roleml.hub")
 
@@ -26,6 +26,12 @@ Options = Mapping[str, Any]
 def has_noise(options: Options) -> bool:
     """Tell whether a section `federated` asks for differential privacy, which an exact study lacks."""
     return options.get("epsilon") is not None or "noise" in _steps(options)
+
+
+def least_in_sum(options: Options) -> int:
+    """Return the number of devices without which the secure sums of a short form never end, or else 0."""
+    step = _steps(options).get("secure-sum")
+    return 0 if step is None else step["threshold"] if type(step.get("threshold")) is int else 2
 
 
 def study_of(options: Options, min_count: int) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from roleml.experiments.short_form.fitting import with_labels
 from roleml.experiments.short_form.options import form_of
 from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.experiments.validation import validate_for_devices
-from roleml.hub.schema import OWN_SCHEMA
+from roleml.hub.schema import OWN_SCHEMA, least_in_sum
 from roleml.hub.submission import CLIENTS, DATA, SCRIPT, NoSampleError
 from roleml.shared.usage import CommandError
 
@@ -68,6 +68,8 @@ def for_devices(
         section["script"] = SCRIPT
     if isinstance(options.per_round, int):
         section["clients"] = fleet["at_least"] = max(options.per_round, fleet.get("at_least") or 1)
+    if least := least_in_sum(section):
+        fleet["at_least"] = max(least, fleet.get("at_least") or 1)
     on_devices = {**document, form.name: section, "fleet": fleet}
     with planning(on_devices, folder, marks, schema=schema) as plan:
         experiment = written.expanded_to(compile_plan(plan, on_devices))
