@@ -31,6 +31,7 @@ from roleml.experiments.keys import SECTION
 from roleml.experiments.short_form.options import DATA_KEYS, STUDY, TRAINING
 from roleml.experiments.short_form.trees_and_statistics import TREES
 from roleml.hub.settings import DEVICE_FILE, HUB_FILE
+from roleml.library.architectures import ARCHITECTURES, FEATURES
 from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.types import COUNTED_PROFILE, TEMPLATE
 from roleml.names import SHORT_NAMES
@@ -178,7 +179,15 @@ PAGES: dict[str, tuple[str, str, dict[str, str]]] = {
         "The client pool, local training, the partial sum, evaluation and stopping.",
         {
             "roleml.library.rounds": "pool presence answers local_training aggregation partial_sum "
-            "server_step round quorum late_answers evaluation stopping",
+            "server_step round quorum late_answers evaluation stopping coordinating baselines",
+        },
+    ),
+    "architectures": (
+        "Architectures",
+        "The interface of architectures, and the library's six.",
+        {
+            "roleml.library.architectures": "base setup coordinator observer server hierarchy asynchronous "
+            "gossip local pooled",
         },
     ),
     "simulation": (
@@ -358,12 +367,25 @@ def with_block(name: str, lines: Iterable[str]) -> dict[Path, str]:
     return {path: before + begin + "".join(f"{indent}{line}\n" for line in lines) + after}
 
 
+def with_features() -> str:
+    """Return the page on architectures, with the table of the options that each one supports."""
+    rows = [["option", "name in `supports`", *(f"`{name}`" for name in ARCHITECTURES)]]
+    rows.append(["---"] * len(rows[0]))
+    for name, text in FEATURES.items():
+        works = ["yes" if name in each.supports else "" for each in ARCHITECTURES.values()]
+        rows.append([text, f"`{name}`", *works])
+    table = "".join(f"| {' | '.join(row)} |\n" for row in rows)
+    page = (HERE / "architectures.md").read_text(encoding="utf-8")
+    return re.sub(r"(?s)(<!-- begin of .*?\n).*(<!-- end of )", lambda at: f"{at[1]}\n{table}\n{at[2]}", page)
+
+
 def files() -> dict[Path, str]:
     """Return the content of each generated file."""
     return {
         HERE / "keys.md": keys(),
         HERE / "codes.md": error_codes(),
         HERE / "api.md": contents(),
+        HERE / "architectures.md": with_features(),
         **{HERE / "api" / f"{name}.md": reference(name) for name in PAGES},
         HERE / "actor.schema.json": json.dumps(json_schema(), indent=2) + "\n",
         HERE / "run.schema.json": json.dumps(run_schema(), indent=2) + "\n",

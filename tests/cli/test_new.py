@@ -19,6 +19,7 @@ from tests.programs import ROOT, run_program
 LAST_LINES = {
     "fl": r"result +accuracy 0\.9",
     "roles": r"rounds 10, accuracy 0\.9",
+    "architecture": r"own models +accuracy",
     "gossip": r"rounds 6, accuracy 0\.[89]",
     "blank": "2 actors",
 }

@@ -18,6 +18,7 @@ KINDS = {
     "fl": "a model of scikit-learn, trained by five clients and a server",
     "torch": "a network in PyTorch, trained on images by ten clients and a server",
     "roles": "federated averaging with roles of your own: a server and five clients",
+    "architecture": "an architecture of your own, clustered learning, for any model and data",
     "gossip": "gossip learning: six peers without a server",
     "blank": "two actors; one calls the other",
 }

@@ -1,4 +1,4 @@
-"""Architectures: who trains with whom. docs/architectures.md compares them, and builds a further one.
+"""Architectures: who trains with whom. See docs/architectures.md and docs/add-architecture.md.
 
 Each has a file with its roles, and with an `Architecture` that places these roles on actors.
 """

@@ -11,6 +11,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import Task
 from roleml.core.role.types import Message
 from roleml.library.mergers.robust import merger_factory
+from roleml.library.models.parameters import size_of
 from roleml.library.rounds.aggregation import Aggregation, Group
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.coordinating import BaseCoordinator
@@ -91,9 +92,12 @@ class Coordinator(BaseCoordinator):
         )
         return [total.next_model() for total in sums]
 
-    def ask(self, task: str, messages: Mapping[RoleInstanceID, Message]) -> Iterator[Answer]:
-        """Call a task of some clients, as `ClientPool.ask` does. A resumed run gets the stored answers."""
-        return self.pool.ask(task, messages, key=self.next_key(), waits=self._waits)
+    def ask(self, this: Round, task: str, messages: Mapping[RoleInstanceID, Message]) -> Iterator[Answer]:
+        """Call a task of some clients, as `ClientPool.ask` does, and count the bytes for the round."""
+        this.nbytes += sum(size_of(message.payloads) for message in messages.values())
+        for answer in self.pool.ask(task, messages, key=self.next_key(), waits=self._waits):
+            this.nbytes += size_of(answer.value)
+            yield answer
 
     def next_key(self) -> str:
         """Return the key for the next tasks of this round. It is the same if a restart repeats the round."""

@@ -270,6 +270,15 @@ def test_a_set_is_chosen_by_its_name_and_emnist_is_turned(name: str, label: int,
         MNISTDataset(".", name="a")
 
 
+def test_a_folder_of_idx_files_is_read_with_its_own_test_part() -> None:
+    for part, labels in (("train", [0, 1, 0]), ("t10k", [1])):
+        idx(f"{part}-images-idx3-ubyte", [[[0, 255 * label]] for label in labels])
+        idx(f"{part}-labels-idx1-ubyte", labels)
+    data = read(".", validation=0, normalize=False)
+    ((x, y),) = data.batches("test")
+    assert (data.size("train"), x.tolist(), y.tolist()) == (3, [[[[0, 1]]]], [1])
+
+
 @pytest.mark.parametrize(("images", "labels"), [([[0]], [1]), ([[[0]]], [[1]]), ([[[0]]], [1, 1])])
 def test_each_image_needs_rows_columns_and_one_label(images: Any, labels: Any) -> None:
     idx("train-images-idx3-ubyte", images)

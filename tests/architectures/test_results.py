@@ -1,0 +1,71 @@
+"""The numbers of runs without a server, and of baselines, belong to the models that their names say."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+import torch  # noqa: F401  # `make unit` leaves this file out
+
+from roleml import federated
+from tests.architectures.softmax import BATCH, DATA, FIRST, LR, Softmax, epoch, fedavg, own_weights, weight_of
+
+#: each client's parts: its samples to train, half of them to validate, and a neighbour's to test
+PARTS = [(own, (own[0][::2], own[1][::2]), DATA[i - 1]) for i, own in enumerate(DATA)]
+WHOLE = [tuple(np.concatenate([each[part][side] for each in PARTS]) for side in (0, 1)) for part in range(3)]
+
+
+def train(**options):
+    usual = {"normalize": False, "shuffle": False, "batch_size": BATCH, "lr": LR, "metric": "loss"}
+    return federated.train(Softmax, PARTS, rounds=4, quiet=True, **usual, **options)
+
+
+def loss(weight, x, y):
+    scores = x @ weight.T
+    return np.mean(np.log(np.exp(scores).sum(axis=1)) - scores[np.arange(len(y)), y])
+
+
+def best_alone(training, validation):
+    models = [FIRST]
+    for _ in range(4):
+        models.append(epoch(models[-1], *training))
+    return min(models[1:], key=lambda weight: loss(weight, *validation))
+
+
+def test_gossip_reports_its_mean_model_and_the_spread_of_the_own_ones():
+    trained = train(architecture="gossip")
+    losses = [loss(weight, *WHOLE[2]) for weight in own_weights(trained)]
+    assert weight_of(trained) == pytest.approx(own_weights(trained).mean(axis=0), abs=1e-6)
+    expected = {"test_loss": loss(weight_of(trained), *WHOLE[2]), "test_own_loss": np.mean(losses)}
+    expected |= {"test_own_loss.best": min(losses), "test_own_loss.worst": max(losses)}
+    assert {name: trained.result[name] for name in expected} == pytest.approx(expected, rel=1e-5)
+
+
+def test_local_reports_the_own_models_of_the_chosen_round(monkeypatch):
+    monkeypatch.setattr("tests.architectures.test_results.LR", 8.0)  # the last round is not the best
+    trained = train(architecture="local")
+    own, result = own_weights(trained), trained.result
+    assert result["round"] < 3
+    assert result["val_loss"] == pytest.approx(np.mean([loss(each, *WHOLE[1]) for each in own]), rel=1e-4)
+    assert result["test_loss"] == pytest.approx(np.mean([loss(each, *WHOLE[2]) for each in own]), rel=1e-4)
+    assert result["test_mean_model_loss"] == pytest.approx(loss(own.mean(axis=0), *WHOLE[2]), rel=1e-4)
+    at_home = [loss(weight, *parts[2]) for weight, parts in zip(own, PARTS, strict=True)]
+    assert result["clients.test_loss.worst"] == pytest.approx(max(at_home), rel=1e-4)
+
+
+def test_baselines_test_three_models_on_the_data_of_each_client():
+    trained = train(baselines=True)
+    common, pooled = fedavg(FIRST, range(6), trained.result["round"] + 1), best_alone(*WHOLE[:2])
+    found = trained.result["baselines"]
+    assert list(found["clients"]) == [f"client{i + 1}" for i in range(6)]
+    expected = [
+        [loss(weight, *test) for weight in (best_alone(own, validation), common, pooled)]
+        for own, validation, test in PARTS
+    ]
+    kinds, sizes = ("local", "common", "pooled"), [len(parts[2][1]) for parts in PARTS]
+    table = [[row[kind]["loss"] for kind in kinds] for row in found["clients"].values()]
+    assert np.array(table) == pytest.approx(np.array(expected), rel=1e-4)
+    means = [found["mean"][kind]["loss"] for kind in kinds]
+    assert means == pytest.approx(np.average(expected, axis=0, weights=sizes), rel=1e-4)
+    verdict = f"together is better than alone for {sum(row[1] < row[0] for row in expected)} of 6"
+    assert verdict in str(trained)
+    assert verdict in (trained.folder / "report.html").read_text(encoding="utf-8")
