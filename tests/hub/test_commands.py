@@ -338,7 +338,6 @@ def test_a_study_that_the_run_does_not_want_is_refused(
     assert error in capsys.readouterr().err
 
 
-<<<<<<< HEAD
 def test_watch_prints_each_warning_once(hub: Scripted, capsys: pytest.CaptureFixture[str]) -> None:
     hub.record()
     texts = [("INFO", "fine"), *[("WARNING", "north/t.train raised ValueError: too few rows\n  more")] * 2]
@@ -367,7 +366,8 @@ def test_fetch_marks_the_best_model_of_a_stopped_run(
     hub.states = [replace(RUNNING, state="stopped", reason="by alice")]
     assert main(["fetch", "7"]) == 0
     assert re.search(r"The best model so far: \w+ 1 of 2\n.*val_loss 0.25", capsys.readouterr().err)
-=======
+
+
 @pytest.mark.parametrize(
     ("updates", "given", "needed"),
     [
@@ -386,4 +386,3 @@ def test_a_run_needs_the_devices_of_its_secure_sums(
     )
     assert main(["submit", "study.yaml"]) == 0
     assert hub.orders[0].fleet.at_least == needed
->>>>>>> 93c1382a (fix: let a run need the devices of its secure sums, and keep edits of an invitation)
