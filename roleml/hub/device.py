@@ -16,7 +16,7 @@ from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Args, Payloads
 from roleml.hub.censor import public_check_in
 from roleml.hub.keys import Keyring
-from roleml.hub.messages import HUB, HUB_ROLE, Assignment, CheckIn, Orders, parsed
+from roleml.hub.messages import BUSY_S, HUB, HUB_ROLE, IDLE_S, Assignment, CheckIn, Orders, parsed
 from roleml.hub.policy import refusal, use_of
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.site_record import SiteRecord
@@ -29,8 +29,6 @@ __all__ = ["Device"]
 
 logger = logging.getLogger("roleml.hub")
 
-#: The interval of check-ins with and without a run. The hub's event `changed` shortens the wait.
-BUSY_S, IDLE_S = 1.0, 10.0
 _UNRECORDED = "its record cannot be written"
 
 

@@ -14,9 +14,11 @@ from typing import Any, TypeVar, cast, get_args, get_origin, get_type_hints
 from roleml.core.context import RoleInstanceID
 
 __all__ = [
+    "BUSY_S",
     "CHUNK_BYTES",
     "HUB",
     "HUB_ROLE",
+    "IDLE_S",
     "OPEN",
     "Activity",
     "Assignment",
@@ -34,6 +36,8 @@ HUB = "hub"
 HUB_ROLE = RoleInstanceID(HUB, "hub")
 #: The states of a run that has not ended. The others are finished, failed, stopped and refused.
 OPEN = ("queued", "running")
+#: The interval of a device's check-ins with and without a run. The hub's event `changed` shortens the wait.
+BUSY_S, IDLE_S = 1.0, 10.0
 #: The most bytes of a file in one answer.
 CHUNK_BYTES = 4 << 20
 

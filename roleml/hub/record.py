@@ -51,6 +51,11 @@ class Line:
 class Record:
     """The lines of a record. Several threads and processes may use it. Its methods raise OSError."""
 
+    #: the bytes and the number of the lines that were read, and the last of them
+    _offset: int
+    _count: int
+    _last: bytes
+
     def __init__(self, file: Path) -> None:
         self.file, self._lock = file, threading.RLock()
         self._forget()

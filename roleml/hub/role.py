@@ -17,9 +17,8 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, MemberChange, MemberHandler, Service, Task
 from roleml.core.role.exceptions import CallerError
-from roleml.hub.device import BUSY_S
 from roleml.hub.keys import KeyDirectory
-from roleml.hub.messages import CHUNK_BYTES, HUB, OPEN, CheckIn, Orders, Overview, parsed
+from roleml.hub.messages import BUSY_S, CHUNK_BYTES, HUB, OPEN, CheckIn, Orders, Overview, parsed
 from roleml.hub.record import Line, Record
 from roleml.hub.schedule import Schedule, Ticket
 from roleml.hub.settings import HubSettings
@@ -104,8 +103,8 @@ class Hub(Role, Runnable):
 
     def _advance(self, *, has_news: bool = False) -> bool:
         """Make the due decisions, store them, and tell the devices. Return false if they are not stored."""
-        settings, schedule = self._settings(), self._schedule
         with self._saving:
+            settings, schedule = self._settings(), self._schedule
             with self._lock:
                 if settings is not self._applied:
                     self._apply(settings)
@@ -253,8 +252,7 @@ class Hub(Role, Runnable):
     @Service(expand=True)
     def get_record(self, caller: RoleInstanceID) -> dict[str, Any]:
         """Return the `lines` of the record about the caller's runs. An admin gets all, and their `faults`."""
-        user = caller.actor_name
-        settings = self._settings()
+        user, settings = caller.actor_name, self._settings()
         self.require(settings.is_user(user), f"{user} is not among the 'users' of the hub")
         is_admin = user in settings.admins
         lines = [asdict(each) for each in self._record.lines() if is_admin or each.owner == user]

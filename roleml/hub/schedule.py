@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import re
 import secrets
 from collections import Counter
 from collections.abc import Set
 from dataclasses import dataclass, field
 
-from roleml.hub.messages import HUB, OPEN, Activity, Assignment, CheckIn, Orders
+from roleml.hub.messages import HUB, IDLE_S, OPEN, Activity, Assignment, CheckIn, Orders
 from roleml.hub.texts import some_names
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.library.conductor.helpers import match_actors
@@ -112,6 +113,8 @@ class Schedule:
         self.tickets: dict[int, Ticket] = {}
         self.members: dict[str, Member] = {}
         self._since = now
+        #: the end of the last outage, after which all devices get the time to return
+        self._reachable = -math.inf
         #: the last time at which each user has asked for news
         self.attended: dict[str, float] = {}
         self._rosters: dict[int, _Roster] = {}
@@ -145,7 +148,9 @@ class Schedule:
         self._update(name)
 
     def excuse_devices(self, begin: float, end: float) -> None:
-        """Do not count a time in which no device could reach the hub as an absence from a run."""
+        """Do not count a time in which no device could reach the hub as an absence."""
+        if end - begin > IDLE_S:  # even devices without runs were due
+            self._reachable = end
         for name in {name for each in self.open for name in each.hosts.values()} & self.members.keys():
             member = self.members[name]
             member.available += max(0.0, end - max(begin, member.available))
@@ -324,7 +329,9 @@ class Schedule:
             return f"the hub is paused: {self.members[HUB].told.paused}"
         away = {name: self.members[name] for name in roster.asked - roster.able - roster.refusals.keys()}
         returning = [
-            name for name, each in away.items() if not each.online and now - each.available < RETURN_S
+            name
+            for name, each in away.items()
+            if not each.online and now - max(each.available, self._reachable) < RETURN_S
         ]
         if returning and len(hosts) != len(ticket.actors):
             self._has_news = True  # time alone ends this wait

@@ -257,6 +257,15 @@ def test_an_outage_of_the_broker_does_not_count_against_a_device(fleet: Fleet, o
     assert ticket.reason == "it went on without lab1"
 
 
+def test_no_run_begins_with_only_the_first_devices_that_are_back_after_an_outage(fleet: Fleet) -> None:
+    fleet.after()
+    fleet.leave("lab1")
+    ticket = fleet.add()
+    fleet.excuse_devices(0, 100)
+    assert (fleet.after(100), ticket.reason) == (["queued"], "lab1 has just left, and may return")
+    assert fleet.after(RETURN_S) == ["running"]
+
+
 def test_an_outage_of_the_broker_does_not_count_against_a_user(fleet: Fleet) -> None:
     fleet.add(unattended_s=10)
     fleet.attended["alice"] = 0
