@@ -31,6 +31,8 @@ __all__ = [
 RECORD = "record.jsonl"
 #: Values with a meaning: the duration of a step, who took part in it, and the planned number of steps.
 SECONDS, PARTICIPANTS, STEPS = "seconds", "participants", "steps"
+#: An entry with this flag is not a round, and says that rounds follow. Empty participants say the same.
+BEGINS_ROUNDS = "begins_rounds"
 #: An entry with this value has the test of the model of that step, and does not describe its own step.
 CHOSEN_STEP = "chosen_step"
 #: The cost of the learning from the start of the run to the end of a step.
@@ -111,7 +113,8 @@ class Entry(NamedTuple):
     @property
     def begins_rounds(self) -> bool:
         """True if a coordinator begins or continues with this step. Its later steps no longer count."""
-        return STEPS in self.values and self.values.get(PARTICIPANTS) == []
+        values = self.values
+        return STEPS in values and (values.get(BEGINS_ROUNDS) is True or values.get(PARTICIPANTS) == [])
 
     def numbers(self) -> Iterator[tuple[str, float]]:
         """Yield the values that are numbers, with their names."""

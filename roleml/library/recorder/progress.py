@@ -156,7 +156,7 @@ class _Logged:
             self._drop_old_steps()
         if STEPS in entry.values:
             self.total = dict(entry.numbers()).get(STEPS, self.total)
-        self.in_rounds = self.in_rounds or PARTICIPANTS in entry.values
+        self.in_rounds = self.in_rounds or PARTICIPANTS in entry.values or entry.begins_rounds
 
     def _drop_old_steps(self) -> None:
         for number in sorted(self.steps)[:-_KEPT_STEPS]:

@@ -118,7 +118,7 @@ class TreeServer(TableServer):
             if not self._resumes:
                 self.completely(self._begin)
             self._run, self._resumes, self._participants = uuid.uuid4().hex, False, []
-            self.metrics.log(self._progress.rounds_done, steps=self.rounds, participants=[])
+            self.metrics.log(self._progress.rounds_done, steps=self.rounds, begins_rounds=True)
             self._rounds()
             done = self._progress.rounds_done
             best = self._choose_trees()

@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 import roleml.essentials as rml
+from roleml.library.recorder.entries import Entry
 from roleml.library.trees.problem import Problem
 from roleml.library.trees.server import TreeServer
 from roleml.library.trees.tree import Node, Tree
@@ -47,6 +48,8 @@ def test_the_record_has_a_row_for_each_round_and_one_for_the_test(clinics: Any, 
         ["c0/trainer"],
         ["c0/trainer"],
     )
+    assert Entry(0, at("server/coordinator"), 0, begin).begins_rounds
+    assert "participants" not in begin
     assert 0 < first["bytes"] < first["bytes"] + second["bytes"] < study.server.nbytes
     assert study.result["val_loss"] == second["val_loss"] < first["val_loss"]
     assert (test["chosen_step"], test["test_loss"]) == (2, study.result["test_loss"])
