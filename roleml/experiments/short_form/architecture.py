@@ -85,14 +85,14 @@ def layout_of(architecture: Architecture, setup: Setup) -> Config:
     """Return the actors, roles and relationships of an architecture. Raises ValueError if it has none."""
     name = _name(architecture)
     try:
-        layout = architecture.build(setup)
+        layout: object = architecture.build(setup)
     except ValueError as error:
         raise option_error("architecture", f"is {name}: {error}") from error
     if not isinstance(layout, Mapping) or layout.keys() - set(_KEYS) or "roles" not in layout:
         raise option_error(
             "architecture", f"is {name}, whose 'build' must return a dict of {', '.join(_KEYS)}"
         )
-    if coordinating_actor(layout["roles"]) is None:
+    if not coordinating_actor(layout["roles"]):
         raise option_error(
             "architecture", f"is {name}, whose 'build' must give one actor the role 'coordinator'"
         )
@@ -104,7 +104,7 @@ def layout_of(architecture: Architecture, setup: Setup) -> Config:
 
 def with_baselines(layout: Config, setup: Setup) -> Config:
     """Return a layout with the trainers of the baselines: one beside each client's, and one with all data."""
-    actor = str(coordinating_actor(layout["roles"]))
+    actor = coordinating_actor(layout["roles"])
     roles = {**layout["roles"]}
 
     def alone(trainer: Mapping[str, Any]) -> Config:

@@ -17,10 +17,10 @@ __all__ = ["WRITE_NPZ", "Description", "MethodDescription", "ModelDescription", 
 WRITE_NPZ = "roleml.library.recorder.model_file.write_npz"
 
 
-def coordinating_actor(roles: Any) -> str | None:
-    """Return the actor with the role `coordinator`, given the key `roles` of a configuration."""
+def coordinating_actor(roles: Any) -> str:
+    """Return the actor with the role `coordinator`, given the key `roles` of a configuration, or ""."""
     actors = ("server", *roles) if isinstance(roles, Mapping) else ()
-    return next((actor for actor in actors if value_at(roles, actor, "coordinator") is not None), None)
+    return next((actor for actor in actors if value_at(roles, actor, "coordinator") is not None), "")
 
 
 @dataclass(frozen=True)

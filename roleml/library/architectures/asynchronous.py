@@ -59,12 +59,14 @@ class Async(Architecture):
         for name, least in (("buffer", 1), ("concurrency", 1), ("max_staleness", 0)):
             if getattr(self, name) is not None:
                 require_count(name, getattr(self, name), least)
-        if not isinstance(self.rate, int | float) or not 0 < self.rate < math.inf:
-            raise option_error("rate", f"is {self.rate!r}; write a number above 0")
-        if not isinstance(self.staleness_power, int | float) or not 0 <= self.staleness_power < math.inf:
-            raise option_error(
-                "staleness_power", f"is {self.staleness_power!r}; write a number of at least 0"
-            )
+        for name, wanted in (("rate", "above 0"), ("staleness_power", "of at least 0")):
+            value = getattr(self, name)
+            if (
+                not isinstance(value, int | float)
+                or not 0 <= value < math.inf
+                or (name, value) == ("rate", 0)
+            ):
+                raise option_error(name, f"is {value!r}; write a number {wanted}")
         if self.next_model not in ("at-once", "after-step"):
             raise option_error("next_model", f"is {self.next_model!r}; write at-once or after-step")
 

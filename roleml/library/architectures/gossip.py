@@ -317,7 +317,7 @@ class Gossip(Architecture):
             raise ValueError(
                 f"the run's merger needs {least - 1} neighbours; use a random graph of that degree"
             )
-        peer = setup.role(Peer, updates=updates, merger=merger, graph=None if near else graph)
+        role = setup.role(Peer, updates=updates, merger=merger, graph=None if near else graph)
         own = {"in_rounds": self.mode == "rounds", "limits_turns": "records" in setup.uses or None}
         observer = GossipObserver.configured(setup, updates=None, merger=None, **own)
         peers = f"{Clients.ALL}/{PEER}"
@@ -326,7 +326,7 @@ class Gossip(Architecture):
             "roles": {
                 Clients.ALL: {
                     "trainer": setup.trainer("observer"),
-                    PEER: {**peer, "callers": ["observer", peers]},
+                    PEER: {**role, "callers": ["observer", peers]},
                 },
                 "observer": {"coordinator": {**observer, "callers": [peers]}},
             },

@@ -211,7 +211,7 @@ class Hierarchy(Architecture):
         """
         levels = len(aggregators) if isinstance(aggregators, list | tuple) else 1
         self.aggregators = aggregators
-        self.steps = list(steps) if isinstance(steps, list | tuple) else [steps] * levels
+        self.steps: list[Any] = list(steps) if isinstance(steps, list | tuple) else [steps] * levels
         if not levels or aggregators == {}:
             raise option_error("aggregators", "is empty; write their number, such as 4")
         if len(self.steps) != levels:
@@ -227,7 +227,7 @@ class Hierarchy(Architecture):
         lowest = setup.role(EdgeAggregator, updates=updates or None, merger=merger)
         roles = dict.fromkeys(groups, lowest)
         rules = {name: {"client": f"{pattern}/trainer"} for name, pattern in groups.items()}
-        level, parents = list(groups), {}
+        level, parents = list(groups), dict[str, str]()
         for height, count in enumerate(self._counts(setup.clients)[1:], 1):
             below, level = level, [f"level{height + 1}-aggregator{i + 1}" for i in range(count)]
             for i, name in enumerate(level):

@@ -67,7 +67,7 @@ class Baselines:
         for pool in self._role.ctx.members(POOLED):
             trained = self._role.call_task(pool, "train-alone", {**training, "returns_model": True}).result()
             tests["pooled"] = self._tests("evaluate", dict.fromkeys(alone, Message(test, trained)))
-        rows = {
+        rows: dict[str, dict[str, Any]] = {
             actor: {
                 "samples": int(size),
                 **{kind: each[actor][1] for kind, each in tests.items() if actor in each},
