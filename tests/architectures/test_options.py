@@ -9,6 +9,7 @@ from roleml.core.builders.errors import ConfigError
 from roleml.federated.training import experiment_of
 from roleml.library.architectures import Architecture, Clients, Coordinator
 from roleml.library.architectures.graphs import neighbours_in
+from roleml.simulation import Experiment
 
 
 def config_of(architecture, **options):
@@ -110,6 +111,17 @@ def test_groups_may_have_the_names_that_the_data_give_their_clients(tmp_path):
     architecture = "hierarchy", {"aggregators": {"east": ["oslo", "riga"], "west": ["cork"]}}
     rules = config_of(architecture, data="a.csv", by="site", target="y", clients=None)["relationship_rules"]
     assert rules["aggregator-east"] == {"client": "client2|client3/trainer"}
+
+
+def test_baselines_do_not_keep_a_model_that_the_clients_no_longer_have(tmp_path):
+    other = {"impl": {"model": {"constructor_args": {"lr": 0.5}}}}
+    short = {"federated": {"model": "mlp", "data": "digits", "architecture": "pooled"}}
+    with pytest.raises(ConfigError, match="change pool/trainer too"):
+        _ = Experiment(tmp_path / "a.yaml", {**short, "roles": {"client.*": {"trainer": other}}}).config
+    both = Experiment(
+        tmp_path / "a.yaml", {**short, "roles": {"client.*": {"trainer": other}, "pool": {"trainer": other}}}
+    )
+    assert both.config["roles"]["pool"]["trainer"]["impl"]["model"]["constructor_args"]["lr"] == 0.5
 
 
 class Plain(Architecture):

@@ -16,9 +16,17 @@ from roleml.library.rounds.baselines import ALONE, POOLED
 from roleml.library.trainers.alone import LoneTrainer
 from roleml.library.updates.pipeline import read_steps
 from roleml.library.updates.step import Stage
+from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
 
-__all__ = ["architecture_of", "clients_of", "layout_of", "used_features", "with_baselines"]
+__all__ = [
+    "architecture_of",
+    "clients_of",
+    "layout_of",
+    "refuse_other_trainers",
+    "used_features",
+    "with_baselines",
+]
 
 Config = dict[str, Any]
 
@@ -127,6 +135,18 @@ def with_baselines(layout: Config, setup: Setup) -> Config:
         "roles": {**roles, POOLED: {ALONE: alone(setup.pooled_role)}},
         "relationship_rules": {**rules, actor: {**rules.get(actor, {}), POOLED: f"{POOLED}/{ALONE}"}},
     }
+
+
+def refuse_other_trainers(layout: Config, changes: Any) -> None:
+    """Raise ValueError if the key `roles` changes the clients' trainers, and not those of the baselines."""
+    roles, changes = layout["roles"], changes if isinstance(changes, Mapping) else {}
+    copies = [(actor, role) for actor in roles for role in (ALONE, "trainer") if role in roles[actor]]
+    left = [each for each in copies if each != (Clients.ALL, "trainer") and value_at(changes, *each) is None]
+    if left and any(value_at(each, "trainer") is not None for each in changes.values()):
+        names = " and ".join("/".join(each) for each in left)
+        raise ValueError(
+            f"'roles' changes a trainer, so a baseline would train otherwise; change {names} too"
+        )
 
 
 def _name(architecture: Architecture) -> str:

@@ -16,6 +16,7 @@ from roleml.experiments.short_form.architecture import (
     architecture_of,
     clients_of,
     layout_of,
+    refuse_other_trainers,
     used_features,
     with_baselines,
 )
@@ -96,6 +97,7 @@ def compile_plan(plan: Plan, config: Mapping[str, Any]) -> Compiled:
             "experiment": run_section(plan.given),
         }
         changes = {key: each for key, each in config.items() if key != form_of(config).name}
+        refuse_other_trainers(layout, changes.get("roles"))
         result = changed(template, changes)
         if (least := value_at(layout, "fleet", "at_least")) is not None:
             result["fleet"] = {

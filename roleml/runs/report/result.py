@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK
-from roleml.library.rounds.metrics import CLIENTS
+from roleml.library.rounds.metrics import CLIENTS, DISTANCE
 from roleml.runs.options import OPTIONS
 from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Run
@@ -32,7 +32,8 @@ _DATA = {
 _START = re.compile(r"train_|(clients\.)?(test_|val_)?")
 #: the relative difference of two means of the same numbers with 32 bits
 _ROUNDING = 1e-5
-_OF_PRIVACY = ("epsilon", "clip_norm")
+#: the captions of numbers that are not measured on data
+_APART = {"epsilon": "privacy", "clip_norm": "privacy", DISTANCE: "between the own models"}
 
 
 @dataclass(frozen=True)
@@ -94,10 +95,12 @@ def _by_data(run: Run, values: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
         captions["clients."] = "as the scripts have reported"
     if "tree-server" in classes:  # it has no data
         captions |= {start: captions["clients." + start] for start in ("test_", "val_", "")}
-    groups: dict[str, dict[str, Any]] = {caption: {} for caption in (*captions.values(), "privacy")}
+    if DISTANCE in values:  # there is no server
+        captions = {start: text.replace("the server's", "all") for start, text in captions.items()}
+    groups: dict[str, dict[str, Any]] = {caption: {} for caption in (*captions.values(), *_APART.values())}
     for name, value in values.items():
         if name not in (*OF_THE_WORK, CHOSEN_STEP) and (start := _START.match(name)):
-            groups["privacy" if name in _OF_PRIVACY else captions[start[0]]][name] = value
+            groups[_APART.get(name, captions[start[0]])][name] = value
     for part in ("test_", "val_", ""):
         server, clients = captions[part], captions[CLIENTS + part]
         if server != clients and _are_equal(groups.get(server, {}), groups.get(clients, {})):
