@@ -107,7 +107,7 @@ class _Phrases:
             return
         if " " not in text:
             self.words.add(text)
-        elif len(phrase := text.strip()) >= _KEY:
+        elif len(phrase := text.strip().lstrip(":;, ")) >= _KEY:
             self._phrases.setdefault(phrase[:_KEY], {}).setdefault(phrase, set()).add(reads)
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.hub.budget import LEDGER, ROUNDING, Ledger
-from roleml.hub.rules import ANY, Columns, RequiredSum
+from roleml.hub.rules import ANY, Columns, RequiredNoise, RequiredSum
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.use import Proposal, columns_in, data_at, is_class, is_named, options_of, readings_in
 from roleml.library.floors import Floors
@@ -28,6 +28,7 @@ _HIDING = {
 _DEFAULT_MIN_COUNT, _DEFAULT_BATCH = 5, 32
 #: the constructors that keep the floors
 _READERS = ("data", "table", "columns", "images")
+_TRAINERS = ("epoch", "record-trainer", "script")
 _OWN_NOISE = "updates: [delta, {clip: {norm: 1}}, {noise: {multiplier: 5, epsilon: 8, at: clients}}]"
 
 
@@ -128,17 +129,26 @@ def _requires(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
             yield f"needs a secure sum with a 'threshold' of {threshold}, not {asked}; raise or remove it"
         if run.sites is not None and run.sites < (sites := max(sums.sites, threshold)):
             yield f"needs {sites} sites, and the run has {run.sites}; write 'at_least: {sites}' in 'fleet'"
-    if (wanted := settings.requires.noise) is not None:
-        if wanted.at == "clients" and not _adds_noise(run):
-            yield f"needs noise that this device adds; write 'epsilon' with 'of: records', or {_OWN_NOISE}"
-        if run.noise is None or (run.noise.is_own and not _adds_noise(run)):
-            yield "needs noise; add 'epsilon'"
-        elif wanted.epsilon and (run.noise.epsilon or math.inf) > wanted.epsilon:
-            yield f"allows an epsilon of {wanted.epsilon:g} for a run; write that 'epsilon', or less"
-        if any(is_class(role, "tree-client") for role in run.own):
-            yield "needs noise, which trees do not have; train another model"
-        if any(is_class(role, "statistics-client") for role in run.own) and not _has_noisy_study(run):
-            yield "needs noise in each study; add 'epsilon'"
+    if settings.requires.noise is not None:
+        yield from _noise(settings.requires.noise, run)
+
+
+def _noise(wanted: RequiredNoise, run: Proposal) -> Iterator[str]:
+    trainers = [role for role in run.own if not is_class(role, "statistics-client")]
+    is_study, noise = len(trainers) < len(run.own), run.noise
+    if any(is_class(role, "tree-client") for role in trainers):
+        yield "needs noise, which trees do not have; train another model"
+    if wanted.at == "clients" and (is_study or not _adds_noise(run)):
+        yield f"needs noise that this device adds; write 'epsilon' with 'of: records', or {_OWN_NOISE}"
+    has_noisy_updates = _adds_noise(run) or (noise is not None and noise.step is not None)
+    if (trainers and not has_noisy_updates) or (is_study and not _has_noisy_study(run)):
+        yield "needs noise; add 'epsilon'"
+    epsilons = [options_of(role, "statistics").get("epsilon", 0) for role in run.at_hub]
+    epsilons += [noise.epsilon or math.inf] if noise else []
+    if wanted.epsilon and not all(
+        isinstance(each, int | float) and each <= wanted.epsilon for each in epsilons
+    ):
+        yield f"allows an epsilon of {wanted.epsilon:g} for a run; write that 'epsilon', or less"
 
 
 def _threshold(sums: RequiredSum) -> int:
@@ -169,7 +179,8 @@ def _has_strong_noise(settings: DeviceSettings, run: Proposal) -> bool:
     if run.noise is None or not _adds_noise(run):
         return False
     is_strong = (run.noise.epsilon or math.inf) <= STRONG_EPSILON and run.noise.delta <= STRONG_DELTA
-    return is_strong or settings.epsilon is not None
+    are_trainers = all(any(is_class(role, name) for name in _TRAINERS) for role in run.own)
+    return (is_strong and are_trainers) or settings.epsilon is not None  # see `require_honoured`
 
 
 def _max_seconds(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
@@ -231,7 +242,7 @@ def floors_for(settings: DeviceSettings, run: Proposal) -> Floors:
     needs_noise = is_noisy or bool(settings.requires and settings.requires.noise)
     steps = {
         "noise": run.noise.step if run.noise and needs_noise else None,
-        "secure-sum": run.secure_sum if sums else None,
+        "secure-sum": (run.secure_sum or {}) if sums else None,
     }
     return Floors(
         active=True,

@@ -156,6 +156,8 @@ def read_rules(values: Mapping[str, Any], problems: Problems) -> dict[str, Any]:
 
 def _columns(given: Any, data: Mapping[str, str], problems: Problems) -> dict[str, Columns]:
     def read(rule: Any) -> Columns:
+        if isinstance(rule, Mapping) and (not rule or None in rule.values()):  # this would allow all
+            problems.add(("columns",), "it has an empty key; name a column under 'only' or 'never'")
         return Columns(**without_empty(rule)) if isinstance(rule, Mapping) else Columns(list(rule))
 
     if not isinstance(given, Mapping):

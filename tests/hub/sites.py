@@ -10,6 +10,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import numpy as np
 import pytest
 import yaml
 
@@ -27,6 +28,77 @@ from roleml.library.data.cache import Cache
 from roleml.library.secure import KEYS
 from roleml.library.secure.identity import write_keys
 from roleml.messaging.codec import Codec
+
+NAMES, ROWS = ("north", "south"), 60
+SUM = {"data": "patients", "updates": "secure-sum"}
+
+
+def rows_of(name: str) -> list[list[Any]]:
+    """Return patients with an identifier, a note and an income of their own. Two have a rare disease."""
+    random, rows = np.random.default_rng(len(name) + ord(name[0])), []
+    for number in range(ROWS):
+        age, income = int(random.integers(30, 90)), round(float(random.uniform(2e4, 9e4)), 3)
+        disease = f"zqrare{name}" if number in (7, 8) else ("flu", "cold")[number % 2]
+        label = "yes" if age + random.normal(0, 5) > 60 else "no"
+        note = f"zqnote{number} of the zqward {name}"
+        rows.append(
+            [f"zq{name}{number:03d}", age, 987654.321 if number == 3 else income, disease, note, label]
+        )
+    return rows
+
+
+def write_tables(folder: Path) -> None:
+    for name in NAMES:
+        lines = [",".join(map(str, row)) for row in rows_of(name)]
+        (folder / f"{name}.csv").write_text("\n".join(["patient,age,income,disease,note,readmitted", *lines]))
+
+
+def schema(classes: Any = ("no", "yes"), target: str = "readmitted", **kinds: Any) -> dict[str, Any]:
+    inputs = [
+        {"name": name, "kind": "category", "categories": kind}
+        if isinstance(kind, list)
+        else {"name": name, "kind": kind, "mean": 60.0, "std": 17.0}
+        for name, kind in (kinds or {"age": "number"}).items()
+    ]
+    width = sum(len(each.get("categories", "1")) for each in inputs)
+    return {
+        "task": "classification",
+        "classes": list(classes),
+        "target": [target],
+        "inputs": inputs,
+        "shape": [width],
+    }
+
+
+def statistics(**options: Any) -> dict[str, Any]:
+    return {"statistics": {**SUM, **options}}
+
+
+def trees(**options: Any) -> dict[str, Any]:
+    return {"federated": {**SUM, "model": "trees", "rounds": 1, "model_args": {"max_depth": 2}, **options}}
+
+
+def network_run(**options: Any) -> dict[str, Any]:
+    return {"federated": {**SUM, "model": "mlp", "rounds": 1, "schema": schema(), **options}}
+
+
+def commanded(role: str, *commands: str, constructor: str = "data", **reading: Any) -> dict[str, Any]:
+    """Return a run in which the submitter calls the channels of the devices."""
+    dataset = {"constructor": constructor, "constructor_args": {"source": "patients", **reading}}
+    model = (
+        {} if constructor == "columns" else {"model": {"class": "mlp", "constructor_args": {"n_features": 1}}}
+    )
+    server = {"class": "statistics-server", "options": {"updates": ["secure-sum"]}}
+    return {
+        "profiles": [{"name": "client", "count": 2}, {"name": "server"}],
+        "roles": {
+            "client.": {"trainer": {"class": role, "impl": {"dataset": dataset, **model}}},
+            "server": {"r": server},
+        },
+        "relationship_rules": {"conductor": {"trainer": "client1/trainer"}},
+        "experiment": {"commands": list(commands)},
+        "fleet": {"data": "patients"},
+    }
 
 
 @dataclass
@@ -62,14 +134,14 @@ class Sites:
         (self.folder / f"{name}.yaml").write_text(yaml.safe_dump({**own, **rules}))
         return read_settings(DeviceSettings, self.folder / f"{name}.yaml")
 
-    def run(self, study: Any, rules: Any, *, judges: bool = True) -> Seen:
+    def run(self, study: Any, rules: Any, *, judges: bool = True, owner: str = "alice") -> Seen:
         """Make a run. Without `judges`, the devices start it unchecked, so that only their floors hold."""
         (self.folder / "study.yaml").write_text(yaml.safe_dump(study, sort_keys=False))
         os.environ[floors.FLOORS], self._number = "", self._number + 1
         submission = read_submission(self.folder / "study.yaml")
         hosts = dict(zip(submission.study.actors or self.names, self.names, strict=False))
-        run = Assignment(self._number, "alice", os.urandom(8).hex(), hosts)
-        seen = self._seen = Seen(folder=self.folder / "results" / str(run.number))
+        run = Assignment(self._number, owner, os.urandom(8).hex(), hosts)
+        seen = self._seen = Seen(folder=self.folder / "results" / run.token)
         machines = {name: self.settings(name, rules) for name in hosts.values()}
         seen.reasons += filter(None, (refusal(each, run, submission) for each in machines.values() if judges))
         if seen.reasons:
@@ -77,6 +149,9 @@ class Sites:
         for name in ("_sources", "_divided"):
             self._patch.setattr(data, name, Cache())
         parts = [self._process(each, run, submission) for each in machines.values()]
+        if (last := floors.floors()).columns:  # threads share the floors, which name the last device's table
+            columns = [{**rule, "path": str(self.folder)} for rule in last.columns]
+            floors.impose(replace(last, columns=columns), self.folder / "floors.json")
         with contextlib.ExitStack() as stack:
             if all([self._start(part, stack) for part in parts]):  # noqa: C419  # each device tries
                 hub = self._process(replace(DeviceSettings(), name=HUB), run, submission)

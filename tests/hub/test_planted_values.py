@@ -14,28 +14,23 @@ import pytest
 
 from roleml.hub.rules import SAFE_RULES
 from roleml.library.analytics.search import _hash
-from tests.hub.sites import Seen, Sites
+from roleml.library.models.sklearn import MLPClassifierModel
+from tests.hub.sites import (
+    NAMES,
+    Seen,
+    Sites,
+    commanded,
+    network_run,
+    rows_of,
+    schema,
+    statistics,
+    trees,
+    write_tables,
+)
 
-pytest.importorskip("sklearn")
-pytestmark = pytest.mark.extra
+pytest.importorskip("dp_accounting")
 
-NAMES, ROWS = ("north", "south"), 60
 PLANTED = re.compile(r"(?i)zq[a-z]*\d*|glucose\.csv|(north|south)\.csv")
-SUM = {"data": "patients", "updates": "secure-sum"}
-
-
-def rows_of(name: str) -> list[list[Any]]:
-    """Return patients with an identifier, a note and an income of their own. Two have a rare disease."""
-    random, rows = np.random.default_rng(len(name) + ord(name[0])), []
-    for number in range(ROWS):
-        age, income = int(random.integers(30, 90)), round(float(random.uniform(2e4, 9e4)), 3)
-        disease = f"zqrare{name}" if number in (7, 8) else ("flu", "cold")[number % 2]
-        label = "yes" if age + random.normal(0, 5) > 60 else "no"
-        note = f"zqnote{number} of the zqward {name}"
-        rows.append(
-            [f"zq{name}{number:03d}", age, 987654.321 if number == 3 else income, disease, note, label]
-        )
-    return rows
 
 
 INCOMES = np.array([row[2] for name in NAMES for row in rows_of(name)])
@@ -46,11 +41,7 @@ HASHES = np.array(
 
 @pytest.fixture
 def sites(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Sites:
-    for name in NAMES:
-        lines = [",".join(map(str, row)) for row in rows_of(name)]
-        (tmp_path / f"{name}.csv").write_text(
-            "\n".join(["patient,age,income,disease,note,readmitted", *lines])
-        )
+    write_tables(tmp_path)
     return Sites(tmp_path, monkeypatch, *NAMES)
 
 
@@ -86,56 +77,18 @@ def found_in(seen: Seen, folder: Path) -> set[str]:
     return found | set(map(str, HASHES[np.isin(HASHES, numbers)]))
 
 
-def schema(classes: Any = ("no", "yes"), target: str = "readmitted", **kinds: Any) -> dict[str, Any]:
-    inputs = [
-        {"name": name, "kind": "category", "categories": kind}
-        if isinstance(kind, list)
-        else {"name": name, "kind": kind, "mean": 60.0, "std": 17.0}
-        for name, kind in (kinds or {"age": "number"}).items()
-    ]
-    width = sum(len(each.get("categories", "1")) for each in inputs)
-    return {
-        "task": "classification",
-        "classes": list(classes),
-        "target": [target],
-        "inputs": inputs,
-        "shape": [width],
-    }
-
-
-def statistics(**options: Any) -> dict[str, Any]:
-    return {"statistics": {**SUM, **options}}
-
-
-def trees(**options: Any) -> dict[str, Any]:
-    return {"federated": {**SUM, "model": "trees", "rounds": 1, "model_args": {"max_depth": 2}, **options}}
-
-
-def network(**options: Any) -> dict[str, Any]:
-    return {"federated": {**SUM, "model": "mlp", "rounds": 1, "schema": schema(), **options}}
-
-
-def commanded(role: str, *commands: str, constructor: str = "data", **reading: Any) -> dict[str, Any]:
-    """Return a run in which the submitter calls the channels of the devices."""
-    dataset = {"constructor": constructor, "constructor_args": {"source": "patients", **reading}}
-    model = (
-        {} if constructor == "columns" else {"model": {"class": "mlp", "constructor_args": {"n_features": 1}}}
-    )
-    server = {"class": "statistics-server", "options": {"updates": ["secure-sum"]}}
-    return {
-        "profiles": [{"name": "client", "count": 2}, {"name": "server"}],
-        "roles": {
-            "client.": {"trainer": {"class": role, "impl": {"dataset": dataset, **model}}},
-            "server": {"r": server},
-        },
-        "relationship_rules": {"conductor": {"trainer": "client1/trainer"}},
-        "experiment": {"commands": list(commands)},
-        "fleet": {"data": "patients"},
-    }
-
-
 def described(**reading: Any) -> dict[str, Any]:
     return commanded("statistics-client", "call trainer describe", constructor="columns", **reading)
+
+
+def beside_noise(study: dict[str, Any]) -> dict[str, Any]:
+    """Add a role with strong noise to a run, which the other roles never use."""
+    noise = {"noise": {"multiplier": 10, "epsilon": 1, "at": "clients"}}
+    study["roles"]["server"]["idle"] = {
+        "class": "coordinator",
+        "options": {"updates": ["delta", {"clip": {"norm": 1}}, noise]},
+    }
+    return study
 
 
 IDENTIFIERS = {"types": {"patient": "category", "note": "category"}}
@@ -159,12 +112,12 @@ RUNS = {
     "trees of text": (trees(target="note", task="regression"), "column 'note'"),
     "trees with lower min_count": (trees(model_args={"min_count": 1}), "its rule 'min_count' is 5"),
     "bagging": (trees(algorithm="bagging", updates=None), "its rule 'requires'"),
-    "network": (network(schema=schema(age="number", patient=["a"], disease=["flu"])), ""),
-    "network with noise": (network(epsilon=8), ""),
-    "unknown classes": (network(schema=schema(["a", "b"], "patient")), "column 'patient'"),
-    "text as input": (network(schema=schema(note="number")), "column 'note'"),
-    "small batches": (network(batch_size=1), "its rule 'min_count' needs batches of 5"),
-    "one row for training": (network(test=0.98, validation=0), "its rule 'min_count' needs 5 rows"),
+    "network": (network_run(schema=schema(age="number", patient=["a"], disease=["flu"])), ""),
+    "network with noise": (network_run(epsilon=8), ""),
+    "unknown classes": (network_run(schema=schema(["a", "b"], "patient")), "column 'patient'"),
+    "text as input": (network_run(schema=schema(note="number")), "column 'note'"),
+    "small batches": (network_run(batch_size=1), "its rule 'min_count' needs batches of 5"),
+    "one row for training": (network_run(test=0.98, validation=0), "its rule 'min_count' needs 5 rows"),
     "gradients": (commanded("gradients", "call trainer compute-gradients"), "it has signing keys"),
     "own update": (commanded("epoch", "call trainer train2", columns=["age"]), "secure-sum"),
     "own test": (commanded("epoch", "call trainer test", columns=["age"]), "only in secure sums"),
@@ -172,7 +125,7 @@ RUNS = {
         commanded("tree-client", "call trainer name-categories min_count=1", constructor="columns"),
         "only in secure sums",
     ),
-    "one patient": (described(by="patient", client=3, target=False), "its rule 'min_count' needs 5 rows"),
+    "one patient": (beside_noise(described(by="patient", client=3, target=False)), "needs 5 rows"),
     "names of clients": (described(by="patient", client="north001"), "there is no client"),
     "each row five times": (described(source=["patients"] * 5), "its rule 'min_count' needs one path"),
 }  # fmt: skip
@@ -191,3 +144,50 @@ def test_the_search_finds_the_planted_values_of_a_device_without_rules(sites: Si
     found = found_in(sites.run(statistics(**IDENTIFIERS, min_count=1), {"min_count": 1}), sites.folder)
     assert {"zqnorth000", str(HASHES[0])} <= found
     assert found & set(map(str, INCOMES))
+
+
+def batches_of(sites: Sites, monkeypatch: pytest.MonkeyPatch, study: Any, rules: Any) -> list[Any]:
+    """Return the batches from which the devices compute gradients in a run."""
+    found, train = [], MLPClassifierModel.train
+
+    def spy(model: Any, data: Any, **options: Any) -> Any:
+        found.extend(own := list(data))
+        return train(model, own, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(MLPClassifierModel, "train", spy)
+        sites.run(study, rules, judges=False)
+    return found
+
+
+def computed_ages(batches: list[Any], classes: int) -> set[int]:
+    """Attack the gradient of each batch in a linear model at zero, and return the ages of single patients.
+
+    For each class, the gradient has the sum of the inputs of its rows, and their number. That of a sum over
+    all batches has no more.
+    """
+    x, y = (np.concatenate(each) for each in zip(*batches, strict=True)) if batches else ([], [])
+    alone = [x[y == each][:, 0] for each in range(classes) if batches and (y == each).sum() < 5]
+    alone += [own[:, 0] for own, _ in batches if len(own) < 5]
+    return {round(float(each.mean()) * 17 + 60) for each in alone if len(each)}
+
+
+ATTACKS = {
+    "a batch for each row": network_run(batch_size=1),
+    "a short last batch": network_run(batch_size=29, test=0, validation=0),
+    "a part of one row": network_run(test=0.98, validation=0),
+    "a rare class": network_run(schema=schema(["flu", "cold", "zqrarenorth", "zqraresouth"], "disease")),
+}
+
+
+@pytest.mark.parametrize("name", ATTACKS)
+def test_no_gradient_is_that_of_a_few_rows(sites: Sites, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    assert computed_ages(batches_of(sites, monkeypatch, ATTACKS[name], {"min_count": 1}), 4)
+    assert not computed_ages(batches_of(sites, monkeypatch, ATTACKS[name], SAFE_RULES), 4)
+
+
+def test_a_guessed_identifier_is_not_an_input(sites: Sites, monkeypatch: pytest.MonkeyPatch) -> None:
+    study = network_run(schema=schema(patient=["zqnorth003"], disease=["flu"]), test=0, validation=0)
+    for rules, guessed in (({"min_count": 1}, 1), (SAFE_RULES, 0)):
+        x = np.concatenate([x for x, _ in batches_of(sites, monkeypatch, study, rules)])
+        assert x.sum(axis=0).tolist() == [guessed, 58]

@@ -1,0 +1,92 @@
+"""The censor of the texts that leave a device."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+import roleml.library.data.data
+import roleml.library.secure.client  # noqa: F401  # the censor knows the phrases of imported modules
+from roleml.core.role.types import Message
+from roleml.hub import censor as module
+from roleml.hub.censor import Censor, public_check_in
+from roleml.hub.messages import Activity, CheckIn
+from roleml.messaging.codec import Codec
+from roleml.messaging.envelope import Answer, Envelope, Kind
+
+OF_DATA = "line 7 of /srv/ward 3/a.csv has {!r} in the column 'age', which is not a number"
+
+
+@pytest.fixture
+def censor(monkeypatch: pytest.MonkeyPatch) -> Censor:
+    monkeypatch.setattr(module, "headings", {"age"})
+    return Censor(["north", "trainer"], {"/srv/ward 3/a.csv": "patients"}, ["Smith", "weight"])
+
+
+@pytest.mark.parametrize(
+    "cell",
+    ["Smith", "O'Neil", "yes", "loss", "987654.321", "张伟", "a', 'b", "the threshold is 12", "++", "x\ny"],
+)
+def test_a_message_keeps_its_column_and_its_fault_without_the_cell(censor: Censor, cell: str) -> None:
+    expected = "line … of patients has '…' in the column 'age', which is not a number"
+    assert censor.text(OF_DATA.format(cell)) == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("north/trainer raised KeyError: 987654", "north/trainer raised KeyError: …"),
+        ("BillingError: Smith [1.5, 2.5] /home/bob/x", "…"),
+        ("the threshold is 2 of 5; the least is 3", "the threshold is 2 of 5; the least is 3"),
+        ("Smith: the threshold is 2", "…: the threshold is …"),
+        ("a.csv has no column 'weight'", "patients has no column 'weight'"),
+        ("ValueError: +++ 💊", "ValueError: …"),
+    ],
+)
+def test_only_known_phrases_and_public_names_pass(censor: Censor, text: str, expected: str) -> None:
+    assert censor.text(text) == expected
+
+
+def test_signed_code_keeps_its_own_words_but_no_path_and_no_cell_from_the_library() -> None:
+    censor = Censor(lenient=True)
+    assert censor.text("my loss is 3 in /home/bob/app.py") == "my loss is 3 in …/app.py"
+    assert "Smith" not in censor.text(OF_DATA.format("Smith"))
+
+
+def test_the_owner_reads_the_whole_error(censor: Censor, capsys: pytest.CaptureFixture[str]) -> None:
+    assert censor.error("KeyError: 'Smith'") == "KeyError: '…' (the device's own log has the rest)"
+    assert "KeyError: 'Smith'" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("kind", "role", "channel", "answer", "content"),
+    [
+        (Kind.RESULT, "trainer", "train", Answer.FAILURE, ("failed", "Smith", "KeyError", "File Smith")),
+        (Kind.EVENT, "actor", "log", None, Message({"records": [{"text": "Smith"}]})),
+        (Kind.RESULT, "actor", "get-warnings", Answer.VALUE, ["Smith"]),
+        (Kind.RESULT, "", "report", Answer.VALUE, {"last_failure": {"text": "Smith"}, "roles": {}}),
+        (
+            Kind.RESULT,
+            "",
+            "report",
+            Answer.VALUE,
+            {"last_failure": None, "roles": {"r": {"run": {"error": "Smith"}}}},
+        ),
+    ],
+)
+def test_each_kind_of_message_with_a_text_is_censored(
+    censor: Censor, kind: Kind, role: str, channel: str, answer: Any, content: Any
+) -> None:
+    codec, envelope = (
+        Codec(usual=Message),
+        Envelope(kind, "1", ("north", role), ("hub", ""), channel, answer=answer),
+    )
+    sent = repr(codec.decode(censor.body(envelope, codec.encode(content))))
+    assert ("Smith" in sent, "…" in sent) == (False, True)
+
+
+def test_a_check_in_has_no_local_paths() -> None:
+    text = "cannot write /srv/ward/job.json"
+    told = public_check_in(CheckIn(paused=text, verdicts={"t": text}, parts={"t": Activity(error=text)}))
+    assert {told.paused, told.verdicts["t"], told.parts["t"].error} == {"cannot write …/job.json"}
