@@ -30,7 +30,7 @@ from roleml.hub.activity import Reporter
 from roleml.hub.budget import Ledger, Payer
 from roleml.hub.censor import Censor
 from roleml.hub.checksums import PartChecksum
-from roleml.hub.enforcement import floors_for, require_honoured
+from roleml.hub.enforcement import check_rules, floors_for, require_honoured
 from roleml.hub.journal import JOURNAL, add_journal
 from roleml.hub.messages import HUB, parsed
 from roleml.hub.network import Network
@@ -107,7 +107,9 @@ class _Process:
 
     def keep_rules(self) -> None:
         """Make the rules of a device hold in this process, and censor all texts that it sends."""
-        settings, digest = self._job.settings, self._submission.digest
+        # this process runs in the folder of its part, from where a relative `folder` leads elsewhere
+        settings = replace(self._job.settings, folder=str(self._folder.parent.parent))
+        digest = self._submission.digest
         run = proposal_of(settings, self._job.assignment, self._submission)
         data = data_at(run.own, settings.data)
         roles = [role for config in self._configs.values() for role in config["roles"]]
@@ -119,12 +121,12 @@ class _Process:
         )
         self._network.censor = self.censor.body
         if settings.rules_in_force:
+            check_rules(settings, run, digest)  # they may have changed since the device accepted the run
             impose(floors_for(settings, run), self._folder / "floors.json")
         if run.noise and run.noise.is_own and run.noise.epsilon:
             total = settings.epsilon.total if settings.epsilon else math.inf
             limit = run.noise.epsilon if settings.rules_in_force else math.inf
-            # this process runs in the folder of its part, where a relative `folder` leads elsewhere
-            pay_with(Payer(Ledger(self._folder.parent.parent), digest, data, limit, run.noise.delta, total))
+            pay_with(Payer(Ledger(settings.own_folder), digest, data, limit, run.noise.delta, total))
         if settings.max_seconds:
             self._end_after(settings.max_seconds)
 

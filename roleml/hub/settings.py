@@ -166,10 +166,11 @@ class DeviceSettings(Rules, Settings):
         return self.min_count or (MIN_COUNT_WITH_KEYS if self.has_keys else 1)
 
     @property
-    def rules_in_force(self) -> list[str]:
-        """The keys of the rules that limit what a run does."""
-        keys = ("columns", "requires", "epsilon", "max_seconds")
-        return ["min_count"] * (self.least_rows > 1) + [key for key in keys if getattr(self, key)]
+    def rules_in_force(self) -> dict[str, object]:
+        """The rules that limit what a run does, by their keys."""
+        rules = {key: getattr(self, key) for key in ("columns", "requires", "epsilon", "max_seconds")}
+        least = {"min_count": self.least_rows} if self.least_rows > 1 else {}
+        return {**least, **{key: rule for key, rule in rules.items() if rule}}
 
 
 @dataclass(frozen=True)

@@ -77,6 +77,8 @@ class _Part:
     kill_at_s: float | None = None
     crashes: int = 0
     unread: bytes = b""
+    #: the rules with which its process has begun
+    rules: dict[str, object] = field(default_factory=dict)
     #: the bytes of the current process that are in the record, and the time of that line
     counted: int = 0
     counted_s: float = 0.0
@@ -166,7 +168,7 @@ class Supervisor:
             elif part.kill_at_s is not None:
                 if now > part.kill_at_s:
                     part.kill()
-            elif token not in wanted or paused or wanted[token][0] != part.assignment:
+            elif token not in wanted or paused or self._is_outdated(part, wanted[token][0]):
                 part.child.send_signal(signal.SIGTERM if token in wanted else END)
                 part.kill_at_s = now + (SERVER_STOP_S if self._name == HUB else STOP_S)
         if not paused and self._parts.keys() <= wanted.keys():  # the last run has left
@@ -186,6 +188,10 @@ class Supervisor:
             part.kill()
             if part.child is not None:
                 self._count(part, part.activity.nbytes)
+
+    def _is_outdated(self, part: _Part, run: Assignment) -> bool:
+        """Tell whether a process has begun with another assignment, or with other rules."""
+        return run != part.assignment or part.rules != self._settings().rules_in_force
 
     def _is_stopped(self, run: Assignment) -> bool:
         """Tell whether the owner has stopped a run. That takes effect even while the hub is offline."""
@@ -216,6 +222,7 @@ class Supervisor:
             environment |= {
                 f"{each}_NUM_THREADS": str(settings.threads) for each in ("OMP", "OPENBLAS", "MKL")
             }
+        part.rules = settings.rules_in_force
         part.began_s, part.unread, part.counted = time.monotonic(), b"", 0
         try:
             folder.mkdir(parents=True, exist_ok=True)

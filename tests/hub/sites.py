@@ -17,6 +17,7 @@ import yaml
 from roleml.core.role.types import Message
 from roleml.hosting.foreground import describe
 from roleml.hub import network, process, server
+from roleml.hub.enforcement import check_rules
 from roleml.hub.messages import HUB, Assignment
 from roleml.hub.packing import read_submission
 from roleml.hub.policy import refusal
@@ -146,6 +147,7 @@ class Sites:
         seen.reasons += filter(None, (refusal(each, run, submission) for each in machines.values() if judges))
         if seen.reasons:
             return seen
+        self._patch.setattr(process, "check_rules", check_rules if judges else lambda *_: None)
         for name in ("_sources", "_divided"):
             self._patch.setattr(data, name, Cache())
         parts = [self._process(each, run, submission) for each in machines.values()]
