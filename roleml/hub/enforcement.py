@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from itertools import permutations
 from pathlib import Path
 from typing import Any
@@ -11,7 +12,7 @@ from typing import Any
 from roleml.hub.budget import LEDGER, ROUNDING, Ledger
 from roleml.hub.rules import ANY, Columns, RequiredNoise, RequiredSum
 from roleml.hub.settings import DeviceSettings
-from roleml.hub.use import Proposal, columns_in, data_at, is_class, is_named, options_of, readings_in
+from roleml.hub.use import SOURCES, Proposal, columns_in, data_at, is_class, is_named, options_of, readings_in
 from roleml.library.floors import Floors
 from roleml.shared.collections.nested import value_at
 from roleml.shared.units import ago
@@ -39,7 +40,7 @@ def check_rules(settings: DeviceSettings, run: Proposal, digest: str) -> None:
     """
     checks: dict[str, Callable[[DeviceSettings, Proposal], Iterator[str]]] = {
         "columns": _columns,
-        "epsilon": lambda *both: _epsilon(*both, digest),
+        "epsilon": partial(_epsilon, digest=digest),
         "requires": _requires,
         "min_count": _min_count,
         "max_seconds": _max_seconds,
@@ -209,7 +210,7 @@ def _readers(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
 
 
 def _has_distinct_paths(reading: Mapping[str, Any]) -> bool:
-    given = [reading.get(key) for key in ("source", "file", "folder", "validation", "test")]
+    given = [reading.get(key) for key in (*SOURCES, "validation", "test")]
     paths = [each for each in given if not isinstance(each, int | float | None)]
     return all(isinstance(each, str) for each in paths) and not any(
         Path(one).is_relative_to(other) for one, other in permutations(paths, 2)

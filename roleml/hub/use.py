@@ -16,6 +16,7 @@ from roleml.names import SHORT_NAMES, released_name
 from roleml.shared.collections.nested import value_at
 
 __all__ = [
+    "SOURCES",
     "Noise",
     "Proposal",
     "Use",
@@ -31,6 +32,8 @@ __all__ = [
 #: the options of data that name columns
 _COLUMNS = ("target", "columns", "text", "files", "group", "time_column", "by")
 _DELTA = 1e-5
+#: the first argument of the constructors `data` and `columns`, `table`, and `images`
+SOURCES = ("source", "file", "folder")
 
 
 @dataclass(frozen=True)
@@ -159,7 +162,7 @@ def _steps_in(roles: Sequence[Any]) -> Iterator[tuple[str, Mapping[str, Any], An
 
 def readings_in(value: Any) -> Iterator[Mapping[str, Any]]:
     """Yield the options of all data that a configuration reads."""
-    if isinstance(value, Mapping) and "source" in value:
+    if isinstance(value, Mapping) and not value.keys().isdisjoint(SOURCES):
         yield value
     elif isinstance(value, Mapping | list):
         for item in value.values() if isinstance(value, Mapping) else value:
@@ -174,7 +177,7 @@ def data_at(value: Any, data: Mapping[str, str]) -> dict[str, str]:
     return {
         Path(path).name if name == ANY else name: path
         for name, path in data.items()
-        if isinstance(value, str) and Path(value).is_relative_to(path)
+        if isinstance(value, str) and value.startswith(path) and Path(value).is_relative_to(path)
     }
 
 

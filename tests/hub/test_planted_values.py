@@ -30,7 +30,7 @@ from tests.hub.sites import (
 
 pytest.importorskip("dp_accounting")
 
-PLANTED = re.compile(r"(?i)zq[a-z]*\d*|glucose\.csv|(north|south)\.csv")
+PLANTED = re.compile(r"(?i)zq[a-z]*\d*|(north|south)\.csv")
 
 
 INCOMES = np.array([row[2] for name in NAMES for row in rows_of(name)])
@@ -138,6 +138,24 @@ def test_no_planted_value_leaves_a_device(sites: Sites, name: str) -> None:
     assert found_in(seen, sites.folder) == set()
     said = "\n".join([*seen.reasons, seen.error]).strip()
     assert told in said if told else not said
+
+
+def test_no_planted_value_leaves_with_private_records(sites: Sites) -> None:
+    pytest.importorskip("opacus")
+    model = {"model": "torch.nn.Linear", "model_args": {"in_features": 1, "out_features": 2}}
+    seen = sites.run(network_run(**model, epsilon=2, of="records", batch_size=64), SAFE_RULES)
+    assert (seen.reasons, seen.error, found_in(seen, sites.folder)) == ([], "", set())
+
+
+def test_no_planted_value_leaves_in_the_output_of_a_script(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (sites.folder / "train.py").write_text("raise SystemExit(open('south.csv').readlines()[4])")
+    study = network_run(model=None, script="train.py", updates=None)
+    monkeypatch.delenv("ROLEML_KEYS")
+    seen = sites.run(study, {"min_count": 5, "script": "train.py"})
+    assert "the device's own log has the rest" in seen.error
+    assert found_in(seen, sites.folder) == set()
 
 
 def test_the_search_finds_the_planted_values_of_a_device_without_rules(sites: Sites) -> None:

@@ -182,7 +182,7 @@ def test_a_trusted_run_can_import_its_code(machine: Machine, monkeypatch: pytest
     [
         (Interruption(signal.SIGTERM), call(143)),
         (MsgConnectionError("away"), call(3)),
-        (KeyError("x"), call(1, state="failed", error="KeyError: 'x'")),
+        (KeyError("x"), call(1, state="failed", error="KeyError: '…' (the device's own log has the rest)")),
     ],
 )
 def test_only_an_error_of_the_run_is_reported_as_its_failure(machine: Machine, error: Any, left: Any) -> None:

@@ -116,7 +116,7 @@ OWN_NOISE = {"requires": [{"noise": {"at": "clients", "epsilon": 1}}]}
 SUM = {"secure-sum": {"threshold": 2}}
 BESIDE_NOISY_STUDY = commanded("epoch", "call trainer train2")
 BESIDE_NOISY_STUDY["roles"]["server"]["r"]["options"]["statistics"] = {"epsilon": 1}
-WITHOUT_SCHEMA = commanded("epoch", "call trainer train2")
+WITHOUT_SCHEMA = commanded("epoch", "call trainer train2", constructor="table", source=None, file="patients")
 WITHOUT_SCHEMA["roles"]["client."]["trainer"]["options"] = {
     "updates": noisy(epsilon=1)["federated"]["updates"]
 }

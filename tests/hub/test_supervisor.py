@@ -217,6 +217,16 @@ def test_a_changed_assignment_gets_a_new_process(machine: Machine) -> None:
     assert (job["assignment"]["waits"], machine.started[1].signals) == (False, [])
 
 
+def test_changed_rules_get_a_new_process(machine: Machine) -> None:
+    machine.begin(ONE)
+    machine.settings = replace(machine.settings, labels=["gpu"])
+    machine.after(1)
+    assert machine.started[0].signals == []
+    machine.settings = replace(machine.settings, min_count=10)
+    machine.after(1)
+    assert machine.started[0].signals == [signal.SIGTERM]
+
+
 def test_a_full_disk_pauses_a_run_and_is_not_its_fault(machine: Machine) -> None:
     machine.free = 200e6
     machine.begin(ONE)

@@ -158,6 +158,7 @@ class Batches(DatasetBatchView):
 
     def _index_batches(self) -> Iterator[list[int]]:
         share = self.dataset
+        batches: Iterator[list[int]]
         if self.__is_drawn:
             batches = iter(share.datasets.drawn(share.indices, self.batch_size, drop_last=self.drop_last))
         else:
