@@ -73,7 +73,7 @@ def run_fetch(arguments: argparse.Namespace) -> int:
         say(*result_lines(folder))
     else:
         has_model = BEST_SO_FAR in Run.read(folder).details
-        position = view.position or ("with a model" if has_model else "no steps")
+        position = "with a model" if has_model else view.position or "no steps"
         say(f"run {view.number} has not finished: {view.state}, {position}")
         if has_model:
             say(*result_lines(folder))

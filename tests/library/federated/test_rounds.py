@@ -24,6 +24,7 @@ from roleml.library.mergers.robust import CoordinateMedian
 from roleml.library.rounds.deadline import RoundDeadline
 from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.presence import Clients
+from roleml.library.rounds.stopping import leave_best_so_far
 from roleml.shared.executors import shared_pool, waiting
 from tests.actors import DEADLINE_S, Gate, wait_until
 from tests.library.conftest import Caller
@@ -503,6 +504,35 @@ def test_a_run_returns_the_best_model_with_its_round(federation: Start) -> None:
     for _ in range(4):
         app.next_round()
     assert app.next_round() == {"rounds": 4, "reason": "accuracy has not improved for 2 rounds"}
+
+
+def test_a_cancelled_run_can_leave_its_best_model(federation: Start) -> None:
+    gate = Gate()
+
+    def rise_fall_and_hang(client: Client, update: Any) -> Any:
+        if len(client.asked) == 4:
+            gate.pass_through()
+        return plus(1.0 if len(client.asked) < 3 else -1.0)(client, update)
+
+    app = federation(Client(rise_fall_and_hang), metric="accuracy")
+    app.begin(num_rounds=20)
+    gate.entered()
+    app.server.cancel_tasks_of("coordinator")
+    gate.open()
+    assert app.model.w[0] == 1.0
+    assert (leave_best_so_far(app.coordinator), app.model.w[0]) == ({"accuracy": 2.0, "round": 1}, 2.0)
+
+
+def test_a_round_that_the_hardest_client_has_missed_is_not_chosen(federation: Start) -> None:
+    hard = Client(accuracy=0.1)
+
+    def train(client: Client, update: Any) -> Any:
+        hard.accuracy = -1 if len(client.asked) == 2 else 0.1  # its test fails
+        return plus(1.0)(client, update)
+
+    app = federation(Client(train, 0.9), hard, metric="clients.accuracy", evaluate_every=1)
+    assert app.run(num_rounds=3)["round"] == 0
+    assert [app.next_round()["evaluation"]["clients.accuracy.count"] for _ in range(3)] == [2, 1, 2]
 
 
 def test_results_have_plain_numbers(federation: Start) -> None:
