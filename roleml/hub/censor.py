@@ -39,7 +39,7 @@ _PLACEHOLDER = re.compile(r"%[-.\d]*[sdrfg]|\{\w*\}")
 _QUOTED = re.compile(r"""'((?:\\.|[^'\\])*)'|"((?:\\.|[^"\\])*)\"""")
 _WORD = re.compile(r"""[^\s,;:()\[\]{}'"=?!]*[^\s,;:()\[\]{}'"=?!.]""")
 _NUMBER = re.compile(r"-?\d[\d.]*(e[-+]?\d+)?%?")
-_PATH = re.compile(r"(?<![\w.:/])(?:/[^\s/'\",;:()]+)+/([^\s/'\",;:()]*)")
+_PATH = re.compile(r"(?<![\w.:/…])(?:/[^\s/'\",;:()]+)+/([^\s/'\",;:()]*)")
 _RUN_OF_HIDDEN = re.compile(rf"{HIDDEN}(?:[^\w{HIDDEN}]*{HIDDEN})+")
 #: A longer text is cut, since it can only be a dump of values.
 MOST_CHARACTERS = 4000
@@ -52,13 +52,17 @@ def without_paths(text: str) -> str:
     return _PATH.sub(rf"{HIDDEN}/\1", text)
 
 
-def public_check_in(told: CheckIn) -> CheckIn:
+def public_check_in(told: CheckIn, folder: Path) -> CheckIn:
     """Return the state of a device without local paths. The device's own process reads no cells."""
+
+    def public(text: str) -> str:
+        return without_paths(text.replace(str(folder), HIDDEN))  # its name may have spaces
+
     return replace(
         told,
-        paused=without_paths(told.paused),
-        verdicts={token: without_paths(text) for token, text in told.verdicts.items()},
-        parts={token: replace(each, error=without_paths(each.error)) for token, each in told.parts.items()},
+        paused=public(told.paused),
+        verdicts={token: public(text) for token, text in told.verdicts.items()},
+        parts={token: replace(each, error=public(each.error)) for token, each in told.parts.items()},
     )
 
 

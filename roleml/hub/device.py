@@ -102,7 +102,7 @@ class Device(Role, Runnable):
             min_count=settings.least_rows,
             **self._keys.told(settings),
         )
-        public = told if settings.name == HUB else public_check_in(told)
+        public = told if settings.name == HUB else public_check_in(told, settings.own_folder)
         orders = parsed(Orders, self.call(HUB_ROLE, "check-in", {"told": asdict(public)}))
         if not orders.refusal and self._keys.update(settings, orders.keys):
             self._judged = {}

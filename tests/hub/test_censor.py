@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -86,7 +87,9 @@ def test_each_kind_of_message_with_a_text_is_censored(
     assert ("Smith" in sent, "…" in sent) == (False, True)
 
 
-def test_a_check_in_has_no_local_paths() -> None:
-    text = "cannot write /srv/ward/job.json"
-    told = public_check_in(CheckIn(paused=text, verdicts={"t": text}, parts={"t": Activity(error=text)}))
+@pytest.mark.parametrize("path", ["/srv/ward 3/job.json", "/home/bob/job.json"])
+def test_a_check_in_has_no_local_paths(path: str) -> None:
+    text = f"cannot write {path}"
+    told = CheckIn(paused=text, verdicts={"t": text}, parts={"t": Activity(error=text)})
+    told = public_check_in(told, Path("/srv/ward 3"))
     assert {told.paused, told.verdicts["t"], told.parts["t"].error} == {"cannot write …/job.json"}
