@@ -49,6 +49,7 @@ WITHOUT_EXTRAS = [
     ("completion", "bash", "roleml[completion]"),
     ("run", "app/config.yaml --actor office --src app BROKER", NO_BROKER),
     ("batch", "app/config.yaml --src app BROKER", NO_BROKER),
+    ("hub init", "study BROKER --management API --devices north --users alice", "cannot reach"),
     ("join", "device.yaml BROKER", NO_BROKER),
     ("call", "a/b c BROKER", NO_BROKER),
     ("tail", "a/b c BROKER", NO_BROKER),
@@ -90,7 +91,7 @@ def try_every_command(python: Path, folder: Path) -> None:
     """Assert that each command works without extras, or names the extra that it needs."""
     (folder / "study.yaml").write_text("federated: {data: digits, model: mlp}\n")
     (folder / "hub.yaml").write_text("devices: [north]\n")
-    (folder / "device.yaml").write_text("data: {rows: rows.csv}\n")
+    (folder / "device.yaml").write_text("data: {rows: rows.csv}\nwait_for_broker_s: 0\n")
     (folder / "definitions.json").write_text('{"vhosts": [{"name": "app"}]}')
     (folder / "rows.csv").write_text("a,b\n1,2\n")
     commands = {each.prog.removeprefix("roleml ") for each in parsers(parser())} - {"roleml", "broker"}

@@ -60,7 +60,7 @@ def login(
 def user_login(broker: str | None, name: str | None = None) -> tuple[str, str]:
     """Do the same as `login`, but ``broker`` may be the path of an invitation, by default `INVITATION`."""
     broker = broker or os.environ.get(INVITATION)
-    if not broker or "://" in broker or "@" in broker:  # a wrong URL may have a password
+    if not broker or "://" in broker or ("@" in broker and not os.path.isfile(broker)):  # a wrong URL
         return login(broker, name)
     with reading(file := Path(broker).expanduser()):
         document = load_yaml(file)

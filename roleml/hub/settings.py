@@ -116,6 +116,10 @@ class Settings:
     environment: Annotated[dict[str, str], "variables for its runs, such as CUDA_VISIBLE_DEVICES"] = field(
         default_factory=dict
     )
+    wait_for_broker_s: Annotated[
+        int | None,
+        Field(Integer(0), "give up if the broker is not up this long after the start; by default never"),
+    ] = field(default=None, kw_only=True)
     password: Annotated[
         str | None, "the password for 'broker', which ROLEML_BROKER then does not replace"
     ] = field(default=None, kw_only=True, repr=False)

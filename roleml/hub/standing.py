@@ -148,14 +148,15 @@ def _login(settings: Settings, broker: str | None, name: str | None) -> tuple[st
     return login(url, name, password=settings.password, authority=settings.authority)
 
 
-def _wait_for_broker(url: BrokerURL) -> None:
-    """Return when the broker accepts the login. Raises MsgConnectionError if it refuses."""
+def _wait_for_broker(url: BrokerURL, timeout_s: float | None = None) -> None:
+    """Return when the broker accepts the login. Raises MsgConnectionError if it refuses, or is too late."""
     said, pause_s = "", FIRST_PAUSE_S
+    end_s = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
     while True:
         try:
             sync_connection.connect(url, "login").close()
         except MsgConnectionError as error:
-            if not may_pass(error):
+            if not may_pass(error) or time.monotonic() >= end_s:
                 raise
             if str(error) != said:
                 logger.warning("waiting for the broker: %s", said := str(error))
@@ -191,7 +192,7 @@ def _stand_by(
 
     def connect() -> BaseActor:
         """Make an actor without a native role, so that nobody can deploy to it, or read its log."""
-        _wait_for_broker(BrokerURL.parse(url, name))
+        _wait_for_broker(BrokerURL.parse(url, name), settings().wait_for_broker_s)
         context = Context.build(ActorProfile(name), initial_relationships={"hub": [HUB_ROLE]})
         return BaseActor(context, broker=url, log_remote=False)
 

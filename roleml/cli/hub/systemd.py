@@ -13,7 +13,7 @@ from roleml.hosting.foreground import WRONGLY_ASKED
 __all__ = ["unit"]
 
 #: the variables that change what a machine does, and have no password
-_VARIABLES = ("ROLEML_KEYS", "ROLEML_SHARE", "ROLEML_THRESHOLD", "PYTHONPATH")
+_VARIABLES = ("ROLEML_BROKER_USER", "ROLEML_KEYS", "ROLEML_SHARE", "ROLEML_THRESHOLD", "PYTHONPATH")
 
 _UNIT = """\
 [Unit]
