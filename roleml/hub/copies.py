@@ -12,6 +12,7 @@ from roleml.hub.messages import CHUNK_BYTES, HUB, OPEN, RunView
 from roleml.hub.supervisor import SERVER_STOP_S
 from roleml.hub.texts import plain_error, reasons
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
+from roleml.runs.baselines import baselines_in
 from roleml.runs.folder import RUN, RUNS
 from roleml.runs.report.charts import number as shown
 from roleml.runs.report.curves import is_detail
@@ -137,6 +138,8 @@ def result_lines(folder: Path) -> list[str]:
             if isinstance(value, int | float) and not is_detail(name, values)
         ]:
             lines.append(f"{caption.partition(':')[0]}: {', '.join(numbers)}")
+    if baselines := baselines_in(run.description and run.description.result):
+        lines += [baselines.verdict, *baselines.lines()]
     of_data = (line.text for line in run.logs if line.is_warning and line.logger == "roleml.data")
     warnings = dict.fromkeys([*run.warnings, *list(dict.fromkeys(of_data))[:_MOST_OF_DATA]])
     return [*([result.title] if lines else []), *lines, *(f"warning: {each}" for each in warnings)]

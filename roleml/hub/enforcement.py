@@ -117,7 +117,7 @@ def _adds_noise(run: Proposal) -> bool:
     """Tell whether each role of the site adds noise to all that it sends."""
     if run.noise is None or not run.noise.is_own:
         return False
-    return run.noise.step is not None or all(is_class(role, "record-trainer") for role in run.own)
+    return run.noise.step is not None or all(is_class(role, "record-trainer") for role in run.with_data)
 
 
 def _requires(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
@@ -128,8 +128,11 @@ def _requires(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
             yield "needs the step secure-sum; add 'updates: secure-sum'"
         if isinstance(asked, int) and asked < threshold:
             yield f"needs a secure sum with a 'threshold' of {threshold}, not {asked}; raise or remove it"
-        if run.sites is not None and run.sites < (sites := max(sums.sites, threshold)):
+        sites = max(sums.sites, threshold)
+        if run.sites is not None and run.sites < sites:
             yield f"needs {sites} sites, and the run has {run.sites}; write 'at_least: {sites}' in 'fleet'"
+        if run.group is not None and run.group < sites:
+            yield f"needs {sites} sites, and its group has {run.group}; use fewer 'aggregators'"
     if settings.requires.noise is not None:
         yield from _noise(settings.requires.noise, run)
 
@@ -180,7 +183,7 @@ def _has_strong_noise(settings: DeviceSettings, run: Proposal) -> bool:
     if run.noise is None or not _adds_noise(run):
         return False
     is_strong = (run.noise.epsilon or math.inf) <= STRONG_EPSILON and run.noise.delta <= STRONG_DELTA
-    are_trainers = all(any(is_class(role, name) for name in _TRAINERS) for role in run.own)
+    are_trainers = all(any(is_class(role, name) for name in _TRAINERS) for role in run.with_data)
     return (is_strong and are_trainers) or settings.epsilon is not None  # see `require_honoured`
 
 

@@ -99,6 +99,8 @@ class Assignment:
     hosts: dict[str, str] = field(default_factory=dict)
     #: whether the server waits for devices that are away
     waits: bool = True
+    #: for each label by which the run divides its devices, those that had it at the start
+    labelled: dict[str, list[str]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         if not self.token.isalnum():  # it becomes the name of a folder

@@ -18,6 +18,7 @@ from typing import Any
 
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.hub.enforcement import check_rules
+from roleml.hub.layout import groups_in, misfit
 from roleml.hub.messages import HUB, Assignment
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.signatures import is_signed_by
@@ -95,9 +96,11 @@ def is_trusted(settings: DeviceSettings, owner: str, submission: Submission) -> 
 
 def refusal(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> str:
     """Return the reason why this machine does not take part in a run, or an empty text."""
-    owner, study = assignment.owner, submission.study
+    owner, study = assignment.owner, _study_at(settings, assignment, submission)
     if settings.works_for is not None and owner not in settings.works_for:
         return f"it does not work for {owner}"
+    if reason := misfit(study, settings.name or HUB, assignment.hosts):
+        return reason
     configs = study.configs_for(settings.name or HUB, assignment.hosts).values()
     trusted = is_trusted(settings, owner, submission)
     if trusted and SCRIPT_FILE in study.files:
@@ -133,7 +136,7 @@ def use_of(settings: DeviceSettings, assignment: Assignment, submission: Submiss
 
 def proposal_of(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> Proposal:
     """Return the roles of a run, as this site sees them. Raises ValueError if the site lacks its data."""
-    study, hosts = submission.study, assignment.hosts
+    study, hosts = _study_at(settings, assignment, submission), assignment.hosts
     settings = replace(settings, script=settings.script or SCRIPT_FILE)
     own = [
         localised(each, settings, study, "")
@@ -145,7 +148,14 @@ def proposal_of(settings: DeviceSettings, assignment: Assignment, submission: Su
         len(set(hosts.values())) or len(study.actors) or None,
         study.fleet.max_seconds,
         is_trusted(settings, assignment.owner, submission),
+        next((len(each) for each in groups_in(study, list(hosts)).values() if settings.name in each), None),
     )
+
+
+def _study_at(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> Study:
+    """Return the study with its labels resolved. While it is queued, a device knows only its own labels."""
+    own = {label: [settings.name or HUB] for label in settings.labels}
+    return submission.study.with_labels(assignment.labelled if assignment.hosts else own)
 
 
 def require_sums(roles: Mapping[str, type | None]) -> None:

@@ -93,7 +93,8 @@ class _Process:
     def __init__(self, folder: Path, job: Job, reporter: Reporter) -> None:
         self._folder, self._job, self._reporter = folder, job, reporter
         self._submission = Submission.unpack((folder / SUBMISSION).read_bytes())
-        self._study, self._hosts = self._submission.study, job.assignment.hosts
+        self._study = self._submission.study.with_labels(job.assignment.labelled)
+        self._hosts = job.assignment.hosts
         self._configs = self._study.configs(self._hosts)
         self._actors: dict[str, Actor] = {}
         #: the configurations of this machine's actors, with its own paths

@@ -208,6 +208,7 @@ class Hub(Role, Runnable):
                 tickets[number] = Ticket(
                     number, caller.actor_name, study.name, submission.digest, study.fleet, study.actors
                 )
+                tickets[number].labelled = {label: [] for label in study.labels}
                 self._submissions[submission.digest], self._applied = packed, None
             ticket = tickets[number]
         if is_new:

@@ -57,6 +57,8 @@ class Ticket:
     stopped_by: str = ""
     #: the devices whose data have changed during the run
     changed_data: list[str] = field(default_factory=list)
+    #: see `Assignment.labelled`
+    labelled: dict[str, list[str]] = field(default_factory=dict)
 
     @property
     def needed(self) -> int:
@@ -163,7 +165,9 @@ class Schedule:
         """Return the runs that a device has to judge, or to work for."""
         return Orders(
             [
-                Assignment(each.number, each.owner, each.token, each.hosts, each.waits or name != HUB)
+                Assignment(
+                    each.number, each.owner, each.token, each.hosts, each.waits or name != HUB, each.labelled
+                )
                 for each in self.open
                 if name == HUB or name in self._roster(each).asked
             ]
@@ -340,6 +344,10 @@ class Schedule:
             return "other runs come first"
         reserved -= devices
         ticket.state, ticket.hosts, ticket.began = "running", hosts, now
+        ticket.labelled = {
+            label: [name for name in hosts.values() if label in self.members[name].told.labels]
+            for label in ticket.labelled
+        }
         ticket.token = _new_token()  # all devices that were asked know the old one
         return ""
 

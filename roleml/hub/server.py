@@ -26,10 +26,11 @@ from roleml.hub.messages import HUB
 from roleml.hub.submission import RECORDER, Study
 from roleml.hub.supervisor import Job
 from roleml.library.analytics.server import TableServer
-from roleml.library.federated.coordinator import FLCoordinator
+from roleml.library.architectures.hierarchy import EdgeAggregator
 from roleml.library.recorder.logs import LOGS
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.recording import Recording
+from roleml.library.rounds.coordinating import BaseCoordinator
 from roleml.library.rounds.stopping import leave_best_so_far
 from roleml.runs.folder import RUN
 from roleml.runs.place import AT_HUB, SITE_CHECKSUMS
@@ -47,6 +48,8 @@ RECORDER_S, HURRIED_S = 60.0, 5.0
 LAST_LOGS_S = 1.2 * BATCH_EVERY_S
 #: the key in the details of a run for the sites whose data have changed during it
 _CHANGED = "changed_data"
+#: the roles whose rounds can wait for devices
+_WAITING = (BaseCoordinator, EdgeAggregator)
 
 
 class Server(ExitStack):
@@ -95,10 +98,9 @@ class Server(ExitStack):
             self.callback(actor.stop, STOP_S)
         self.push(self._end_early)
         conductor_of(actors[CONDUCTOR])
-        for coordinator in self._coordinators():
-            if not assignment.waits and coordinator.wait_for_lost is None:
-                coordinator.wait_for_lost = False
         for role in (role for actor in actors.values() for role in actor.roles.values()):
+            if not assignment.waits and isinstance(role, _WAITING) and role.wait_for_lost is None:
+                role.wait_for_lost = False
             if isinstance(role, TableServer):
                 role.rely_on_devices(study.fleet.at_least or len(study.actors), waits=assignment.waits)
 
@@ -180,14 +182,6 @@ class Server(ExitStack):
                         self._run.result, self._run.details[BEST_SO_FAR] = result, True
             for name in busy:
                 actor.discard_role(name)
-
-    def _coordinators(self) -> list[FLCoordinator]:
-        return [
-            role
-            for actor in self._actors.values()
-            for role in actor.roles.values()
-            if isinstance(role, FLCoordinator)
-        ]
 
 
 def _record_checksums(run: Run, found: Mapping[str, str]) -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -14,10 +14,12 @@ from roleml.core.builders.value_types import without_empty
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.hub.messages import HUB, parsed
 from roleml.hub.signatures import sign
+from roleml.library.conductor.clients import Clients
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.library.conductor.types import validate_run_spec_template
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import DecodeError
+from roleml.runs.settings import settings as values_in
 
 __all__ = [
     "CLIENTS",
@@ -39,7 +41,9 @@ MOST_BYTES = 8 << 20
 #: Each machine makes the configurations of all actors, so a file of a large simulation would block them all.
 MOST_ACTORS = 10_000
 #: Placeholders in a study from the short form: all devices, the data with the following name, and the script.
-CLIENTS, DATA, SCRIPT = "client.*", "$data:", "$script"
+CLIENTS, DATA, SCRIPT = Clients.ALL, "$data:", "$script"
+#: the beginning of the placeholder for the devices with a label: see `Clients.labelled`
+_LABELLED = f"{CLIENTS}@"
 #: The submitter's script among the files of a study.
 SCRIPT_FILE = "submitted-script.py"
 #: The keys of an actor that a run decides. The machine decides the others, such as folders and the broker.
@@ -83,6 +87,21 @@ class Study:
     @cached_property
     def fleet(self) -> FleetOptions:
         return FleetOptions(**without_empty(self.config.get("fleet") or {}))
+
+    @property
+    def labels(self) -> list[str]:
+        """The labels by which the run divides its devices."""
+        texts = (text for each in values_in(self.config) for text in (*each.path, each.value))
+        found = (text.partition("/")[0] for text in texts if isinstance(text, str) and not self.actors)
+        return sorted({each.removeprefix(_LABELLED) for each in found if each.startswith(_LABELLED)})
+
+    def with_labels(self, labelled: Mapping[str, Sequence[str]]) -> Study:
+        """Return the study in which each of these labels stands for its devices."""
+        devices: dict[str, list[str]] = {}
+        for label, names in labelled.items():
+            for name in names:
+                devices.setdefault(name, []).append(label)
+        return replace(self, config=_resolved(self.config, _LABELLED, devices)) if labelled else self
 
     def experiment(self, hosts: Mapping[str, str], code: Path = Path()) -> Experiment:
         """Return the experiment for these devices, whose modules are in the folder ``code``."""
@@ -157,16 +176,23 @@ class Submission:
 
 def _with_clients(config: Mapping[str, Any], names: list[str]) -> dict[str, Any]:
     """Replace the numbered clients of the short form, and their pattern, by the devices."""
-
-    def renamed(value: Any) -> Any:
-        if isinstance(value, Mapping):
-            return {renamed(key): renamed(item) for key, item in value.items()}
-        if isinstance(value, str) and value.partition("/")[0] == CLIENTS:
-            return "|".join(names) + value.removeprefix(CLIENTS)
-        return list(map(renamed, value)) if isinstance(value, list) else value
-
     others = [each for each in config["profiles"] if each["name"] != "client"]
-    return {**renamed(config), "profiles": [*({"name": name} for name in names), *others]}
+    resolved = _resolved(config, CLIENTS, dict.fromkeys(names, ()))
+    return {**resolved, "profiles": [*({"name": name} for name in names), *others]}
+
+
+def _resolved(value: Any, start: str, devices: Mapping[str, Sequence[str]]) -> Any:
+    """Replace the placeholders that begin with `start`, given the labels of each device."""
+    if isinstance(value, Mapping):
+        return {
+            _resolved(key, start, devices): _resolved(each, start, devices) for key, each in value.items()
+        }
+    if isinstance(value, list):
+        return [_resolved(each, start, devices) for each in value]
+    if not isinstance(value, str) or not value.startswith(start):
+        return value
+    pattern, slash, role = value.partition("/")
+    return (Clients.resolved(pattern, devices) or pattern) + slash + role
 
 
 def _encoded(value: Any) -> bytes:

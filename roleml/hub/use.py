@@ -16,6 +16,7 @@ from roleml.names import SHORT_NAMES, released_name
 from roleml.shared.collections.nested import value_at
 
 __all__ = [
+    "PEER",
     "SOURCES",
     "Noise",
     "Proposal",
@@ -34,6 +35,7 @@ _COLUMNS = ("target", "columns", "text", "files", "group", "time_column", "by")
 _DELTA = 1e-5
 #: the first argument of the constructors `data` and `columns`, `table`, and `images`
 SOURCES = ("source", "file", "folder")
+PEER = "roleml.library.architectures.gossip.Peer"
 
 
 @dataclass(frozen=True)
@@ -99,6 +101,13 @@ class Proposal:
     sites: int | None
     max_seconds: float | None
     signed: bool
+    #: the number of devices in this site's group, if the run is a hierarchy that has its devices
+    group: int | None = None
+
+    @property
+    def with_data(self) -> list[Any]:
+        """The roles of this site, except for a peer of gossip, which only passes on its trainer's models."""
+        return [role for role in self.own if class_of(role) != PEER]
 
     @cached_property
     def noise(self) -> Noise | None:

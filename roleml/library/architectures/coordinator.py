@@ -132,17 +132,17 @@ class Coordinator(BaseCoordinator):
         number, began_s, spent = progress.rounds_done, time.perf_counter(), 0
         self.__keys = (f"{progress.run}/{number}/{i}" for i in count())
         while True:
-            if not self._waits:
-                self.pool.wait_for(1)
+            self.pool.wait_for(1)
             arrivals, known = self.pool.arrivals, len(self.pool.all())
             cohort = Cohort(self, known, known, at_least=1, rounds=rounds)
             this = self.aggregation.new_round(self.model().get_params(), number, cohort, known)
             this.nbytes = spent
             self.train_round(this)
-            if this.answers or this.late_answers or not (this.lost or this.failed):
+            found_nobody = not this.asked and (not self.pool.online() or self.pool.arrivals != arrivals)
+            if this.answers or this.late_answers or not (this.lost or this.failed or found_nobody):
                 this.seconds = time.perf_counter() - began_s
                 return this
-            if not this.lost:
+            if this.failed and not this.lost:
                 raise this.failure(known) from this.first_error
             spent = this.nbytes
             self.pool.wait(arrivals)

@@ -16,7 +16,7 @@ from typing import Any, Literal
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange, MemberHandler, Service, Task
-from roleml.core.role.exceptions import RoleInteractionError
+from roleml.core.role.exceptions import CallerError, ChannelNotFoundError, RoleInteractionError
 from roleml.core.role.types import ErrorHandlingStrategy, Message
 from roleml.library.architectures.base import Architecture, require_count
 from roleml.library.architectures.graphs import GRAPHS, neighbours_in
@@ -36,13 +36,16 @@ from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.units import counted
 
-__all__ = ["Gossip", "GossipObserver", "Peer"]
+__all__ = ["Gossip", "GossipObserver", "Peer", "checked_neighbours"]
 
 PEER = "peer"
 
 
 class Peer(Role):
     """A peer. The role `trainer` of its actor trains its model. The relationship `peer` has the others."""
+
+    honours = ("min_count", "columns", "requires", "epsilon")
+    """All rules of a site: a peer reads no data, and gets only what its trainer sends to any other caller."""
 
     def __init__(
         self, updates: Sequence[Any] = (), merger: Any = None, graph: Mapping[str, Any] | None = None
@@ -63,6 +66,8 @@ class Peer(Role):
         self.run = ""
         #: the number of the last round of training, and its model as the neighbours get it
         self.offer: tuple[int, Any] = (-1, None)
+        #: the last round in which this peer has averaged, and the bytes that it has received for that
+        self.mixed = (-1, 0)
         self.inbox: dict[RoleInstanceID, Any] = {}
 
     @MemberHandler(PEER)
@@ -83,7 +88,7 @@ class Peer(Role):
         """Train the own model, and offer it to the neighbours. Return the rest of the trainer's answer."""
         self._start(observer, **start)
         answer = self._train(**request)
-        self.offer = number, self.steps.pack(self.params, self.params, self)[0]
+        self.offer, self.mixed = (number, self.steps.pack(self.params, self.params, self)[0]), (-1, 0)
         return answer
 
     @Service(expand=True)
@@ -100,22 +105,26 @@ class Peer(Role):
         start: Any,
         absent: Collection[RoleInstanceID],
         waits: bool,
-    ) -> dict[str, Any]:
+    ) -> dict[str, Any] | None:
         """Average with the neighbours. Return the new model, to be measured, and the bytes received.
 
         Two neighbours give each other the same (Metropolis) weight, so the mean of all models stays the same.
-        The weight of a neighbour without an offer stays with this peer.
+        The weight of a neighbour without an offer stays with this peer. If the round `waits` for a neighbour
+        that is offline, the answer is None, and the observer asks again. A peer averages once in a round.
         """
         self._start(observer, **start)
-        neighbours = self.neighbours()
-        errors = ErrorHandlingStrategy.RETRY if waits else ErrorHandlingStrategy.KEEP
-        asked = [each for each in neighbours if each not in absent]
-        answers = self.call_group(asked, "get-offer", {"number": number}, on_error=errors)
-        offers = {peer: each for peer, each in answers if isinstance(each, Mapping)}
-        updates = {peer: each["update"] for peer, each in offers.items()}
-        weights = {peer: 1 / (1 + max(len(neighbours), each["degree"])) for peer, each in offers.items()}
-        self._merge(number, updates, weights, 1 - math.fsum(weights.values()))
-        return {"model": self.params, "nbytes": sum(map(size_of_update, updates.values()))}
+        if self.mixed[0] != number:
+            neighbours = self.neighbours()
+            asked, keep = [each for each in neighbours if each not in absent], ErrorHandlingStrategy.KEEP
+            answers = dict(self.call_group(asked, "get-offer", {"number": number}, on_error=keep))
+            if waits and any(map(_is_unreachable, answers.values())):
+                return None
+            offers = {peer: each for peer, each in answers.items() if isinstance(each, Mapping)}
+            updates = {peer: each["update"] for peer, each in offers.items()}
+            weights = {peer: 1 / (1 + max(len(neighbours), each["degree"])) for peer, each in offers.items()}
+            self._merge(number, updates, weights, 1 - math.fsum(weights.values()))
+            self.mixed = number, sum(map(size_of_update, updates.values()))
+        return {"model": self.params, "nbytes": self.mixed[1]}
 
     # without rounds
 
@@ -147,7 +156,8 @@ class Peer(Role):
         """Get the first model of a run. After a restart without a checkpoint, get the last measured one."""
         self.merging.entries = Entries(kinds)
         if run != self.run:
-            self.params, self.run, self.offer = self.call(observer, "get-own-model"), run, (-1, None)
+            self.params = self.call_task(observer, "get-own-model").result()  # a task outlasts its restart
+            self.run, self.offer, self.mixed = run, (-1, None), (-1, 0)
         self.steps.request(self.merging.entries.untrained(self.params))
 
     def _train(self, training: Mapping[str, Any], key: str) -> dict[str, Any]:
@@ -177,10 +187,12 @@ class Peer(Role):
         self.params = total.next_model()
 
     def state_dict(self) -> dict[str, Any]:
-        return {"params": self.params, "run": self.run, "offer": self.offer, "steps": self.steps.state_dict()}
+        own = {"params": self.params, "run": self.run, "offer": self.offer, "mixed": self.mixed}
+        return {**own, "steps": self.steps.state_dict()}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         self.params, self.run, self.offer = (state_dict[name] for name in ("params", "run", "offer"))
+        self.mixed = state_dict["mixed"]
         self.steps.load_state_dict(state_dict["steps"])
 
 
@@ -197,9 +209,11 @@ class GossipObserver(Observer):
     def on_peer(self, peer: RoleInstanceID, change: MemberChange) -> None:
         self.peers.record(peer, change)
 
-    @Service(expand=True)
+    @Task(expand=True)
     def get_own_model(self, peer: RoleInstanceID) -> Any:
         """Return the last model that a peer has reported, or else the first model of the run."""
+        if self.first_params is None:  # restarted within the first round, which has not begun again yet
+            return self.aggregation.sent(self.model().get_params())
         return self.models().get(_trainer(peer), self.first_params)
 
     def train_round(self, this: Round) -> None:
@@ -211,14 +225,23 @@ class GossipObserver(Observer):
     def _in_round(self, this: Round, start: Mapping[str, Any], training: Mapping[str, Any]) -> None:
         waits, key, args = self._waits, self.next_key(), {"number": this.number, "start": start}
         peers = sorted(self.peers.all()) if waits else self.peers.online()
+        this.lost |= set() if peers else set(map(_trainer, self.peers.all()))
         messages = dict.fromkeys(peers, Message({**args, "training": training, "key": key}, {}))
         for answer in self.peers.ask("train", messages, key=key, waits=waits):
             self._record(answer, this)
         peers = [peer for peer in peers if _trainer(peer) not in this.lost]
         absent = sorted(self.peers.all().difference(peers))
-        messages = dict.fromkeys(peers, Message({**args, "absent": absent, "waits": waits}, {}))
-        for answer in self.peers.ask("mix", messages, key=key, waits=waits):
-            self._record(answer, this)
+        message, left = Message({**args, "absent": absent, "waits": waits}, {}), set(peers)
+        while left:
+            arrivals = self.peers.arrivals
+            for answer in self.peers.ask("mix", dict.fromkeys(sorted(left), message), waits=waits):
+                if answer.error is not None:  # its training has not reached the result
+                    this.answers.pop(_trainer(answer.client), None)
+                if answer.error is not None or answer.value is not None:
+                    self._record(answer, this)
+                    left.discard(answer.client)
+            if left:
+                self.peers.wait(arrivals)
 
     def _without_rounds(self, this: Round, start: Mapping[str, Any], training: Mapping[str, Any]) -> None:
         """Let each peer begin a turn as soon as its last one has ended. A round has a turn per peer."""
@@ -307,12 +330,7 @@ class Gossip(Architecture):
         if merger is not None and self.mode == "push":
             raise ValueError("with 'mode: push', a peer has too few models for a robust merger; use rounds")
         graph, least = self._graph(setup), least_models(merger)
-        near = {} if actors is None else neighbours_in(peers=actors, **graph)
-        for peer in (peer for peer, each in near.items() if len(each) < max(least - 1, 1)):
-            needs = "the run's merger needs" if merger else "gossip needs"
-            raise ValueError(
-                f"{peer} has {counted(len(near[peer]), 'neighbour')}, and {needs} {max(least - 1, 1)}"
-            )
+        near = {} if actors is None else checked_neighbours(actors, graph, merger)
         if actors is None and least > 3 and self.graph != "complete" and graph["degree"] < least - 1:
             raise ValueError(
                 f"the run's merger needs {least - 1} neighbours; use a random graph of that degree"
@@ -354,6 +372,20 @@ class Gossip(Architecture):
             "degree": self.degree or (4 if graph in ("random", "torus") else 2),
             "seed": setup.seed,
         }
+
+
+def checked_neighbours(peers: Sequence[str], graph: Mapping[str, Any], merger: Any) -> dict[str, list[str]]:
+    """Work like `neighbours_in`. Also raise ValueError if a peer has too few neighbours for the merger."""
+    near, least = neighbours_in(peers=peers, **graph), max(least_models(merger) - 1, 1)
+    for peer in (peer for peer, each in near.items() if len(each) < least):
+        needs = "the run's merger needs" if merger else "gossip needs"
+        raise ValueError(f"{peer} has {counted(len(near[peer]), 'neighbour')}, and {needs} {least}")
+    return near
+
+
+def _is_unreachable(answer: Any) -> bool:
+    """Tell whether a call has failed because the neighbour is offline, stopping or starting."""
+    return isinstance(answer, Exception) and not isinstance(answer, CallerError | ChannelNotFoundError)
 
 
 def _trainer(peer: RoleInstanceID) -> RoleInstanceID:

@@ -8,6 +8,7 @@ Yang et al., "E-Tree Learning: A Novel Decentralized Model Learning Framework fo
 from __future__ import annotations
 
 import math
+import threading
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -24,10 +25,12 @@ from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.round import Round
+from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
 from roleml.library.updates.sender import Sender
 from roleml.library.updates.step import Cohort, Stage
 from roleml.shared.errors import option_error
+from roleml.shared.executors import waiting
 from roleml.shared.units import counted
 
 __all__ = ["EdgeAggregator", "Hierarchy", "Root"]
@@ -53,14 +56,21 @@ def _ask_aggregators(aggregation: Aggregation, params: Any, this: Round, **reque
 class EdgeAggregator(Role):
     """An aggregator of the relationship `client`, or of others in the relationship `aggregator`."""
 
-    def __init__(self, every: int | None = None, updates: Sequence[Any] = (), merger: Any = None) -> None:
+    def __init__(
+        self, every: int | None = None, updates: Sequence[Any] = (), merger: Any = None, at_least: int = 1
+    ) -> None:
         """
         Args:
             every: if the members are aggregators, the clients' rounds for each of their answers.
             updates: the steps between the members and this role.
             merger: a robust merger: see `merger_factory`.
+            at_least: the number of members that the merger or the secure sums need.
         """
         super().__init__()
+        self.at_least = at_least
+        self.wait_for_lost: bool | None = None
+        """If False, not even a task from before a restart waits for members that are offline."""
+        self._training = threading.Lock()
         self.every, self.is_robust = every, merger is not None
         self.pool = ClientPool(self, "client" if every is None else AGGREGATOR)
         self.aggregation = Aggregation(self, self.pool, updates=updates, merger=merger_factory(merger))
@@ -94,8 +104,23 @@ class EdgeAggregator(Role):
         `training` has the clients' options, and `kinds` describes the model's entries. The answer also has
         the record of the clients, as `below`. If no client has answered, its `update` is None.
         """
-        self.upwards.prepare(caller, updates)
-        self.aggregation.entries = Entries(kinds)
+        self.require(len(self.pool.all()) >= self.at_least, f"{self.id} needs {self.at_least} members")
+        waits = waits and self.wait_for_lost is not False
+        with waiting():  # the task of a caller that was restarted may still be running
+            self._training.acquire()
+        try:
+            self.upwards.prepare(caller, updates)
+            self.aggregation.entries = Entries(kinds)
+            done = self._steps(update, first, rounds, key, waits, training)
+            packed = self.upwards.pack(done["params"], update) if done["weight"] else None
+        finally:
+            self._training.release()
+        return {"update": packed, "data_size": done["weight"], "below": done["below"]}
+
+    def _steps(
+        self, update: Any, first: int, rounds: int, key: str, waits: bool, training: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        kinds = self.aggregation.entries.kinds
         done = {"key": key, "rounds": 0, "params": update, "weight": 0.0, "below": {}}
         done = self.done if key and self.done.get("key") == key else done
         while done["rounds"] < rounds:
@@ -117,15 +142,20 @@ class EdgeAggregator(Role):
             if key and done["rounds"] < rounds:
                 self.save_checkpoint()
         self.done = {}
-        packed = self.upwards.pack(done["params"], update) if done["weight"] else None
-        return {"update": packed, "data_size": done["weight"], "below": done["below"]}
+        return done
 
     def _ask_clients(
         self, params: Any, this: Round, key: str, waits: bool, training: Mapping[str, Any]
     ) -> PartialSum:
         clients = sorted(self.pool.all()) if waits else self.pool.online()
         key = key if self.aggregation.replayable else ""
-        (total,) = self.aggregation.collect([(params, clients)], this, key=key, waits=waits, **training)
+        try:
+            (total,) = self.aggregation.collect([(params, clients)], this, key=key, waits=waits, **training)
+        except TooFewClientsError as error:
+            if not self.pool.away():
+                raise
+            self.logger.warning("round %d continues without this group: %s", this.shown, error)
+            total = self.aggregation.collect([(params, ())], this)[0]
         if not total.count:
             this.lost |= self.pool.away()
         return total
@@ -224,7 +254,7 @@ class Hierarchy(Architecture):
         secure = Pipeline(updates).secure
         least = max(least_models(merger), secure.threshold if secure else 1)
         groups, upper = self._groups(setup.clients, least), [] if secure else _compression(updates)
-        lowest = setup.role(EdgeAggregator, updates=updates or None, merger=merger)
+        lowest = setup.role(EdgeAggregator, updates=updates or None, merger=merger, at_least=least)
         roles = dict.fromkeys(groups, lowest)
         rules = {name: {"client": f"{pattern}/trainer"} for name, pattern in groups.items()}
         level, parents = list(groups), dict[str, str]()

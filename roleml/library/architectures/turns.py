@@ -40,9 +40,11 @@ class Turns:
     def free(self, this: Round, without: Collection[RoleInstanceID] = ()) -> list[RoleInstanceID]:
         """Return the clients that can begin a turn. A client that has failed waits for the next round."""
         others = {*self._calls.missing, *self._empty, *this.failed, *without}
+        if self._empty.issuperset(online := self._pool.online()):
+            this.lost |= self._pool.all().difference(online)  # so the round is repeated
         return [
             client
-            for client in self._pool.online()
+            for client in online
             if client not in others and not (self._limited and self.taken[client] >= this.cohort.rounds)
         ]
 

@@ -74,7 +74,8 @@ class MaskedSum(PartialSum):
         except TooFewClientsError as error:
             self._record(error, this)
             self._updates.abandoned(replace(this.cohort, clients=sorted(receipts)))
-            if self._attempts == ATTEMPTS or not (error.lost or error.failed):
+            left_early = len(receipts) < self._sums.threshold and (this.lost or this.failed)
+            if self._attempts == ATTEMPTS or not (error.lost or error.failed or left_early):
                 raise
             if (reason := self._updates.end(this.cohort)) is not None:
                 raise TooFewClientsError(f"{error}; the round cannot begin again, as {reason}") from error

@@ -22,6 +22,8 @@ class LoneTrainer(EpochTrainer):
     """A trainer that runs all rounds by itself, and chooses the best of them on its `dataset_validation`."""
 
     made_on_demand = True
+    honours = ("min_count", "columns")
+    """Its scores have no noise, and are in no sum."""
     reads_gradients = False
 
     @Task(expand=True)

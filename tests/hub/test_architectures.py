@@ -1,0 +1,190 @@
+"""Architectures on standing devices, without a signature."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from roleml.cli.main import main
+from roleml.core.builders.errors import ConfigError
+from roleml.hub.budget import Ledger
+from roleml.hub.messages import HUB, Assignment
+from roleml.hub.packing import read_submission
+from roleml.hub.policy import refusal
+from roleml.hub.rules import SAFE_RULES
+from roleml.hub.settings import DeviceSettings
+from roleml.library.architectures import hierarchy
+from roleml.library.updates.sender import Sender
+from roleml.runs.run import Run
+from tests.broker.broker import Broker
+from tests.broker.fixtures import vhost_on
+from tests.hub.sites import Sites, schema
+from tests.hub.world import World, world_on, write
+
+pytest.importorskip("sklearn")
+pytestmark = pytest.mark.extra
+
+NAMES = ["east-1", "east-2", "west-1", "west-2"]
+BY_LABEL = {"east": {"label": "east"}, "west": {"label": "west"}}
+TRIMMED = {"type": "trimmed-mean", "options": {"beta": 0.25}}
+GOSSIP, SUM = {"architecture": "gossip"}, {"updates": "secure-sum"}
+
+
+def write_tables(folder: Path) -> None:
+    for number, name in enumerate(["patients", *NAMES], 2):
+        lines = [f"{n % 2 * 10 + n % 7},{'ab'[n % 2]}\n" for n in range(50 * number)]
+        (folder / f"{name}.csv").write_text("".join(["size,label\n", *lines]), encoding="utf-8")
+
+
+def study(**options: Any) -> dict[str, Any]:
+    given = {"data": "patients.csv", "model": "mlp", "rounds": 2, "lr": 0.5, **options}
+    return {"federated": given, "fleet": {"data": "patients"}}
+
+
+def architecture(name: str, **options: Any) -> dict[str, Any]:
+    return {"architecture": {"type": name, "options": options}}
+
+
+@pytest.fixture(autouse=True)
+def hub_without_floors(monkeypatch: pytest.MonkeyPatch) -> None:
+    """In `Sites`, the hub's aggregators are threads, which would see the floors of the devices."""
+
+    def sender(role: Any) -> Sender:
+        (made := Sender(role)).required.clear()
+        return made
+
+    monkeypatch.setattr(hierarchy, "Sender", sender)
+
+
+@pytest.fixture(scope="module")
+def world(broker_node: Broker, tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
+    write_tables(folder := tmp_path_factory.mktemp("architectures"))
+    names = NAMES[:3]
+    with vhost_on(broker_node) as vhost, world_on(broker_node, vhost, folder, names) as world:
+        for name in names:
+            world.configure(name, data=f"{name}.csv", labels=[name[:4]] * (name != "east-2"), min_count=5)
+        world.start_all("hub", *names)
+        yield world
+
+
+def submitted(world: World, capsys: pytest.CaptureFixture[str], **options: Any) -> tuple[Run, list[str]]:
+    """Return the fetched run, and the texts of `submit --watch` and of `fetch`."""
+    file, login = write(world.folder / "study.yaml", study(**options)), ["--broker", world.urls["bob"]]
+    code, (number, watched) = main(["submit", str(file), "--watch", *login]), capsys.readouterr()
+    assert code == 0, watched
+    folder = world.folder / number.strip()
+    assert main(["fetch", folder.name, "--output", str(folder), *login]) == 0
+    return Run.read(folder), [watched, capsys.readouterr().err]
+
+
+def test_peers_call_each_other_with_the_logins_of_their_devices(
+    world: World, capsys: pytest.CaptureFixture[str]
+) -> None:
+    run, texts = submitted(world, capsys, **GOSSIP, baselines=True)
+    with np.load(run.folder / "own-models.npz") as saved:
+        assert {name.partition("/")[0] for name in saved} == set(NAMES[:3])
+    assert run.result["distance"] < 1e-6  # a ring of three is complete
+    assert run.result["clients.test_accuracy"] > 0.9
+    for text in texts:
+        assert "client  samples  alone  together\n" in text
+        assert "\n  west-1       50  " in text
+
+
+def test_aggregators_get_the_devices_with_their_label_and_the_others_say_why_they_stay_out(
+    world: World, capsys: pytest.CaptureFixture[str]
+) -> None:
+    run, (watched, _) = submitted(world, capsys, **architecture("hierarchy", aggregators=BY_LABEL))
+    assert list(run.details["hub"]["devices"]) == ["east-1", "west-1"]
+    assert "east-2: it is in no group of the run's 'aggregators'" in watched
+    assert run.result["clients.test_accuracy"] > 0.9
+
+
+@pytest.mark.parametrize(
+    ("options", "rules"),
+    [
+        ({"architecture": "async", "baselines": True}, {"min_count": 5}),
+        ({"architecture": "local"}, {}),
+        ({**architecture("gossip", mode="push"), "updates": "int8"}, {"columns": ["size", "label"]}),
+        ({**architecture("gossip", graph="complete"), "algorithm": "median"}, {}),
+        ({**architecture("hierarchy", aggregators=1, steps=2), "algorithm": TRIMMED}, {}),
+        ({**architecture("hierarchy", aggregators=[2, 1]), "updates": "small"}, {}),
+        ({"architecture": "hierarchy", **SUM}, SAFE_RULES),
+    ],
+)
+def test_all_devices_train(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: Any, rules: Any) -> None:
+    write_tables(tmp_path)
+    seen = Sites(tmp_path, monkeypatch, *NAMES, keys=rules is SAFE_RULES).run(study(**options), rules)
+    assert (seen.reasons, seen.error) == ([], "")
+    assert Run.read(seen.folder).result["clients.test_accuracy"] > 0.8
+
+
+def test_a_group_that_is_too_small_for_a_site_gets_nothing_even_if_the_device_did_not_check(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_tables(tmp_path)
+    sites, rules = Sites(tmp_path, monkeypatch, *NAMES), {"requires": [{"secure-sum": {"sites": 3}}]}
+    run = study(architecture="hierarchy", **SUM)
+    assert "needs 3 sites, and its group has 2; use fewer 'aggregators'" in sites.run(run, rules).reasons[0]
+    assert "its rule 'requires' needs 3 sites in a secure sum" in sites.run(run, rules, judges=False).error
+
+
+def test_peers_that_protect_their_records_pay_for_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    pytest.importorskip("opacus")
+    write_tables(tmp_path)
+    model = {"model": "torch.nn.Linear", "model_args": {"in_features": 1, "out_features": 2}}
+    sites, public = Sites(tmp_path, monkeypatch, *NAMES[:2], keys=False), schema("ab", "label", size="number")
+    assert "needs noise" in sites.run(study(**GOSSIP, **model, schema=public), {"epsilon": 9}).reasons[0]
+    run = study(**GOSSIP, **model, schema=public, epsilon=2, of="records", batch_size=400, rounds=1)
+    seen = sites.run(run, {"epsilon": 9})
+    assert (seen.reasons, seen.error) == ([], "")
+    assert Ledger(tmp_path / NAMES[1]).charges()  # threads share the payer of the last device
+
+
+@pytest.mark.parametrize("name", ["gossip", "local", "async"])
+def test_a_device_with_keys_sends_no_model_of_its_own(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    write_tables(tmp_path)
+    sites = Sites(tmp_path, monkeypatch, *NAMES[:2])
+    assert "its rule 'requires' needs" in sites.run(study(architecture=name), SAFE_RULES).reasons[0]
+    seen = sites.run(study(architecture=name), {})
+    assert "signing keys" in "".join([seen.error, *seen.reasons])
+
+
+@pytest.mark.parametrize(
+    ("options", "machine", "devices", "reason"),
+    [
+        (GOSSIP, "observer", [], "another actor named observer"),
+        ({"architecture": "hierarchy"}, "aggregator1", [], "another actor named aggregator1"),
+        (architecture("hierarchy", aggregators={"a": ["oslo"]}), "riga", [], "it is in no group"),
+        (architecture("hierarchy", aggregators=BY_LABEL), "riga", [], "in the groups of aggregator-east and"),
+        (architecture("hierarchy", aggregators={"a": ["oslo"], "b": ["rigga"]}), HUB, ["oslo"],
+         "aggregator-b needs 1 device, and has 0"),
+        ({"architecture": "hierarchy", **SUM}, HUB, NAMES[:3], "aggregator1 needs 2 devices, and has 1"),
+        (architecture("gossip", graph=[["oslo", "cork"]]), "riga", [], "no edge"),
+        (architecture("gossip", graph=[["a", "b"], ["b", "c"]]), HUB, ["a", "c"], "no path from a to c"),
+        (architecture("gossip", graph="torus"), HUB, NAMES[:3], "3 peers do not fill rows and columns"),
+    ],
+)  # fmt: skip
+def test_devices_that_do_not_fit_the_architecture_are_refused(
+    tmp_path: Path, options: Any, machine: str, devices: list[str], reason: str
+) -> None:
+    write_tables(tmp_path)
+    submission = read_submission(write(tmp_path / "study.yaml", study(**options)))
+    settings = replace(DeviceSettings(), name=machine, labels=["east", "west"], data={"patients": "here.csv"})
+    assert reason in refusal(
+        settings, Assignment(1, "bob", "t", {each: each for each in devices}), submission
+    )
+
+
+def test_a_run_needs_the_devices_of_its_architecture_and_none_has_all_data(tmp_path: Path) -> None:
+    write_tables(tmp_path)
+    file = write(tmp_path / "study.yaml", study(**architecture("hierarchy", aggregators=3), **SUM))
+    assert [read_submission(file, at_least=n).study.fleet.at_least for n in (None, 2, 9)] == [6, 6, 9]
+    with pytest.raises(ConfigError, match="standing devices keep theirs"):
+        read_submission(write(file, study(architecture="pooled")))
