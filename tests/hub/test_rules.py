@@ -206,7 +206,7 @@ def test_a_device_keeps_its_floors_if_the_hub_asks_for_more(sites: Sites) -> Non
     study = statistics(min_count=1, quantiles=[], rename={"patient": "id"})
     seen = sites.run(statistics(min_count=1, columns=["disease"]), {"min_count": 5}, judges=False)
     assert "its rule 'min_count'" in seen.error
-    assert ("flu" in repr(seen.asked), "zq" in repr(seen.asked)) == (True, False)
+    assert ("'flu'" in repr(seen.asked), "zqrare" in repr(seen.asked)) == (True, False)
     assert list(result_of(sites, statistics(), ONLY)) == ["age", "readmitted"]
     assert list(result_of(sites, study, {"columns": {"never": ["patient", "income", "note"]}})) == [
         "age",
