@@ -38,7 +38,7 @@ def rows_of(name: str) -> list[list[Any]]:
     """Return patients with an identifier, a note and an income of their own. Two have a rare disease."""
     random, rows = np.random.default_rng(len(name) + ord(name[0])), []
     for number in range(ROWS):
-        age, income = int(random.integers(30, 90)), round(float(random.uniform(2e4, 9e4)), 3)
+        age, income = int(random.integers(30, 90)), int(random.uniform(2e4, 9e4)) + 0.375
         disease = f"zqrare{name}" if number in (7, 8) else ("flu", "cold")[number % 2]
         label = "yes" if age + random.normal(0, 5) > 60 else "no"
         note = f"zqnote{number} of the zqward {name}"
