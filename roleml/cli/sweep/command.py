@@ -38,7 +38,7 @@ examples:
   roleml sweep config.yaml --set trainer.lr=0.02,0.05,0.1 --seeds 3
   roleml sweep config.yaml --set lr=0.1,0.2 \\
     --set 'algorithm=fedavg,{type: fedprox, options: {mu: 0.1}}'
-  roleml sweep study.yaml --set updates=int8,tiny --seeds 3 -x bytes --target 0.9
+  roleml sweep study.yaml --set updates=int8,tiny -x bytes --target 0.9
   roleml sweep search.yaml
 
 search.yaml is a random search that ends bad runs early:
