@@ -7,6 +7,9 @@ import pytest
 import torch  # noqa: F401  # `make unit` leaves this file out
 
 from roleml import federated
+from roleml.core.role.exceptions import HandlerError
+from roleml.library.architectures.local import Local, LocalObserver
+from roleml.library.updates.step import Stage, Step
 from tests.architectures.softmax import BATCH, DATA, FIRST, LR, Softmax, epoch, fedavg, own_weights, weight_of
 
 #: each client's parts: its samples to train, half of them to validate, and a neighbour's to test
@@ -69,3 +72,47 @@ def test_baselines_test_three_models_on_the_data_of_each_client():
     verdict = f"together is better than alone for {sum(row[1] < row[0] for row in expected)} of 6"
     assert verdict in str(trained)
     assert verdict in (trained.folder / "report.html").read_text(encoding="utf-8")
+
+
+class InPairs(LocalObserver):
+    def train_round(self, this):
+        clients = self.clients()
+        pairs = [clients[i : i + 2] for i in range(0, len(clients), 2)]
+        groups = [(self.models().get(pair[0], self.first_params), pair) for pair in pairs]
+        for pair, params in zip(pairs, self.train_groups(this, groups), strict=True):
+            self.models().update(dict.fromkeys(pair, params))
+
+
+class Pairs(Local):
+    supports = frozenset({"optimizer"})
+
+    def build(self, setup):
+        layout = super().build(setup)
+        layout["roles"]["observer"] = {"coordinator": InPairs.configured(setup)}
+        return layout
+
+
+def test_baselines_test_the_model_that_the_run_has_given_each_client():
+    result = train(architecture=Pairs, baselines=True).result
+    models = [fedavg(FIRST, pair, result["round"] + 1) for pair in ((0, 1), (2, 3), (4, 5))]
+    found = [row["common"]["loss"] for row in result["baselines"]["clients"].values()]
+    assert found == pytest.approx([loss(models[i // 2], *PARTS[i][2]) for i in range(6)], rel=1e-4)
+
+
+def test_groups_do_not_share_the_momentum_of_one_optimiser():
+    with pytest.raises(HandlerError, match="has the state of one model"):
+        train(architecture=Pairs, algorithm="fedadam")
+
+
+class Halved(Step):
+    stage = Stage.ROUND
+
+    def encode(self, values, transfer):
+        return values / 2, None
+
+
+def test_the_short_form_permits_its_own_step_at_the_trainers():
+    trained, expected = train(architecture="hierarchy", updates=f"{__name__}.Halved"), FIRST
+    for _ in range(trained.result["round"] + 1):
+        expected = (expected + fedavg(expected, range(6))) / 2
+    assert weight_of(trained) == pytest.approx(expected, abs=1e-5)

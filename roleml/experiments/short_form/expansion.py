@@ -52,7 +52,7 @@ from roleml.library.models.files import model_file
 from roleml.library.rounds.metrics import CLIENTS, plain_name
 from roleml.library.rounds.scores import OF_NUMBERS, SCORES
 from roleml.library.rounds.stopping import Goal
-from roleml.library.updates.pipeline import Pipeline
+from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
 from roleml.runs.folder import IN_RUN
 from roleml.runs.settings import replaced, settings
 from roleml.shared.collections.nested import value_at
@@ -198,7 +198,11 @@ def _compile_training(plan: Plan) -> tuple[Config, Description]:
         trainer |= {"class": "record-trainer", "options": record_options(plan, method, model)}
     if method.own:
         trainer["options"] = {**trainer.get("options", {}), "algorithms": [method.own]}
-    rounds = _rounds(plan, method, model, steps_of(plan, of_changes=architecture.sends_changes))
+    steps = steps_of(plan, of_changes=architecture.sends_changes)
+    own_steps = [step for step, spec in zip(steps, read_steps(steps), strict=True) if spec.name not in STEPS]
+    if own_steps and architecture.sends_changes:  # a server cannot make a trainer import a class
+        trainer["options"] = {**trainer.get("options", {}), "updates": own_steps}
+    rounds = _rounds(plan, method, model, steps)
     saved, clients = _server_model(plan, model or {"class": _WEIGHTS}), clients_of(plan)
     whole = _datasets(plan, of_clients=False) if model is not None and plan.data is not None else {}
     tests = {"dataset_validation": whole.get("dataset_validation"), "dataset": whole.get("dataset_test")}

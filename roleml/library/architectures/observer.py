@@ -109,9 +109,8 @@ class Observer(Coordinator):
         mean = {MEAN_MODEL + name: each for name, each in super()._test_on(dataset, None).items()}
         return of_part(part, self.__of_own_models(clients, dataset, part) | mean)
 
-    def _evaluate(self, part: str | None = None) -> dict[str, Any]:
-        own = self.models() if self.scores_own_models else None
-        return self._round_tests.at_clients(self.model(), part, goal=self.goal, own=own)
+    def _scored_models(self) -> OwnModels | None:
+        return self.models() if self.scores_own_models else None
 
     def _test_chosen(self, progress: Progress) -> dict[str, Any]:
         if progress.best is not None:

@@ -10,6 +10,7 @@ from typing import Any
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.library.algorithms import Algorithm, make_algorithm, saved_state
+from roleml.library.compat import declared
 from roleml.library.mergers.server import ServerOptimizer, make_optimizer
 from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.masked_sum import MaskedSum
@@ -146,8 +147,13 @@ class Aggregation(ServerStep):
         that is too small for a secure sum is not asked.
 
         Raises:
-            ValueError: a client is in two groups.
+            ValueError: a client is in two groups, or the groups would share the state of one server.
         """
+        if len(groups) > 1 and (self.optimizer is not None or declared(self.algorithm, "acts_at_server")):
+            raise ValueError(
+                "a server's optimiser or algorithm has the state of one model, and these are several groups; "
+                "give each group its own Aggregation"
+            )
         least = self.updates.secure.threshold if self.updates.secure else 1
         sums, members = [], {}
         for params, clients in groups:

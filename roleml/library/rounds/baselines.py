@@ -47,8 +47,12 @@ class Baselines:
         for each in (client, RoleInstanceID(client.actor_name, ALONE)):
             self._pool.record(each, change)
 
-    def compare(self, model: Any, rounds: int, goal: Goal) -> dict[str, Any]:
+    def compare(
+        self, model: Any, rounds: int, goal: Goal, own: Mapping[RoleInstanceID, Any] | None = None
+    ) -> dict[str, Any]:
         """Train the baselines for as many rounds as the run, each with its own choice of the best round.
+
+        If the run has given each client its `own` parameters, such as those of a cluster, these are `common`.
 
         Return the main `metric`; for each of the `clients`, its test `samples` and the metrics of each
         model; and the `mean` of these metrics over the samples of the clients that have tested all models.
@@ -59,10 +63,11 @@ class Baselines:
         test = {"part": "test", "scores": self._scores}
         training = {"rounds": rounds, "num_epochs": self._epochs, "scores": self._scores}
         training |= {"goal": {"metric": metric, "patience": goal.patience, "mode": goal.mode}}
-        common = Message(test, {"update": self._aggregation.sent(model.get_params())})
+        params = dict.fromkeys(clients, self._aggregation.sent(model.get_params())) if own is None else own
+        common = {each: Message(test, {"update": params[each]}) for each in clients if each in params}
         tests = {
             "local": self._tests("train-alone", dict.fromkeys(alone, Message(training, {}))),
-            "common": self._tests("evaluate", dict.fromkeys(clients, common)),
+            "common": self._tests("evaluate", common),
         }
         for pool in self._role.ctx.members(POOLED):
             trained = self._role.call_task(pool, "train-alone", {**training, "returns_model": True}).result()

@@ -197,7 +197,11 @@ class BaseCoordinator(Role):
         return self._round_tests.at_server(self.model(), dataset, part)
 
     def _evaluate(self, part: str | None = None) -> dict[str, Any]:
-        return self._round_tests.at_clients(self.model(), part, goal=self.goal)
+        return self._round_tests.at_clients(self.model(), part, goal=self.goal, own=self._scored_models())
+
+    def _scored_models(self) -> Mapping[RoleInstanceID, Any] | None:
+        """Return the parameters that each client tests, if they are not those of `model`."""
+        return None
 
     def _tell(self, this: Round) -> None:
         self.round_completed.emit(args=this.to_args())
@@ -253,10 +257,8 @@ class BaseCoordinator(Role):
             self.metrics.log(progress.rounds_done, **tested, chosen_step=step)
             result = {**(result or {}), **tested, "round": step - 1}
         if self.__baselines is not None:
-            result = {
-                **(result or {}),
-                "baselines": self.__baselines.compare(self.model(), rounds, self.goal),
-            }
+            compared = self.__baselines.compare(self.model(), rounds, self.goal, self._scored_models())
+            result = {**(result or {}), "baselines": compared}
         self.fl_completed.emit(
             args={"rounds": progress.rounds_done, "reason": reason or "all rounds are done"}
         )
