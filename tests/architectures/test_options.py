@@ -67,6 +67,7 @@ def config_of(architecture, **options):
         ("gossip", {"model": "trees"}, "must be server for trees"),
         ("server", {"baselines": True, "epsilon": 8}, "which the noise hides"),
         ("hierarchy", {"baselines": True, "updates": "secure-sum"}, "which the secure sums hide"),
+        ("local", {"baselines": True}, "that the clients train together"),
         ("server", {"baselines": True, "test": 0}, "a test part at the clients"),
     ],
 )

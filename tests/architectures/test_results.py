@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from itertools import accumulate
+
 import numpy as np
 import pytest
 import torch  # noqa: F401  # `make unit` leaves this file out
 
 from roleml import federated
 from roleml.core.role.exceptions import HandlerError
-from roleml.library.architectures.local import Local, LocalObserver
+from roleml.library.architectures import Architecture, Clients
+from roleml.library.architectures.local import LocalObserver
 from roleml.library.updates.step import Stage, Step
 from tests.architectures.softmax import BATCH, DATA, FIRST, LR, Softmax, epoch, fedavg, own_weights, weight_of
 
@@ -19,7 +22,7 @@ WHOLE = [tuple(np.concatenate([each[part][side] for each in PARTS]) for side in 
 
 def train(**options):
     usual = {"normalize": False, "shuffle": False, "batch_size": BATCH, "lr": LR, "metric": "loss"}
-    return federated.train(Softmax, PARTS, rounds=4, quiet=True, **usual, **options)
+    return federated.train(Softmax, PARTS, rounds=4, quiet=True, **usual | options)
 
 
 def loss(weight, x, y):
@@ -74,6 +77,15 @@ def test_baselines_test_three_models_on_the_data_of_each_client():
     assert verdict in (trained.folder / "report.html").read_text(encoding="utf-8")
 
 
+def test_a_client_alone_breaks_ties_of_its_accuracy_by_the_loss():
+    found, expected = train(baselines=True, metric="accuracy").result["baselines"]["clients"], []
+    for own, (x, y), test in PARTS:
+        models = list(accumulate(range(4), lambda weight, _, own=own: epoch(weight, *own), initial=FIRST))[1:]
+        ranks = [(np.sum((x @ each.T).argmax(axis=1) != y), loss(each, x, y)) for each in models]
+        expected.append(loss(models[ranks.index(min(ranks))], *test))
+    assert [row["local"]["loss"] for row in found.values()] == pytest.approx(expected, rel=1e-4)
+
+
 class InPairs(LocalObserver):
     def train_round(self, this):
         clients = self.clients()
@@ -83,13 +95,16 @@ class InPairs(LocalObserver):
             self.models().update(dict.fromkeys(pair, params))
 
 
-class Pairs(Local):
+class Pairs(Architecture):
     supports = frozenset({"optimizer"})
 
     def build(self, setup):
-        layout = super().build(setup)
-        layout["roles"]["observer"] = {"coordinator": InPairs.configured(setup)}
-        return layout
+        trainers = {Clients.ALL: {"trainer": setup.trainer("server")}}
+        return {
+            "profiles": [{"name": "server"}],
+            "roles": {**trainers, "server": {"coordinator": InPairs.configured(setup)}},
+            "relationship_rules": {"server": {"client": f"{Clients.ALL}/trainer"}},
+        }
 
 
 def test_baselines_test_the_model_that_the_run_has_given_each_client():

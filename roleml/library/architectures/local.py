@@ -37,6 +37,8 @@ class Local(Architecture):
     }
 
     def build(self, setup: Setup) -> dict[str, Any]:
+        if "baselines" in setup.options:
+            raise ValueError("'baselines' needs a model that the clients train together; remove it")
         return {
             "profiles": [{"name": "observer"}],
             "roles": {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import math
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -12,7 +13,7 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.library.compat import validation_data
 from roleml.library.rounds.local_training import Request
 from roleml.library.rounds.scores import Tally
-from roleml.library.rounds.stopping import Goal, Progress
+from roleml.library.rounds.stopping import Best, Goal, Progress
 from roleml.library.trainers.epoch import EpochTrainer
 
 __all__ = ["LoneTrainer"]
@@ -49,6 +50,8 @@ class LoneTrainer(EpochTrainer):
                 self._take_part(Request(caller, num_epochs))
                 progress.add(0.0, 0, None)
                 if aim.metric and validation_data(self) and (found := self._measure(caller, scores)):
+                    if _wins_tie(found, progress.best, aim.metric):
+                        progress.best = None
                     aim.record(progress, found, model.get_params())
             progress.leave_best(model, private=False)
             if returns_model:
@@ -61,3 +64,10 @@ class LoneTrainer(EpochTrainer):
             return dict(answer["metrics"])
         (tally := Tally(scores)).add(answer["tally"])
         return {**answer["metrics"], **tally.scores()}
+
+
+def _wins_tie(found: Mapping[str, Any], best: Best | None, metric: str) -> bool:
+    """Break a tie by the loss. A client's few samples often tie, and the first such round is undertrained."""
+    if best is None or found.get(metric) != best.value:
+        return False
+    return bool(found.get("loss", math.nan) < best.metrics.get("loss", math.nan))
