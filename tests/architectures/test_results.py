@@ -46,6 +46,14 @@ def test_gossip_reports_its_mean_model_and_the_spread_of_the_own_ones():
     assert {name: trained.result[name] for name in expected} == pytest.approx(expected, rel=1e-5)
 
 
+def test_the_result_of_many_peers_tests_a_sample_of_their_models(monkeypatch):
+    monkeypatch.setattr("roleml.library.architectures.observer.LAST_SAMPLE", 4)
+    trained = train(architecture="gossip")
+    losses = [loss(weight, *WHOLE[2]) for weight in own_weights(trained)[::2]]
+    assert trained.result["test_own_loss.count"] == 3
+    assert trained.result["test_own_loss"] == pytest.approx(np.mean(losses), rel=1e-5)
+
+
 def test_local_reports_the_own_models_of_the_chosen_round(monkeypatch):
     monkeypatch.setattr("tests.architectures.test_results.LR", 8.0)  # the last round is not the best
     trained = train(architecture="local")

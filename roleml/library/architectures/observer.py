@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import math
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
@@ -21,8 +22,8 @@ from roleml.library.rounds.stopping import Progress
 
 __all__ = ["Observer", "OwnModels"]
 
-#: the largest number of own models that a round tests on the observer's data
-SAMPLE = 32
+#: the largest number of own models that are tested on the observer's data: in a round, and for the result
+SAMPLE, LAST_SAMPLE = 32, 100
 _AT_CLIENTS = f"{CLIENTS}test_"
 
 
@@ -102,12 +103,11 @@ class Observer(Coordinator):
     def _test_on(self, dataset: Any, part: str | None) -> dict[str, Any]:
         if not (self.scores_own_models and self.models()):
             return super()._test_on(dataset, part)
-        clients = sorted(self.models())
         if part != "test":
-            found = self.__of_own_models(clients[:: -(-len(clients) // SAMPLE)], dataset)
+            found = self.__of_own_models(SAMPLE, dataset)
             return of_part(part, {name: each for name, each in found.items() if not part or "." not in name})
         mean = {MEAN_MODEL + name: each for name, each in super()._test_on(dataset, None).items()}
-        return of_part(part, self.__of_own_models(clients, dataset, part) | mean)
+        return of_part(part, self.__of_own_models(LAST_SAMPLE, dataset, part) | mean)
 
     def _scored_models(self) -> OwnModels | None:
         return self.models() if self.scores_own_models else None
@@ -119,7 +119,7 @@ class Observer(Coordinator):
         if self.scores_own_models or not self.models():
             return tested
         if self.dataset.implemented:
-            found = self.__of_own_models(sorted(self.models()), self.dataset())
+            found = self.__of_own_models(LAST_SAMPLE, self.dataset())
         elif any(name.startswith(CLIENTS) for name in tested):
             at_clients = self._round_tests.at_clients(self.model(), "test", goal=self.goal, own=self.models())
             found = {name.removeprefix(_AT_CLIENTS): each for name, each in at_clients.items()}
@@ -127,14 +127,12 @@ class Observer(Coordinator):
             return tested
         return tested | of_part("test", {OWN + name: each for name, each in found.items()})
 
-    def __of_own_models(
-        self, clients: list[RoleInstanceID], dataset: Any, part: str | None = None
-    ) -> dict[str, Any]:
-        """Test the models of some clients on the same data. Return the mean and the spread of each number."""
-        model, tests = self.model(), []
+    def __of_own_models(self, most: int, dataset: Any, part: str | None = None) -> dict[str, Any]:
+        """Test at `most` so many models on the same data. Return the mean and the spread of each number."""
+        model, tests, clients = self.model(), [], sorted(self.models())
         mean = copy.deepcopy(model.get_params())
         try:
-            for client in clients:
+            for client in clients[:: math.ceil(len(clients) / most)]:
                 model.set_params(self.models()[client])
                 tested = of_part("test", super()._test_on(dataset, part))
                 tests.append((1.0, {name: each for name, each in tested.items() if isinstance(each, float)}))
