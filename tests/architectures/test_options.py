@@ -24,6 +24,10 @@ def config_of(architecture, **options):
     ("architecture", "options", "text"),
     [
         ("gosip", {}, "did you mean 'gossip'"),
+        ("FedBuff", {}, "did you mean 'async'"),
+        ("server", {"algorithm": "gossip"}, "write 'architecture: gossip'"),
+        ("server", {"algorithm": "fedbuff"}, "write 'architecture: async'"),
+        ("gossip", {"epsilon": 8}, "Add 'of: records' to protect single records, or use server"),
         ({"gossip": {"graph": "ring"}}, {}, "of the form {type: gossip"),
         ("math.pi", {}, "is not a subclass of"),
         (("gossip", {"grap": "ring"}), {}, "no option 'grap'; did you mean 'graph'"),
@@ -33,7 +37,7 @@ def config_of(architecture, **options):
         (("gossip", {"graph": "random", "degree": 6}), {}, "6 peers allow at most 5"),
         (("gossip", {"graph": "torus"}), {"clients": 7}, "7 peers do not fill rows and columns"),
         (("gossip", {"graph": [[1, 2], [3, 4], [4, 5], [5, 6]]}), {}, "no path from client1 to client3"),
-        (("gossip", {"graph": [[0, 1]]}), {}, "there is no client 0"),
+        (("gossip", {"graph": [[0, 1]]}), {}, "there is no client 0; write a number from 1 to 6"),
         (("gossip", {"mode": "push"}), {"algorithm": "median"}, "too few models for a robust merger"),
         ("gossip", {"algorithm": "trimmed-mean"}, "has 2 neighbours, and the run's merger needs 9"),
         ("gossip", {"clients": 1}, "gossip needs 1"),
@@ -112,6 +116,9 @@ def test_groups_may_have_the_names_that_the_data_give_their_clients(tmp_path):
     architecture = "hierarchy", {"aggregators": {"east": ["oslo", "riga"], "west": ["cork"]}}
     rules = config_of(architecture, data="a.csv", by="site", target="y", clients=None)["relationship_rules"]
     assert rules["aggregator-east"] == {"client": "client2|client3/trainer"}
+    del architecture[1]["aggregators"]["west"]
+    with pytest.raises(ConfigError, match="lists cork 0 times"):
+        config_of(architecture, data="a.csv", by="site", target="y", clients=None)
 
 
 def test_baselines_do_not_keep_a_model_that_the_clients_no_longer_have(tmp_path):
@@ -135,6 +142,16 @@ class Plain(Architecture):
             },
             "relationship_rules": {"centre": {"client": f"{Clients.ALL}/trainer"}},
         }
+
+
+@pytest.mark.parametrize("rules", [{}, {"centre": {"clients": "client.*/trainer"}}])
+def test_a_coordinator_without_clients_is_refused_instead_of_waiting(rules):
+    class Lonely(Plain):
+        def build(self, setup):
+            return {**super().build(setup), "relationship_rules": rules}
+
+    with pytest.raises(ConfigError, match=r"has no clients; add .*'centre': \{'client'"):
+        config_of(Lonely)
 
 
 @pytest.mark.slow

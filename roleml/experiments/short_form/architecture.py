@@ -10,14 +10,23 @@ from roleml.experiments.short_form.description import coordinating_actor
 from roleml.experiments.short_form.methods import merging_of, method_of, steps_of
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import make_algorithm
-from roleml.library.architectures import ARCHITECTURES, Architecture, Clients, Setup, make_architecture
+from roleml.library.architectures import (
+    ARCHITECTURES,
+    Architecture,
+    Clients,
+    Coordinator,
+    Setup,
+    make_architecture,
+)
 from roleml.library.compat import declared
+from roleml.library.conductor.helpers import match_actors
 from roleml.library.rounds.baselines import ALONE, POOLED
 from roleml.library.trainers.alone import LoneTrainer
 from roleml.library.updates.pipeline import read_steps
 from roleml.library.updates.step import Stage
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
+from roleml.shared.importing import as_definition
 
 __all__ = [
     "architecture_of",
@@ -51,9 +60,12 @@ def architecture_of(plan: Plan) -> Architecture:
             shown = value if isinstance(value, str) else json.dumps(value)
             reason = found.reasons.get(feature, f"its class does not list {feature!r} in 'supports'")
             others = [name for name, each in ARCHITECTURES.items() if feature in each.supports]
+            instead = "Remove it"
+            if (feature, option) == ("noise", "epsilon") and "records" in found.supports:
+                instead = "Add 'of: records' to protect single records"
             raise option_error(
                 option,
-                f"is {shown}, which does not work in {_name(found)}: {reason}. Remove it, or use "
+                f"is {shown}, which does not work in {_name(found)}: {reason}. {instead}, or use "
                 + " or ".join(filter(None, [", ".join(others[:-1]), others[-1]])),
             )
     return found
@@ -100,14 +112,31 @@ def layout_of(architecture: Architecture, setup: Setup) -> Config:
         raise option_error(
             "architecture", f"is {name}, whose 'build' must return a dict of {', '.join(_KEYS)}"
         )
-    if not coordinating_actor(layout["roles"]):
+    if not (actor := coordinating_actor(layout["roles"])):
         raise option_error(
             "architecture", f"is {name}, whose 'build' must give one actor the role 'coordinator'"
+        )
+    if _lacks_clients(layout, actor):
+        rule = {actor: {"client": f"{Clients.ALL}/trainer"}}
+        raise option_error(
+            "architecture", f"is {name}, whose coordinator has no clients; add 'relationship_rules': {rule}"
         )
     # only standing devices may be too few
     return {
         key: each for key, each in layout.items() if each and (key != "fleet" or setup.clients.names is None)
     }
+
+
+def _lacks_clients(layout: Mapping[str, Any], actor: str) -> bool:
+    """Tell whether a `Coordinator` would wait forever, since it lacks the relationship `client`."""
+    rules = layout.get("relationship_rules") or {}
+    if value_at(layout, "relationships", actor, "client") or any(
+        each.get("client") and match_actors([actor], pattern) for pattern, each in rules.items()
+    ):
+        return False
+    name = value_at(layout["roles"], actor, "coordinator", "class")
+    cls = as_definition(name) if "." in str(name) else name
+    return isinstance(cls, type) and issubclass(cls, Coordinator)
 
 
 def with_baselines(layout: Config, setup: Setup) -> Config:

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import ALGORITHMS, make_algorithm
+from roleml.library.architectures.registry import ARCHITECTURES, OTHER_NAMES
 from roleml.library.architectures.server import aggregator_role
 from roleml.library.mergers.server import OPTIMIZERS, make_optimizer
 from roleml.library.models.elements import build_model
@@ -45,6 +46,8 @@ def method_of(plan: Plan) -> Method:
         return Method(aggregator_role(**merging))
     if name not in ALGORITHMS and "." not in name:
         hint = did_you_mean(name, [*ALGORITHMS, *OPTIMIZERS, *ROBUST], list_all_up_to=20)
+        if (architecture := OTHER_NAMES.get(name, name)) in ARCHITECTURES:
+            hint = f"; write 'architecture: {architecture}' instead"
         raise option_error("algorithm", f"is {name!r}, which is unknown{hint}")
     if name not in ALGORITHMS and not isinstance(as_definition(name), type):
         raise option_error(

@@ -315,10 +315,10 @@ class Hierarchy(Architecture):
             patterns = {name: _pattern_of(clients, name, each) for name, each in groups.items()}
             lists = [each for each in groups.values() if not isinstance(each, Mapping)]
             listed = Counter(clients.actor_of(client) for each in lists for client in each)
-            for actor in clients.actors or listed:
+            for actor, name in zip(clients.actors or listed, clients.names or listed, strict=True):
                 if listed[actor] != 1:
                     raise option_error(
-                        "aggregators", f"lists {actor} {listed[actor]} times; list each client once"
+                        "aggregators", f"lists {name} {listed[actor]} times; list each client once"
                     )
             smallest = min(map(len, lists), default=least)
         else:

@@ -16,7 +16,7 @@ from roleml.library.architectures.server import Server
 from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["ARCHITECTURES", "make_architecture"]
+__all__ = ["ARCHITECTURES", "OTHER_NAMES", "make_architecture"]
 
 ARCHITECTURES: dict[str, type[Architecture]] = {
     "server": Server,
@@ -27,6 +27,17 @@ ARCHITECTURES: dict[str, type[Architecture]] = {
     "pooled": Pooled,
 }
 """The architectures that a run can select by name."""
+
+OTHER_NAMES = {
+    "fedbuff": "async",
+    "fedasync": "async",
+    "etree": "hierarchy",
+    "decentralized": "gossip",
+    "decentralised": "gossip",
+    "centralized": "pooled",
+    "centralised": "pooled",
+}
+"""The names that papers use for them, for the hints in errors."""
 
 
 def make_architecture(spec: Any) -> Architecture:
@@ -44,7 +55,8 @@ def make_architecture(spec: Any) -> Architecture:
     if name is None or given.keys() - {"type", "options"} or not isinstance(options, Mapping):
         raise TypeError(f"{spec!r} is not a name, or of the form {{type: gossip, options: {{graph: ring}}}}")
     if isinstance(name, str) and "." not in name and name.lower() not in ARCHITECTURES:
-        raise ValueError(f"{name!r} is unknown{did_you_mean(name, ARCHITECTURES, list_all_up_to=10)}")
+        hint = did_you_mean(OTHER_NAMES.get(name.lower(), name), ARCHITECTURES, list_all_up_to=10)
+        raise ValueError(f"{name!r} is unknown{hint}")
     found = ARCHITECTURES.get(str(name).lower()) or (as_definition(name) if isinstance(name, str) else name)
     if isinstance(found, type) and issubclass(found, Architecture):
         _require_known(options, found)

@@ -64,7 +64,8 @@ class Clients:
         known = {str(number): actor for number, actor in enumerate(actors, 1)}
         known |= zip([*actors, *self.names], [*actors, *actors], strict=True)  # a site may be called 7
         if str(client) not in known:
-            hint = did_you_mean(str(client), self.names) or f"; write a number from 1 to {len(actors)}"
+            near = did_you_mean(client, self.names) if isinstance(client, str) else ""
+            hint = near or f"; write a number from 1 to {len(actors)}"
             raise ValueError(f"there is no client {client!r}{hint}")
         return known[str(client)]
 
