@@ -113,7 +113,7 @@ def _compare(
                 runs or ((is_single or role in commanded) and not works_for_others)
             )
         elif "model" in cls.elements or (runs and not issubclass(cls, Stateful)):
-            unsaved.append(role)
+            unsaved += [] if getattr(cls, "needs_no_checkpoint", False) else [role]
     return SavedProgress(continues, unsaved)
 
 

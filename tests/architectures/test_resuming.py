@@ -65,3 +65,13 @@ def test_a_run_without_rounds_continues_where_it_was(name, architecture, monkeyp
         train(name, 4, architecture, checkpoint="saved")
     resumed = train(name, 4, architecture, checkpoint="saved", resume=True)
     assert [row["round"] for row in resumed.metrics] == [3, 4]
+
+
+def test_baselines_resume_without_a_warning_about_their_trainers(monkeypatch):
+    options = {"clients": 2, "rounds": 2, "baselines": True, "checkpoint": "saved", "quiet": True}
+    end_after_round(2, monkeypatch)
+    with pytest.raises(HandlerError, match="the power is off"):
+        federated.train("mlp", "digits", **options)
+    summary = str(federated.train("mlp", "digits", resume=True, **options))
+    assert "or alone?" in summary
+    assert "no state of" not in summary

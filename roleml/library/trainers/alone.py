@@ -26,6 +26,8 @@ class LoneTrainer(EpochTrainer):
     honours = ("min_count", "columns")
     """Its scores have no noise, and are in no sum."""
     reads_gradients = False
+    needs_no_checkpoint = True
+    """Each task begins with the first weights."""
 
     @Task(expand=True)
     def train_alone(
