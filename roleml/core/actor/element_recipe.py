@@ -38,8 +38,10 @@ class Recipe:
     options: ElementImplementation
     #: the folder at which relative paths start
     workdir: str | PathLike[str] | None = None
-    #: the seed of the actor: see `is_seeded`
+    #: the seed of the actor, as `seed/actor`: see `is_seeded`
     seed: str | None = None
+    #: `actor/role.element`, if the objects get the random numbers of that element
+    seeded_like: str | None = None
 
     def __post_init__(self) -> None:
         declared = self.declaration.cls
@@ -99,7 +101,11 @@ class Recipe:
                 self.options.initializer(obj)
 
     def _seeded(self, step: str) -> AbstractContextManager[None]:
-        return rng_state.seeded(f"{self.seed}/{self.name}/{step}") if self.is_seeded else nullcontext()
+        if not self.is_seeded:
+            return nullcontext()
+        if self.seeded_like is not None:
+            return rng_state.seeded(f"{str(self.seed).partition('/')[0]}/{self.seeded_like}/{step}")
+        return rng_state.seeded(f"{self.seed}/{self.name}/{step}")
 
     def write(self, obj: Any, file: IO[Any] | None) -> None:
         """Write an object to `file`, or replace the configured destination by it."""

@@ -63,10 +63,11 @@ class ElementInstance(Generic[T]):
         *,
         workdir: str | PathLike[str] | None = None,
         seed: str | None = None,
+        seeded_like: str | None = None,
     ) -> None:
         self.name = f"{role_name}.{element_name}"
         self._options = options = impl.with_defaults(element)
-        self._recipe = Recipe(self.name, element, options, workdir, seed)
+        self._recipe = Recipe(self.name, element, options, workdir, seed, seeded_like)
         self._holder = Holder()
         self._turns = Turns(f"constructing element {self.name}")
         #: the number of objects that were constructed; each has its own random numbers
@@ -341,8 +342,9 @@ class Elements:
                 f"element{did_you_mean(element_name, type(role).elements)}"
             )
         declaration: Element[Any] = getattr(type(role), attribute_name)
+        like = role._seeded_like.get(element_name)
         instance = ElementInstance(
-            name, element_name, declaration, impl, workdir=self._workdir, seed=self._seed
+            name, element_name, declaration, impl, workdir=self._workdir, seed=self._seed, seeded_like=like
         )
         with self._lock:
             if self._instances[name].setdefault(element_name, instance) is not instance:

@@ -111,6 +111,8 @@ class Role:
     #: True if the constructor of this very class only sets attributes, without global random numbers. A
     #: simulation with many such roles then makes each one when it is first called.
     made_on_demand: ClassVar[bool] = False
+    #: elements that are made with the random numbers of another one, which is written as `actor/role.element`
+    _seeded_like: ClassVar[Mapping[str, str]] = {}
 
     # class-level defaults, so that a subclass may omit super().__init__()
     #: The option `rounds` in the role's configuration. If it has grown since a checkpoint, tasks run again.

@@ -17,6 +17,7 @@ from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.coordinating import BaseCoordinator
 from roleml.library.rounds.metrics import Mode
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.seeding import LIKE_THE_SERVER
 from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.updates.step import Cohort
 
@@ -29,6 +30,8 @@ class Coordinator(BaseCoordinator):
     This class does the rest: tests, the choice of the best model, events, metrics and checkpoints. The
     clients are the members of the relationship `client`.
     """
+
+    _seeded_like = LIKE_THE_SERVER  # so that the first weights do not depend on the architecture
 
     def __init__(
         self,

@@ -12,7 +12,10 @@ from roleml.core.actor import rng_state
 from roleml.core.role.base import Role
 from roleml.shared.executors import shared_pool
 
-__all__ = ["seeded_training"]
+__all__ = ["LIKE_THE_SERVER", "seeded_training"]
+
+LIKE_THE_SERVER = {"model": "server/coordinator.model"}
+"""With this as `_seeded_like`, a role's model has the same first weights as that of the classic server."""
 
 #: For each kind of model and data, whether its first step has drawn a number.
 _draws: dict[tuple[Any, ...], bool] = {}

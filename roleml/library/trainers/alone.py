@@ -13,6 +13,7 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.library.compat import validation_data
 from roleml.library.rounds.local_training import Request
 from roleml.library.rounds.scores import Tally
+from roleml.library.rounds.seeding import LIKE_THE_SERVER
 from roleml.library.rounds.stopping import Best, Goal, Progress
 from roleml.library.trainers.epoch import EpochTrainer
 
@@ -23,6 +24,7 @@ class LoneTrainer(EpochTrainer):
     """A trainer that runs all rounds by itself, and chooses the best of them on its `dataset_validation`."""
 
     made_on_demand = True
+    _seeded_like = LIKE_THE_SERVER
     honours = ("min_count", "columns")
     """Its scores have no noise, and are in no sum."""
     reads_gradients = False
