@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -147,6 +148,25 @@ def test_a_score_that_most_rows_lack_is_printed_only_on_request() -> None:
     assert "test_own" in runs.compare().to_csv()
     assert "test_own" in repr(runs.compare(metrics=["test_accuracy", "test_own"]))
     assert "test_own" not in repr(runs.compare())
+
+
+@pytest.mark.usefixtures("_study")
+def test_a_chosen_test_score_is_drawn_as_its_validation_curve() -> None:
+    table = runs.compare(metrics=["test_accuracy"], target=0.8)
+    (axes,) = table.plot(x="rounds").axes
+    assert (axes.get_ylabel(), [each.get_text() for each in axes.texts]) == (
+        "validation accuracy",
+        ["target"],
+    )
+    assert "test_accuracy" in repr(table)
+
+
+def test_the_markers_of_neighbouring_equal_curves_do_not_hide_each_other() -> None:
+    for name in "abcdef":
+        record(name, 0, [step / 10 for step in range(8)], 500)
+    first = [line.get_markevery() for line in runs.compare().plot().axes[0].lines]
+    assert len(first) == 6
+    assert all(one != other for one, other in pairwise(first))
 
 
 def test_records_without_totals_are_added_up_or_named() -> None:

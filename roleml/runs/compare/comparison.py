@@ -206,12 +206,21 @@ def compare(
         if (shown := [name for name in names if name in own])
     ]
     compared = _sorted(compared)
-    curves, other_names = names if given else main_curves(runs), _other_names(compared) if labels else {}
+    curves = list(dict.fromkeys(_curve_for(name, runs) for name in names)) if given else main_curves(runs)
+    other_names = _other_names(compared) if labels else {}
     goal = None if target is None else _target(target, runs, [*curves, *main_curves(runs)], modes)
     result = Comparison(
         compared, list(columns), names, others, modes, left_out, warnings, curves, other_names
     )
     return replace(result, target=goal, chosen=bool(given))
+
+
+def _curve_for(metric: str, runs: Sequence[RecordedRun]) -> str:
+    """Return the metric to draw. A test score is a single point, so its validation curve stands for it."""
+    curve = metric.replace("test_", "val_", 1)
+    is_point = is_test(metric) and all(len(run.curves.get(metric, ())) < 2 for run in runs)
+    known = [each for each in (curve, curve.removeprefix(CLIENTS)) if any(each in run.curves for run in runs)]
+    return known[0] if is_point and known else metric
 
 
 def _target(

@@ -122,17 +122,23 @@ def _panel(axes: Axes, comparison: Comparison, metric: str, axis: str) -> None:
     groups, ends = comparison.groups, []
     for number, group in enumerate(groups):
         curve, style = group.curve(metric, axis), _style(number, len(groups))
-        phase = (number + 0.5) / len(groups)  # so that the markers of equal curves do not hide each other
+        turn = number, len(groups)
         if axis == BYTES and list(curve) == [0]:  # a reference without traffic, across the whole panel
             across = {step / 100: curve[0] for step in range(101)}
-            _draw(axes, across, phase, group.label, style, transform=axes.get_yaxis_transform())
+            _draw(axes, across, turn, group.label, style, transform=axes.get_yaxis_transform())
         elif curve:
-            _draw(axes, curve, phase, group.label, style)
+            _draw(axes, curve, turn, group.label, style)
             ends.append(max(curve))
     if (target := comparison.target) is not None and target.metric == metric:
         axes.axhline(target.value, color=INK, linewidth=0.6, zorder=1)
-        place = {"xycoords": axes.get_yaxis_transform(), "xytext": (3, 2), "textcoords": "offset points"}
-        axes.annotate("target", (0, target.value), fontsize=8, **place)  # type: ignore[arg-type]  # mixed values
+        # Curves end on the good side of a target that they reach, so the other side has room.
+        side, offset = ("top", -2) if target.mode == "max" else ("bottom", 2)
+        place = {
+            "xycoords": axes.get_yaxis_transform(),
+            "xytext": (-3, offset),
+            "textcoords": "offset points",
+        }
+        axes.annotate("target", (1, target.value), fontsize=8, ha="right", va=side, **place)  # type: ignore[arg-type]  # mixed values
     in_rounds = all(run.in_rounds for group in groups for run in group.runs)
     names = {ROUNDS: "round" if in_rounds else "step", BYTES: "bytes sent", SECONDS: "training time (s)"}
     axes.set(xlabel=names[axis], ylabel=_title(metric))
@@ -163,11 +169,18 @@ def _title(metric: str) -> str:
 
 
 def _draw(
-    axes: Axes, curve: dict[float, Value], phase: float, label: str, style: dict[str, Any], **place: Any
+    axes: Axes,
+    curve: dict[float, Value],
+    turn: tuple[int, int],
+    label: str,
+    style: dict[str, Any],
+    **place: Any,
 ) -> None:
     every = max(1, len(curve) // MARKERS_IN_A_LINE + (len(curve) > MARKERS_IN_A_LINE))
+    number, count = turn  # the lines take turns, so that the markers of equal curves do not hide each other
+    first = number * max(1, every // count) % every
     x, means = list(curve), [value.mean for value in curve.values()]
-    axes.plot(x, means, label=label, markevery=(int(phase * every), every), **style, **place)
+    axes.plot(x, means, label=label, markevery=(first, every), **style, **place)
     if any(deviations := [value.deviation or 0.0 for value in curve.values()]):
         if len(x) == 1:
             axes.errorbar(x, means, deviations, color=style["color"], linewidth=1, capsize=2)
