@@ -37,6 +37,11 @@ def best_alone(training, validation):
     return min(models[1:], key=lambda weight: loss(weight, *validation))
 
 
+def tiles_below(caption, trained):
+    page = (trained.folder / "report.html").read_text(encoding="utf-8")
+    return page.partition(f"<h3>{caption}")[2].partition("</ul>")[0]
+
+
 def test_gossip_reports_its_mean_model_and_the_spread_of_the_own_ones():
     trained = train(architecture="gossip")
     losses = [loss(weight, *WHOLE[2]) for weight in own_weights(trained)]
@@ -52,6 +57,7 @@ def test_the_result_of_many_peers_tests_a_sample_of_their_models(monkeypatch):
     losses = [loss(weight, *WHOLE[2]) for weight in own_weights(trained)[::2]]
     assert trained.result["test_own_loss.count"] == 3
     assert trained.result["test_own_loss"] == pytest.approx(np.mean(losses), rel=1e-5)
+    assert "test_own_loss" in tiles_below("mean over the own models, on test data", trained)
 
 
 def test_local_reports_the_own_models_of_the_chosen_round(monkeypatch):
@@ -64,6 +70,8 @@ def test_local_reports_the_own_models_of_the_chosen_round(monkeypatch):
     assert result["test_mean_model_loss"] == pytest.approx(loss(own.mean(axis=0), *WHOLE[2]), rel=1e-4)
     at_home = [loss(weight, *parts[2]) for weight, parts in zip(own, PARTS, strict=True)]
     assert result["clients.test_loss.worst"] == pytest.approx(max(at_home), rel=1e-4)
+    assert "test_loss" in tiles_below("mean over the own models, on all test data", trained)
+    assert "test_mean_model_" in tiles_below("the model that predicts", trained)
 
 
 def test_baselines_test_three_models_on_the_data_of_each_client():

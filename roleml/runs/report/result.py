@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK
-from roleml.library.rounds.metrics import CLIENTS, DISTANCE
+from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN
 from roleml.runs.options import OPTIONS
 from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Run
@@ -29,7 +28,6 @@ _DATA = {
     "clients.val_": ("on the clients' validation data", ""),
     "train_": ("on the clients' training data", ""),
 }
-_START = re.compile(r"train_|(clients\.)?(test_|val_)?")
 #: the relative difference of two means of the same numbers with 32 bits
 _ROUNDING = 1e-5
 #: the captions of numbers that are not measured on data
@@ -97,10 +95,15 @@ def _by_data(run: Run, values: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
         captions |= {start: captions["clients." + start] for start in ("test_", "val_", "")}
     if DISTANCE in values:  # there is no server
         captions = {start: text.replace("the server's", "all") for start, text in captions.items()}
+        if any(name.startswith(f"test_{MEAN_MODEL}") for name in values):
+            captions = {start: f"mean over the own models, {text}" for start, text in captions.items()}
+        captions[f"test_{OWN}"] = "mean over the own models, on test data"
+        captions[f"test_{MEAN_MODEL}"] = "the model that predicts (their averaged weights), on all test data"
     groups: dict[str, dict[str, Any]] = {caption: {} for caption in (*captions.values(), *_APART.values())}
     for name, value in values.items():
-        if name not in (*OF_THE_WORK, CHOSEN_STEP) and (start := _START.match(name)):
-            groups[_APART.get(name, captions[start[0]])][name] = value
+        if name not in (*OF_THE_WORK, CHOSEN_STEP):
+            longest = max((each for each in captions if name.startswith(each)), key=len)
+            groups[_APART.get(name, captions[longest])][name] = value
     for part in ("test_", "val_", ""):
         server, clients = captions[part], captions[CLIENTS + part]
         if server != clients and _are_equal(groups.get(server, {}), groups.get(clients, {})):

@@ -8,6 +8,7 @@ from typing import Any
 
 from roleml.library.recorder.progress import clock
 from roleml.library.recorder.record import NOT_WHOLE
+from roleml.library.rounds.metrics import MEAN_MODEL
 from roleml.runs.privacy import guarantee_in
 from roleml.runs.report.charts import lines, number, table, text
 from roleml.runs.report.curves import is_detail
@@ -88,7 +89,8 @@ def _tiles(values: Mapping[str, Any]) -> Iterable[str]:
             spread = f"<small>worst of {count or 'all'}: {worst}</small>" if worst else ""
             if all(ends := [_shown(values.get(name + end)) for end in ENDS]):
                 spread = f"<small>95% CI: {' to '.join(ends)}</small>{spread}"
-            yield f"<li><b>{_shown(value)}</b>{text(name)}{spread}</li>"
+            label = text(name).replace(MEAN_MODEL, f"{MEAN_MODEL}<wbr>")  # such names need two lines
+            yield f"<li><b>{_shown(value)}</b>{label}{spread}</li>"
 
 
 def _shown(value: Any) -> str:
