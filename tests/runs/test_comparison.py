@@ -150,3 +150,8 @@ def test_a_run_without_the_option_architecture_had_a_server() -> None:
     options = [{"lr": 1}, {"lr": 2, "architecture": "server", "baselines": False}]
     both = [run(str(each["lr"]), {"lr": each["lr"]}, details={"options": each}) for each in options]
     assert compare(both).settings == ["lr"]
+
+
+def test_a_run_without_the_coordinators_option_baselines_repeats_one_with_its_default() -> None:
+    both = [run("old", {"options": {"rounds": 3}}), run("new", {"options": {"rounds": 3, "baselines": None}})]
+    assert len(compare(both).groups) == 1

@@ -35,6 +35,8 @@ def relevant(config: Any, path: tuple[Any, ...] = ()) -> Any:
     left_out = {*_OF_ANY, *(_OF_EXPERIMENT if path == ("experiment",) else ())}
     if _TORCH_DEVICE.fullmatch(str(config.get("device"))):
         left_out.add("device")
+    if config.get("baselines") is None:  # the settings of earlier versions lack this default
+        left_out.add("baselines")
     if path == ("experiment", "actor") or (len(path) == 2 and path[0] == "profiles"):
         left_out |= {*_OF_ACTOR, *(key for key in config if key.startswith("log_"))}
     return {key: relevant(each, (*path, key)) for key, each in config.items() if key not in left_out}
