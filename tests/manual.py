@@ -25,7 +25,7 @@ SAMPLE_DATA = "python examples/sample_data.py"
 NOT_RUN = {
     "installs": r": (python3 -m venv|source \.venv|pip install|sudo )",
     "runs the tests or the benchmarks": r": (make unit|make bench|python benchmarks/steps)",
-    "needs Fashion-MNIST, and a quarter of an hour": r"^architectures\.md: roleml sweep fashion",
+    "needs Fashion-MNIST, and a quarter of an hour": r"^architectures\.md: roleml \w+ \S*fashion",
     "downloads a model": r"^fine-tuning\.md: roleml train ",
     "needs Docker's registry": r": (docker compose |brokers/make-env\.sh)",
     "needs the machines of a hub and its devices": r"^(standing-devices|site-record)\.md: ",
