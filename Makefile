@@ -100,7 +100,7 @@ test-brokers: $(VENV)/.dev broker ## run the broker tests on each of ROLEML_TEST
 
 faults: $(VENV)/.dev broker ## test faults of processes, the broker and the network, and write tests/faults/RESULTS.md (half an hour)
 	@rm -f .faults.jsonl
-	ROLEML_FAULTS=.faults.jsonl $(BIN)/python -m pytest tests/faults $(ARGS)
+	ROLEML_FAULTS=.faults.jsonl $(BIN)/python -m pytest tests/faults tests/hub/test_architectures.py $(ARGS)
 	$(BIN)/python tests/faults/table.py .faults.jsonl tests/faults/RESULTS.md
 
 # With a fixed threshold, glibc returns freed payloads to the system. So the soak measures the memory that is in use.

@@ -21,7 +21,7 @@ from roleml.core.context import ActorProfile, Context
 from roleml.shared.yaml_files import save_yaml
 from tests.actors import DEADLINE_S, Probe, wait_until
 from tests.faults.resumable import Numbers
-from tests.programs import Program
+from tests.programs import Program, run_program
 
 pytestmark = pytest.mark.broker
 
@@ -77,6 +77,11 @@ FOR_GOOD = [
     *case("hierarchy", STEPS, updates="secure-sum", client1=f"{MASK}:1:before"),
     *case("hierarchy", STEPS, updates="secure-sum", client1=f"{EPOCH}:2:after"),
 ]
+APART = [
+    (name, words)
+    for name in ("gossip", "hierarchy", "async", "local", "pooled")
+    for words in (["--workers", "2"], ["--processes"])
+][: None if LONG else 1]
 
 
 def experiment_in(folder: Path, study: Mapping[str, Any]) -> simulation.Experiment:
@@ -156,6 +161,21 @@ def test_rounds_with_restarted_processes_end_with_the_weights_of_one_process(
     np.testing.assert_array_equal(weights, wanted)
     assert result["loss"] == calm["loss"]
     assert_learnt(weights)
+
+
+@pytest.mark.parametrize(("name", "words"), APART)
+def test_the_same_file_gives_the_same_weights_in_several_processes(
+    broker_url: str, tmp_path: Path, name: str, words: list[str]
+) -> None:
+    experiment = experiment_in(tmp_path, {"architecture": {"type": name}})
+    save_yaml(str(experiment.path), {"federated": experiment.short["federated"]})
+    command = ["roleml", "simulate", "study.yaml", "--broker", broker_url, "--output", "apart", *words]
+    code, text = run_program(tmp_path, *command)
+    assert code == 0, text
+    with np.load(tmp_path / "apart" / "model.npz") as saved:
+        assert_learnt(saved["weights"])
+        assert name == "async" or np.array_equal(saved["weights"], undisturbed(experiment)[0])
+    assert (tmp_path / "apart" / "own-models.npz").exists() == (name in ("gossip", "local"))
 
 
 @pytest.mark.parametrize(("study", "points"), IN_ANY_ORDER)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -29,6 +30,7 @@ from tests.hub.world import World, world_on, write
 pytest.importorskip("sklearn")
 pytestmark = pytest.mark.extra
 
+LONG = bool(os.environ.get("ROLEML_FAULTS"))
 NAMES = ["east-1", "east-2", "west-1", "west-2"]
 BY_LABEL = {"east": {"label": "east"}, "west": {"label": "west"}}
 TRIMMED = {"type": "trimmed-mean", "options": {"beta": 0.25}}
@@ -102,6 +104,21 @@ def test_aggregators_get_the_devices_with_their_label_and_the_others_say_why_the
     assert list(run.details["hub"]["devices"]) == ["east-1", "west-1"]
     assert "east-2: it is in no group of the run's 'aggregators'" in watched
     assert run.result["clients.test_accuracy"] > 0.9
+
+
+if LONG:  # each takes a minute, so only `make faults` has them
+
+    @pytest.mark.parametrize("name", ["hierarchy", "gossip", "async", "local"])
+    def test_a_run_goes_on_without_a_device_that_stays_away(world: World, name: str) -> None:
+        run = study(architecture=name, rounds=60)
+        run["fleet"] |= {"wait_s": 1, "at_least": 2}
+        number = world.submit(write(world.folder / "study.yaml", run), signed=False)
+        world.seen(number, lambda view: view.metrics)
+        world.end("west-1")
+        view = world.ended(number)
+        world.start_all("west-1")
+        assert (view.state, view.reason) == ("finished", "it went on without west-1")
+        assert Run.read(world.result(number)).result["clients.test_accuracy"] > 0.9
 
 
 @pytest.mark.parametrize(

@@ -242,6 +242,7 @@ class GossipObserver(Observer):
                     left.discard(answer.client)
             if left:
                 self.peers.wait(arrivals)
+                self.peers.wait_for(len(peers), self.logger)
 
     def _without_rounds(self, this: Round, start: Mapping[str, Any], training: Mapping[str, Any]) -> None:
         """Let each peer begin a turn as soon as its last one has ended. A round has a turn per peer."""
