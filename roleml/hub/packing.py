@@ -23,7 +23,6 @@ from roleml.runs.settings import settings as values_in
 from roleml.runs.values import plain
 from roleml.shared.importing import importing_from
 from roleml.shared.module_files import imports_of, installed_at
-from roleml.shared.named import without_objects
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import Marks, load_yaml_with_marks
 
@@ -116,7 +115,7 @@ def _submission(
     with importing_from(experiment.sources):
         _require_commands(experiment)
         experiment = experiment.with_run_seed()
-        config = without_objects(experiment.config)
+        config = dict(experiment.config)
         described = plain(with_all_defaults(config))
         used = own_code(experiment.sources, {**config, "script": str(script or "")}) if key_file else {}
     texts = [text for each in values_in(config) for text in (each.value, each.names[-1])]

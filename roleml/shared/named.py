@@ -16,7 +16,7 @@ from typing import Any
 
 from roleml.names import released_name
 
-__all__ = ["UNSAVED", "Named", "as_named", "as_plain", "with_objects", "without_objects"]
+__all__ = ["UNSAVED", "Named", "as_named", "as_plain", "with_objects"]
 
 #: the beginning of the names of objects that cannot be imported
 UNSAVED = "<python>."
@@ -110,15 +110,6 @@ def with_objects(value: Any) -> Any:
     if all(found[key] is each for key, each in items.items()):
         return value
     return found if type(value) is dict else list(found.values())
-
-
-def without_objects(value: Any) -> Any:
-    """Return a value with only the name of each `Named` in it, as a message needs it."""
-    if isinstance(value, Mapping):
-        return {key: without_objects(each) for key, each in value.items()}
-    if isinstance(value, list):
-        return list(map(without_objects, value))
-    return str(value) if isinstance(value, Named) else value
 
 
 def _content(value: Any) -> Iterator[bytes]:

@@ -80,7 +80,7 @@ FOR_GOOD = [
 APART = [
     (name, words)
     for name in ("gossip", "hierarchy", "async", "local", "pooled")
-    for words in (["--workers", "2"], ["--processes"])
+    for words in (["--processes"], ["--workers", "2"])
 ][: None if LONG else 1]
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from roleml.core.builders.value_types import without_empty
 from roleml.library.conductor.clients import Clients
-from roleml.shared.named import as_plain
+from roleml.shared.named import UNSAVED, as_plain
 
 __all__ = ["Clients", "Setup"]
 
@@ -46,4 +46,6 @@ class Setup:
     @staticmethod
     def role(role_class: type | str, **options: Any) -> Config:
         """Return any other role, with the arguments of its class."""
-        return {"class": as_plain(role_class), "options": as_plain(without_empty(options))}
+        name = as_plain(role_class)  # with its class, which no message can carry
+        name = name if name.startswith(UNSAVED) else str(name)
+        return {"class": name, "options": as_plain(without_empty(options))}
