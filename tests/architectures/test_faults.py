@@ -7,6 +7,8 @@ import pytest
 from roleml import simulation
 from tests.faults.test_architectures import PUSH, ROUNDS, experiment_in
 
+pytestmark = pytest.mark.extra  # too slow for `make unit`
+
 
 @pytest.mark.parametrize(("name", "options"), [("async", {}), ("gossip", PUSH), ("hierarchy", {})])
 def test_no_round_passes_while_all_clients_are_away(tmp_path, name, options):
