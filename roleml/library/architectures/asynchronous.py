@@ -138,7 +138,7 @@ class BufferedServer(Coordinator):
     def train_round(self, this: Round) -> None:
         known = max(1, len(self.pool.all() - self.aggregation.empty))
         wanted, concurrency, buffer = self.fedbuff.sizes(known, self.per_round, self.least)
-        merged, draw = self.surplus, random.Random(f"{self.ctx.seed}/{this.number}")
+        merged, draw = self.surplus if this.number else 0, random.Random(f"{self.ctx.seed}/{this.number}")
         while merged < wanted:
             total = self.aggregation.begin(self.model(), this.number)
             while total.count < buffer:
