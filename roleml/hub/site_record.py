@@ -131,13 +131,11 @@ class SiteRecord(Record):
         return self.find(id)
 
     def stop(self, number: int, reason: str = "") -> SiteRun:
-        """End the device's part in the last run with this number, unless it has ended. Raises as `find`."""
-        run = next((each for each in self.runs()[::-1] if each.number == number), None) or self.find(
-            str(number)
-        )
-        if run.is_open:
+        """End the device's part in all open runs with this number, and return the last. Raises as `find`."""
+        runs = [each for each in self.runs() if each.number == number] or [self.find(str(number))]
+        for run in (stopped := [each for each in runs if each.is_open]):
             self._add("declined" if run.state == "waiting" else "stopped", run, by=_person(), reason=reason)
-        return self.find(run.id)
+        return self.find((stopped or runs)[-1].id)
 
     # for the device
 
@@ -149,7 +147,8 @@ class SiteRecord(Record):
         Args:
             submission: None if the device cannot read it.
             judged: the run's use of the site, or the reason why the device refuses it.
-            asks: true if the run needs the owner's approval. One approval lets a run begin once.
+            asks: true if the run needs the owner's approval. One approval lets a run begin once,
+                and only with the use that the owner has read.
         """
         name, digest = (submission.study.name, submission.digest) if submission else ("", "")
         with self._current():
@@ -162,9 +161,10 @@ class SiteRecord(Record):
                 self._add("refused", known, reason=judged)
             return judged
         assert submission is not None
-        if known.is_open and known.state in ("running", "failed") and known.part == _part(run):
+        is_known = known.use is not None and known.use.covers(judged)
+        if is_known and known.is_open and known.state in ("running", "failed") and known.part == _part(run):
             return ""
-        if asks and known.state != "approved":
+        if asks and not (is_known and known.state == "approved"):
             if known.state != "waiting":
                 run_id = self._describe("asked", known, submission, judged)
                 text = "run %s of %s waits for your approval; to read what it does: roleml runs %s"

@@ -32,7 +32,7 @@ __all__ = [
 
 #: the options of data that name columns
 _COLUMNS = ("target", "columns", "text", "files", "group", "time_column", "by")
-_DELTA = 1e-5
+_DELTA, _MIN_COUNT = 1e-5, "min_count"
 #: the first argument of the constructors `data` and `columns`, `table`, and `images`
 SOURCES = ("source", "file", "folder")
 PEER = "roleml.library.architectures.gossip.Peer"
@@ -76,6 +76,17 @@ class Use:
     epsilon: float | None = None
     #: true if the run has a signature that the device trusts, so that it may bring any code
     signed: bool = False
+
+    def covers(self, other: Use) -> bool:
+        """Tell whether another use does nothing beyond this one. `min_count` is the owner's own choice."""
+        promised = {each for each in self.protection if not each.startswith(_MIN_COUNT)}
+        return (
+            {*other.roles} <= {*self.roles}
+            and other.data.keys() <= self.data.keys()
+            and (self.columns is None or (other.columns is not None and {*other.columns} <= {*self.columns}))
+            and promised <= {*other.protection}
+            and other.signed <= self.signed
+        )
 
     def lines(self) -> list[tuple[str, str]]:
         """Return labelled lines for the owner of the site."""
@@ -126,7 +137,7 @@ class Proposal:
         protection = [
             "" if self.secure_sum is None else "secure-sum",
             str(noise or ""),
-            f"min_count {settings.least_rows}" if settings.least_rows > 1 else "",
+            f"{_MIN_COUNT} {settings.least_rows}" if settings.least_rows > 1 else "",
         ]
         return Use(
             list(dict.fromkeys(map(class_of, self.own))),

@@ -92,6 +92,46 @@ def test_one_approval_lets_one_run_begin_once(device: SiteRecord, run: Assignmen
     assert device.verdict(run, sent, USE, asks=True) is None
 
 
+@pytest.mark.parametrize("has_begun", [False, True])
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"roles": ["epoch"]},
+        {"data": {"visits": "/srv/v.csv"}},
+        {"columns": ["age", "name"]},
+        {"columns": None},
+        {"protection": []},
+        {"signed": True},
+    ],
+    ids=str,
+)
+def test_an_approval_covers_only_what_the_owner_has_read(
+    device: SiteRecord, change: dict[str, object], has_begun: bool
+) -> None:
+    wider = replace(USE, **change)  # the hub chooses the device's actor and labels
+    device.approve("3")
+    assert not has_begun or device.verdict(RUNNING, SENT, USE, asks=True) == ""
+    assert device.verdict(RUNNING, SENT, wider, asks=True) is None
+    assert (device.find("3").state, device.find("3").use) == ("waiting", wider)
+    device.approve("3")
+    assert device.verdict(RUNNING, SENT, wider, asks=True) == ""
+
+
+def test_a_smaller_use_or_another_min_count_needs_no_new_approval(device: SiteRecord) -> None:
+    device.approve("3")
+    for rows in (5, 8):
+        use = replace(USE, columns=[], protection=["secure-sum", f"min_count {rows}"])
+        assert device.verdict(RUNNING, SENT, use, asks=True) == ""
+
+
+def test_the_owner_stops_a_run_although_the_hub_offers_another_under_its_number(device: SiteRecord) -> None:
+    device.verdict(RUNNING, SENT, USE, asks=False)
+    device.verdict(QUEUED, Submission.of(replace(SENT.study, name="other")), USE, asks=True)
+    device.stop(3)
+    assert [each.state for each in device.runs()] == ["stopped", "declined"]
+    assert device.is_stopped(RUNNING)
+
+
 def test_another_run_under_a_known_number_has_its_own_id(
     device: SiteRecord, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -168,7 +208,7 @@ def test_a_changed_line_is_reported_and_a_torn_one_loses_no_other(
     device: SiteRecord, capsys: pytest.CaptureFixture[str]
 ) -> None:
     device.approve("3")
-    device.file.write_text(device.file.read_text().replace("patients", "weather") + '{"event": "be')
+    device.file.write_text(device.file.read_text().replace("p.csv", "weather.csv") + '{"event": "be')
     device.verdict(RUNNING, SENT, USE, asks=True)
     assert (main(["runs", "--record"]), events(device)) == (0, ["asked", "approved", "began"])
     assert capsys.readouterr().err.replace(f" of roleml-north/{device.file.name}", "").splitlines() == [
