@@ -12,7 +12,6 @@ import sys
 import threading
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import fields, replace
-from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from types import CodeType
 from typing import Any
@@ -101,7 +100,7 @@ class _Phrases:
             self._modules.add(name)
             is_own = name.startswith("roleml.") or name == "__main__"
             spec = getattr(sys.modules.get(name), "__spec__", None) if is_own else None
-            if spec is not None and isinstance(spec.loader, SourceFileLoader):
+            if spec is not None and hasattr(spec.loader, "get_code"):  # also in a zip, or without sources
                 for constant in _texts_in(spec.loader.get_code(spec.name)):
                     for text in _PLACEHOLDER.split(constant):
                         self._learn(text, reads=spec.name.startswith(_READING))
@@ -221,18 +220,20 @@ class Censor:
             if _is_exception(word):
                 is_blind, public = False, word
             else:
-                names_column = text[:at].endswith(("column ", "columns "))
-                public = self._public(word, is_blind=is_blind and not in_doubt, names_column=names_column)
+                predicate, its_readers = _phrases.at(text, found.end() + 1)
+                is_subject = not in_doubt and its_readers == {False} and predicate.count(" ") > 2
+                is_name = is_subject or text[:at].endswith(("column ", "columns "))
+                public = self._public(word, is_blind=is_blind and not in_doubt, is_name=is_name)
             in_doubt |= public == HIDDEN
             yield f"'{public}'" if quoted else public
             at = found.end()
 
-    def _public(self, word: str, *, is_blind: bool, names_column: bool) -> str:
+    def _public(self, word: str, *, is_blind: bool, is_name: bool) -> str:
         if word in self._data:
             return self._data[word]
         if word in headings or all(each in self.names for each in re.split(r"[./]", word)):
             return word
-        if (is_blind or names_column) and word in self._submitted:
+        if (is_blind or is_name) and word in self._submitted:
             return word
         is_plain = _NUMBER.fullmatch(word) or word in _phrases.words
         return word if is_blind and is_plain else HIDDEN

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+import roleml.hub.policy
 import roleml.library.data.data
 import roleml.library.secure.client  # noqa: F401  # the censor knows the phrases of imported modules
 from roleml.core.role.types import Message
@@ -42,6 +43,8 @@ def test_a_message_keeps_its_column_and_its_fault_without_the_cell(censor: Censo
         ("the threshold is 2 of 5; the least is 3", "the threshold is 2 of 5; the least is 3"),
         ("Smith: the threshold is 2", "…: the threshold is …"),
         ("a.csv has no column 'weight'", "patients has no column 'weight'"),
+        ("ValueError: weight is not allowed here", "ValueError: weight is not allowed here"),
+        ("ValueError: Jones is not allowed here", "ValueError: … is not allowed here"),
         ("ValueError: +++ 💊", "ValueError: …"),
     ],
 )
