@@ -123,6 +123,7 @@ NOT_SEEN = {
     "Interruption": "a signal interrupts the main thread with it",
     "MalformedError": "a message from outside that is rejected, logged and counted",
     "UnreadableError": "an image file is named, left out and counted",
+    "NoSampleError": "`roleml submit` asks the devices for the schema",
     "NotTakenError": "a stopping actor leaves a task to its next process",
     "Refused": "a type of the codec refuses a value; the codec adds the place",
     "RejectedError": "a message from outside that is rejected, logged and counted",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Mapping
 from pathlib import Path
@@ -22,8 +21,6 @@ if TYPE_CHECKING:
     from roleml.shared.yaml_files import Marks
 
 __all__ = ["for_devices"]
-
-logger = logging.getLogger("roleml.hub")
 
 
 def for_devices(
@@ -53,10 +50,6 @@ def for_devices(
             schema = options.schema or (plan.schema.to_dict() if needs_schema else {})
         except FileNotFoundError as error:
             raise NoSampleError(f"{error}. If only the devices have the data, {OWN_SCHEMA}") from error
-        if sample is not None and any(each.kind == "category" for each in sample.schema.inputs):
-            logger.warning(
-                "categories that your data lack count as missing; --study finds those of all devices"
-            )
         script = plan.located(options.script)
     if options.data is not None:
         fleet["data"] = _name(fleet.get("data") or options.data)

@@ -25,6 +25,7 @@ from roleml.hub.messages import DeviceView, Overview, RunView
 from roleml.hub.site import Site
 from roleml.hub.submission import Submission
 from roleml.hub.texts import device_table, run_table
+from roleml.hub.use import readings_in
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
 from roleml.messaging.exceptions import MsgConnectionError
@@ -316,6 +317,36 @@ def test_submit_first_studies_the_devices_within_their_rules(
     assert capsys.readouterr().out == "7\n"
     assert main(["submit", "study.yaml", "--study", "7"]) == 0
     assert [each.short["federated"]["schema"] for each in hub.orders[2:]] == [schema]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("options", "state", "device", "warning"),
+    [
+        ({}, "finished", "free", ""),
+        ({"target": None}, "finished", "busy", ""),
+        ({}, "refused", "free", "the study has not finished"),
+        ({}, "finished", "offline", "too few devices are online"),
+        ({"epsilon": 2}, "finished", "free", "a study has no noise"),
+    ],
+)
+def test_the_categories_of_the_submitter_count_only_if_no_study_is_possible(
+    hub: Scripted,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    options: Any,
+    state: str,
+    device: str,
+    warning: str,
+) -> None:
+    with_study(hub, data="own.csv", updates=None, **options)
+    Path("own.csv").write_text("ward,ill\n" + "a,no\nb,yes\na,yes\nb,no\n" * 20)
+    monkeypatch.setattr(f"{__name__}.DEVICES", [DeviceView("north", device, labels=["eu"])])
+    hub.states = [*[replace(FINISHED, state=state)] * 3, FINISHED]  # two overviews, and the study
+    assert main(["submit", "study.yaml"]) == 0
+    (schema, *_) = (each["schema"] for each in readings_in(hub.orders[-1].config["roles"]))
+    assert schema["inputs"][0]["categories"] == (["a", "b"] if warning else ["a", "z"])
+    assert (f"count as missing, since {warning}" in capsys.readouterr().err) == bool(warning)
 
 
 def test_no_training_follows_a_refused_study(hub: Scripted, capsys: pytest.CaptureFixture[str]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -12,15 +13,55 @@ from roleml.experiments.short_form.options import FEDERATED
 from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.hub.client import HubClient
 from roleml.hub.copies import Copy
-from roleml.hub.messages import RunView
+from roleml.hub.messages import DeviceView, RunView
 from roleml.hub.packing import Draft
-from roleml.hub.schema import OWN_SCHEMA, has_noise, schema_of, study_of
+from roleml.hub.schema import OWN_SCHEMA, has_noise, least_in_sum, schema_of, study_of
+from roleml.hub.submission import Submission
+from roleml.hub.use import readings_in
 from roleml.library.conductor.helpers import match_actors
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.usage import CommandError
 
-__all__ = ["studied_schema"]
+__all__ = ["completed", "studied_schema"]
+
+
+def completed(
+    client: HubClient, draft: Draft, submission: Submission, follow: Callable[[int], RunView | None]
+) -> Submission:
+    """Return a short form with the categories of all devices, if it has those of the submitter's data.
+
+    If no study can find them, warn, and return the submission as it is.
+    """
+    schemas = (each["schema"] for each in readings_in(submission.study.config["roles"]) if each.get("schema"))
+    own = next(schemas, {})
+    if all(each["kind"] != "category" for each in own.get("inputs", ())) or draft.options.get("schema"):
+        return submission
+    if not (reason := _why_no_study(client, draft)):
+        if not draft.options.get("target"):
+            draft = replace(draft, settings={**draft.settings, "target": own["target"]})
+        try:
+            if (schema := studied_schema(client, draft, None, follow)) is not None:
+                return draft.with_schema(schema).submission()
+            reason = "the study has not finished"
+        except CommandError as error:
+            reason = str(error)
+    say(f"warning: categories that your data lack count as missing, since {reason}")
+    return submission
+
+
+def _why_no_study(client: HubClient, draft: Draft) -> str:
+    advice = "; --study finds those of all devices"
+    if has_noise(draft.options):
+        return f"a study has no noise{advice}"
+    if draft.options.get("script") or draft.options.get("model") != "mlp":
+        return f"your model may need this number of inputs{advice}"
+    try:
+        online = sum(each.state in ("free", "busy") for each in _devices(client, draft))
+    except MsgConnectionError:
+        return "the hub is offline"
+    needed = max(draft.fleet.at_least or 1, least_in_sum(draft.options))
+    return "" if online >= needed else f"too few devices are online{advice}"
 
 
 def studied_schema(
@@ -48,7 +89,6 @@ def studied_schema(
         say(f"the study goes on, and the training is not submitted; to continue, add --study {number}")
         raise
     if view is None or view.state != "finished":
-        say(f"the training is not submitted, as its study has not finished. To do without one, {OWN_SCHEMA}")
         return None
     with tempfile.TemporaryDirectory() as folder:
         Copy(client, number, Path(folder), [".json"]).update(view)
@@ -63,14 +103,18 @@ def studied_schema(
     return schema
 
 
-def _submit(client: HubClient, draft: Draft) -> int:
+def _devices(client: HubClient, draft: Draft) -> list[DeviceView]:
     wish = draft.fleet
-    floors = [
-        each.min_count
+    return [
+        each
         for each in client.overview().devices
         if match_actors([each.name], wish.devices) and set(wish.labels) <= set(each.labels)
     ]
-    number = client.submit(draft.as_study(study_of(draft.options, max(floors, default=1))).submission())
+
+
+def _submit(client: HubClient, draft: Draft) -> int:
+    least = max((each.min_count for each in _devices(client, draft)), default=1)
+    number = client.submit(draft.as_study(study_of(draft.options, least)).submission())
     if number is None:
         raise MsgConnectionError("the hub is offline, so the study cannot begin; submit the run again later")
     say(f"run {number} is a study of the devices' columns, categories and scales; the training follows it")

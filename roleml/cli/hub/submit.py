@@ -54,7 +54,7 @@ def register(commands: Any) -> None:
         nargs="?",
         const=0,
         help="take the columns, categories and scales from a study of all devices, or from the earlier "
-        "study ID (default: a new study, if the file has no schema and the data are not here)",
+        "study ID (default: a new study, if the data are not here, or if 'mlp' would get their categories)",
     )
     add("--watch", action="store_true", help="show the progress until the run ends")
     add_command(commands, "watch", "follow a submitted run", run_watch, of_run=True)
@@ -77,13 +77,18 @@ def run_submit(arguments: argparse.Namespace) -> int:
     draft = Draft.read(arguments.file, arguments.sign, settings, fleet)
     submission = _without_study(draft) if arguments.study is None else None
     with connected(arguments) as client:
-        if submission is None:
-            from roleml.cli.hub.study import studied_schema  # needs NumPy
+        if submission is None or submission.study.short:
+            from roleml.cli.hub.study import completed, studied_schema  # needs NumPy
+            from roleml.hub.schema import OWN_SCHEMA
 
-            schema = studied_schema(client, draft, arguments.study, partial(_follow, client))
-            if schema is None:
+            follow = partial(_follow, client)
+            if submission is not None:
+                submission = completed(client, draft, submission, follow)
+            elif (schema := studied_schema(client, draft, arguments.study, follow)) is not None:
+                submission = draft.with_schema(schema).submission()
+            else:
+                say(f"the study has not finished, so nothing is trained. To do without one, {OWN_SCHEMA}")
                 return 1
-            submission = draft.with_schema(schema).submission()
         number = client.submit(submission)
         if number is None:
             say("the hub is offline; the broker stores the run, which gets its id when the hub is back")
