@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from itertools import permutations
 from pathlib import Path
@@ -17,7 +17,7 @@ from roleml.library.floors import Floors
 from roleml.shared.collections.nested import value_at
 from roleml.shared.units import ago
 
-__all__ = ["check_rules", "floors_for", "introduction", "require_honoured"]
+__all__ = ["check_rules", "floors_for", "introduction", "require_honoured", "require_listed"]
 
 #: Noise with at most this epsilon and delta protects rows better than `min_count` does.
 STRONG_EPSILON, STRONG_DELTA = 10.0, 1e-3
@@ -62,7 +62,7 @@ def _columns(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
         for name in columns_in(reading)[0] if rules else ():
             keys = {key_of(name), key_of(original.get(key_of(name), name))}
             if any(keys & set(map(key_of, rule.never)) for rule in rules):
-                yield f"forbids the column {name!r}; leave it out with 'ignore' or 'columns'"
+                yield f"forbids the column {name!r}; choose other columns"
             for only in (rule.only for rule in rules if rule.only is not None):
                 if keys.isdisjoint(map(key_of, only)):
                     yield f"does not allow the column {name!r}; choose from {', '.join(only) or 'none'}"
@@ -229,14 +229,18 @@ def require_honoured(settings: DeviceSettings, roles: Mapping[str, type | None])
 
     The default `min_count` needs no declaration: it only holds with keys, which need `answers_in_sums`.
     """
-    unasked = {"max_seconds", *["min_count"] * (settings.min_count is None)}
     for name, cls in roles.items():
-        declared = vars(cls).get("honours", ()) if cls else ()
-        for rule in (rule for rule in settings.rules_in_force if rule not in {*unasked, *declared}):
-            raise ValueError(
-                f"its rule {rule!r} may not hold in the role {name!r}; use a role whose class lists the "
-                "rule in 'honours', such as epoch"
-            )
+        require_listed(settings, name, vars(cls).get("honours", ()) if cls else ())
+
+
+def require_listed(settings: DeviceSettings, role: str, honours: Collection[str]) -> None:
+    """Do the same as `require_honoured` for one role, without its class."""
+    unasked = {"max_seconds", *["min_count"] * (settings.min_count is None)}
+    for rule in (rule for rule in settings.rules_in_force if rule not in {*unasked, *honours}):
+        raise ValueError(
+            f"its rule {rule!r} may not hold in the role {role!r}; use a role whose class lists the "
+            "rule in 'honours', such as epoch"
+        )
 
 
 def floors_for(settings: DeviceSettings, run: Proposal) -> Floors:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import secrets
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -16,12 +17,13 @@ from roleml.experiments.keys import with_all_defaults
 from roleml.experiments.saved_model import describe_model
 from roleml.experiments.short_form.options import FEDERATED, STUDY, TRAINING, check_options, is_short
 from roleml.hub.submission import MOST_BYTES, SCRIPT_FILE, Study, Submission
+from roleml.hub.use import class_of
 from roleml.library.conductor.fleet import FLEET, FleetOptions
 from roleml.library.conductor.helpers import match_actors
 from roleml.runs.code import own_code
 from roleml.runs.settings import settings as values_in
 from roleml.runs.values import plain
-from roleml.shared.importing import importing_from
+from roleml.shared.importing import as_class, importing_from
 from roleml.shared.module_files import imports_of, installed_at
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import Marks, load_yaml_with_marks
@@ -117,6 +119,7 @@ def _submission(
         experiment = experiment.with_run_seed()
         config = dict(experiment.config)
         described = plain(with_all_defaults(config))
+        honours = _honours(config)
         used = own_code(experiment.sources, {**config, "script": str(script or "")}) if key_file else {}
     texts = [text for each in values_in(config) for text in (each.value, each.names[-1])]
     files = _modules([text for text in texts if isinstance(text, str) and "." in text], experiment.sources)
@@ -138,6 +141,7 @@ def _submission(
         # a short form has its schema, and the data of any other run are not those of the devices
         predictor=plain(describe_model(experiment, read=short)),
         used={name: names[content] for name, content in used.items() if content in names},
+        honours=honours,
     )
     submission = Submission.of(
         study if short else replace(study, actors=_on_devices(study, experiment)), key_file
@@ -145,6 +149,16 @@ def _submission(
     if len(submission.pack()) > MOST_BYTES:
         raise CommandError(f"the code of {file} exceeds {MOST_BYTES >> 20} MiB; install it on the devices")
     return submission
+
+
+def _honours(config: Mapping[str, Any]) -> dict[str, list[str]]:
+    """Return the rules of a site that each class of roles lists, unless only the devices have the class."""
+    found = {}
+    actors = (each for each in config["roles"].values() if isinstance(each, Mapping))
+    for name in sorted({class_of(role) for roles in actors for role in roles.values()}):
+        with suppress(Exception):  # a module may raise anything; the run reports that
+            found[name] = list(map(str, vars(as_class(name)).get("honours", ())))
+    return found
 
 
 def _require_commands(experiment: Experiment) -> None:

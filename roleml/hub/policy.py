@@ -17,13 +17,13 @@ from pathlib import Path
 from typing import Any
 
 from roleml.experiments.experiment import CONDUCTOR
-from roleml.hub.enforcement import check_rules
+from roleml.hub.enforcement import check_rules, require_listed
 from roleml.hub.layout import groups_in, misfit
 from roleml.hub.messages import HUB, Assignment
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.signatures import is_signed_by
 from roleml.hub.submission import DATA, SCRIPT, SCRIPT_FILE, Study, Submission
-from roleml.hub.use import Proposal, Use
+from roleml.hub.use import Proposal, Use, class_of
 from roleml.names import SHORT_NAMES, released_name
 from roleml.runs.folder import IN_RUN
 from roleml.runs.settings import settings as values_in
@@ -124,6 +124,9 @@ def refusal(settings: DeviceSettings, assignment: Assignment, submission: Submis
     try:
         if settings.rules_in_force:
             check_rules(settings, proposal_of(settings, assignment, submission), submission.digest)
+            for name, role in (each for config in configs for each in config["roles"].items()):
+                if class_of(role) in study.honours:  # the run's process checks the class itself
+                    require_listed(settings, name, study.honours[class_of(role)])
     except ValueError as error:
         return str(error)
     return ""

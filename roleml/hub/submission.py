@@ -83,6 +83,8 @@ class Study:
     predictor: dict[str, Any] | None = None
     #: the code that the run uses, as a simulation would record it: each module with its name in `files`
     used: dict[str, str] = field(default_factory=dict)
+    #: the `honours` of each class of roles that the submitter has. They only serve for an early refusal
+    honours: dict[str, list[str]] = field(default_factory=dict)
 
     @cached_property
     def fleet(self) -> FleetOptions:

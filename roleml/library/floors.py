@@ -58,6 +58,13 @@ class Floors:
                 "choose another 'target', or a smaller share for 'test'"
             )
 
+    def require_client_rows(self, rows: int) -> None:
+        """Raise ValueError if the client that a run has chosen within the data has too few rows."""
+        if rows < self.min_count:
+            raise ValueError(
+                f"its rule 'min_count' needs {self.min_count} rows of the 'client'; choose another"
+            )
+
     def require_batches(self, size: int) -> None:
         """Raise ValueError if the batches for training are too small."""
         if size < self.least_rows:

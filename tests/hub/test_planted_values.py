@@ -118,7 +118,7 @@ RUNS = {
     "text as input": (network_run(schema=schema(note="number")), "column 'note'"),
     "small batches": (network_run(batch_size=1), "its rule 'min_count' needs batches of 5"),
     "one row for training": (network_run(test=0.98, validation=0), "its rule 'min_count' needs 5 rows"),
-    "gradients": (commanded("gradients", "call trainer compute-gradients"), "it has signing keys"),
+    "gradients": (commanded("gradients", "call trainer compute-gradients"), "may not hold in the role"),
     "own update": (commanded("epoch", "call trainer train2", columns=["age"]), "secure-sum"),
     "own test": (commanded("epoch", "call trainer test", columns=["age"]), "only in secure sums"),
     "own categories": (
@@ -126,7 +126,7 @@ RUNS = {
         "only in secure sums",
     ),
     "one patient": (beside_noise(described(by="patient", client=3, target=False)), "needs 5 rows"),
-    "names of clients": (described(by="patient", client="north001"), "there is no client"),
+    "names of clients": (described(by="patient", client="north001"), "needs 5 rows"),
     "each row five times": (described(source=["patients"] * 5), "its rule 'min_count' needs one path"),
 }  # fmt: skip
 
@@ -202,6 +202,15 @@ ATTACKS = {
 def test_no_gradient_is_that_of_a_few_rows(sites: Sites, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     assert computed_ages(batches_of(sites, monkeypatch, ATTACKS[name], {"min_count": 1}), 4)
     assert not computed_ages(batches_of(sites, monkeypatch, ATTACKS[name], SAFE_RULES), 4)
+
+
+def test_an_error_does_not_confirm_a_guessed_identifier(sites: Sites) -> None:
+    known, unknown = (
+        sites.run(described(by="patient", client=each, target=False), SAFE_RULES)
+        for each in ("zqnorth003", "nobody")
+    )
+    assert "needs 5 rows" in known.error
+    assert (known.reasons, known.error) == (unknown.reasons, unknown.error)
 
 
 def test_a_guessed_identifier_is_not_an_input(sites: Sites, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -236,6 +236,11 @@ def test_a_device_checks_what_it_sends(sites: Sites, study: Any, rules: Any, err
     assert error in sites.run(study, rules, judges=False).error
 
 
+def test_a_run_may_ignore_a_column_that_the_site_has_removed(sites: Sites) -> None:
+    assert list(result_of(sites, statistics(ignore=["Patient", "age"]), ONLY)) == ["readmitted"]
+    assert "has no column 'agee'" in sites.run(statistics(ignore=["agee"]), ONLY).error
+
+
 def test_each_leaf_has_min_count_rows(sites: Sites) -> None:
     options = {"min_child_weight": 0, "reg_lambda": 0, "max_depth": 4}
     study = trees(target="income", columns=["age"], model_args=options, test=0, validation=0)
@@ -273,6 +278,15 @@ def test_a_role_has_to_declare_each_rule_itself() -> None:
     for cls, rule in ((Silent, "min_count"), (StatisticsClient, "epsilon")):
         with pytest.raises(ValueError, match=f"its rule '{rule}' may not hold in the role 'a'"):
             require_honoured(budget, {"a": cls})
+
+
+def test_a_role_without_the_rule_is_refused_at_once_and_again_in_its_process(sites: Sites) -> None:
+    run, rules = commanded("gradients", "call trainer compute-gradients"), {"min_count": 5}
+    late = sites.run(run, rules, judges=False).reasons[0]
+    submission = read_submission(sites.folder / "study.yaml")
+    early = refusal(sites.settings("north", rules), Assignment(1, "alice", "t"), submission)
+    assert early.startswith("its rule 'min_count' may not hold in the role 'trainer'")
+    assert early in late
 
 
 def test_a_device_says_at_its_start_what_holds() -> None:

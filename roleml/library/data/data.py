@@ -19,7 +19,7 @@ from roleml.core.logs import warn_once
 from roleml.library.data.cache import Cache
 from roleml.library.data.copies import checksum
 from roleml.library.data.description import describe
-from roleml.library.data.guard import enough_rows
+from roleml.library.data.guard import enough_rows, require_client
 from roleml.library.data.leaks import leaks
 from roleml.library.data.loading import Batches, Finish, Share
 from roleml.library.data.opening import open_source
@@ -77,6 +77,8 @@ class Data:
 
     def indices(self, part: str = "train", client: int | str | None = None) -> Array:
         """Return the positions of samples in the source."""
+        if client is not None and self.clients:
+            require_client(self.parts, client)
         indices = self.parts.indices(part, client)
         if floors().least_rows == 1:
             return indices

@@ -9,10 +9,11 @@ from typing import Any
 import numpy as np
 
 from roleml.core.logs import warn_once
+from roleml.library.data.parts import Parts
 from roleml.library.data.sources import Array
 from roleml.library.floors import floors
 
-__all__ = ["enough_rows", "require_no_columns"]
+__all__ = ["enough_rows", "require_client", "require_no_columns"]
 
 logger = logging.getLogger("roleml.data")
 
@@ -21,6 +22,14 @@ def require_no_columns(content: Any) -> None:
     """Raise ValueError if the site has a rule for the columns of data that are not read as a table."""
     if isinstance(content, Path) and floors().columns_of(content):
         raise ValueError("its rule 'columns' needs data that are read as a table")
+
+
+def require_client(parts: Parts, client: int | str) -> None:
+    """Raise the same ValueError for a rare client as for an unknown one, so that nobody can test a guess."""
+    if floors().min_count == 1 or not parts.natural:
+        return
+    is_known = client in (parts.clients if isinstance(client, str) else range(len(parts.clients)))
+    floors().require_client_rows(len(parts.indices("all", client)) if is_known else 0)
 
 
 def enough_rows(indices: Array, part: str, classes: Array | None, train: Array) -> Array:

@@ -56,6 +56,8 @@ class Grid:
     notes: list[str] = field(default_factory=list)
     #: the positions of the columns that were the index of a table of pandas
     index: list[int] = field(default_factory=list)
+    #: the columns that the rules of a site have removed
+    withheld: list[str] = field(default_factory=list)
 
     def note(self, text: str) -> None:
         """Add a note, once for all passes."""

@@ -60,7 +60,6 @@ def _permitted(names: Sequence[str], rules: Sequence[Mapping[str, Any]]) -> list
 
 def _with_columns(grid: Grid, places: list[int]) -> Grid:
     """Return a grid with only the columns at these positions."""
-
     names = [grid.names[at] for at in places]
     return replace(
         grid,
@@ -68,4 +67,5 @@ def _with_columns(grid: Grid, places: list[int]) -> Grid:
         chunks=lambda: ((lines, [columns[at] for at in places]) for lines, columns in grid.chunks()),
         categories={name: grid.categories[name] for name in names if name in grid.categories},
         index=[places.index(at) for at in grid.index if at in places],
+        withheld=sorted({*grid.names} - {*names}),
     )

@@ -99,7 +99,9 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     kinds |= dict.fromkeys(text + files + (names if names == ["text"] else []), "text")
     kinds |= dict.fromkeys(by, "category")
     splits = [name for name in names if key_of(name) in ("split", "part", "set", "subset")]
-    ignored = [] if agreed else find("ignore", options.ignore)
+    withheld = {key_of(name) for grid in grids for name in grid.withheld} - set(map(key_of, names))
+    to_ignore = [name for name in listed(options.ignore) if key_of(name) not in withheld]
+    ignored = [] if agreed else find("ignore", to_ignore)
     if chosen and (target or options.target is False):
         ignored += _without(names, chosen + splits)
     unread = set(ignored) - {*by, *target, *group, *time}
