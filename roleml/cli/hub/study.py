@@ -34,7 +34,7 @@ def completed(
     If no study can find them, warn, and return the submission as it is.
     """
     schemas = (each["schema"] for each in readings_in(submission.study.config["roles"]) if each.get("schema"))
-    own = next(schemas, {})
+    own: dict[str, Any] = next(schemas, {})
     if all(each["kind"] != "category" for each in own.get("inputs", ())) or draft.options.get("schema"):
         return submission
     if not (reason := _why_no_study(client, draft)):
