@@ -141,5 +141,5 @@ def result_lines(folder: Path) -> list[str]:
     if baselines := baselines_in(run.description and run.description.result):
         lines += [baselines.verdict, *baselines.lines()]
     of_data = (line.text for line in run.logs if line.is_warning and line.logger == "roleml.data")
-    warnings = dict.fromkeys([*run.warnings, *list(dict.fromkeys(of_data))[:_MOST_OF_DATA]])
+    warnings = dict.fromkeys([*map(plain_error, run.warnings), *list(dict.fromkeys(of_data))[:_MOST_OF_DATA]])
     return [*([result.title] if lines else []), *lines, *(f"warning: {each}" for each in warnings)]

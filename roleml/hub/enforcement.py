@@ -17,7 +17,14 @@ from roleml.library.floors import Floors
 from roleml.shared.collections.nested import value_at
 from roleml.shared.units import ago
 
-__all__ = ["check_rules", "floors_for", "introduction", "require_honoured", "require_listed"]
+__all__ = [
+    "check_rules",
+    "floors_for",
+    "introduction",
+    "require_honoured",
+    "require_listed",
+    "require_secure_sum",
+]
 
 #: Noise with at most this epsilon and delta protects rows better than `min_count` does.
 STRONG_EPSILON, STRONG_DELTA = 10.0, 1e-3
@@ -30,7 +37,6 @@ _DEFAULT_MIN_COUNT, _DEFAULT_BATCH = 5, 32
 #: the constructors that keep the floors
 _READERS = ("data", "table", "columns", "images")
 _TRAINERS = ("epoch", "record-trainer", "script")
-_OWN_NOISE = "updates: [delta, {clip: {norm: 1}}, {noise: {multiplier: 5, epsilon: 8, at: clients}}]"
 
 
 def check_rules(settings: DeviceSettings, run: Proposal, digest: str) -> None:
@@ -50,6 +56,25 @@ def check_rules(settings: DeviceSettings, run: Proposal, digest: str) -> None:
         for objections in (checks[rule](settings, run), of_data):
             for text in objections:
                 raise ValueError(f"its rule {rule!r} {text}")
+
+
+def require_secure_sum(run: Proposal) -> None:
+    """Raise ValueError if the library's clients would withhold all answers, as the device has keys."""
+    clients = (*_TRAINERS, "statistics-client", "tree-client")
+    if run.secure_sum is None and any(is_class(role, name) for role in run.own for name in clients):
+        raise ValueError(f"it has signing keys, so it answers only in secure sums; {_add_sum(run)}")
+
+
+def _add_sum(run: Proposal) -> str:
+    has_steps = any(options_of(role).get("updates") for role in (*run.own, *run.at_hub))
+    return "add secure-sum at the end of 'updates'" if has_steps else "add 'updates: secure-sum'"
+
+
+def _own_noise(settings: DeviceSettings) -> str:
+    """Return an option with noise of the device, and with the secure sum if the device needs one."""
+    needs_sum = settings.has_keys or (settings.requires and settings.requires.secure_sum)
+    steps = "delta, {clip: {norm: 1}}, {noise: {multiplier: 5, epsilon: 8, at: clients}}"
+    return f"updates: [{steps}{', secure-sum' if needs_sum else ''}]"
 
 
 def _columns(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
@@ -82,7 +107,7 @@ def _epsilon(settings: DeviceSettings, run: Proposal, digest: str) -> Iterator[s
     budget, noise = settings.epsilon, run.noise
     assert budget is not None
     if budget.unit == "site" and not (noise and noise.is_own and noise.unit == "site"):
-        yield f"needs noise that this device adds for the whole site; write {_OWN_NOISE}"
+        yield f"needs noise that this device adds for the whole site; write {_own_noise(settings)}"
     if noise is None or not _adds_noise(run):
         yield "needs noise that this device adds; train a torch model with 'epsilon' and 'of: records'"
         return
@@ -125,7 +150,7 @@ def _requires(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
     if (sums := settings.requires.secure_sum) is not None:
         threshold, asked = _threshold(sums), (run.secure_sum or {}).get("threshold")
         if run.secure_sum is None:
-            yield "needs the step secure-sum; add 'updates: secure-sum'"
+            yield f"needs the step secure-sum; {_add_sum(run)}"
         if isinstance(asked, int) and asked < threshold:
             yield f"needs a secure sum with a 'threshold' of {threshold}, not {asked}; raise or remove it"
         sites = max(sums.sites, threshold)
@@ -134,16 +159,16 @@ def _requires(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
         if run.group is not None and run.group < sites:
             yield f"needs {sites} sites, and its group has {run.group}; use fewer 'aggregators'"
     if settings.requires.noise is not None:
-        yield from _noise(settings.requires.noise, run)
+        yield from _noise(settings.requires.noise, run, _own_noise(settings))
 
 
-def _noise(wanted: RequiredNoise, run: Proposal) -> Iterator[str]:
+def _noise(wanted: RequiredNoise, run: Proposal, example: str) -> Iterator[str]:
     trainers = [role for role in run.own if not is_class(role, "statistics-client")]
     is_study, noise = len(trainers) < len(run.own), run.noise
     if any(is_class(role, "tree-client") for role in trainers):
         yield "needs noise, which trees do not have; train another model"
     if wanted.at == "clients" and (is_study or not _adds_noise(run)):
-        yield f"needs noise that this device adds; write 'epsilon' with 'of: records', or {_OWN_NOISE}"
+        yield f"needs noise that this device adds; write 'epsilon' with 'of: records', or {example}"
     has_noisy_updates = _adds_noise(run) or (noise is not None and noise.step is not None)
     if (trainers and not has_noisy_updates) or (is_study and not _has_noisy_study(run)):
         yield "needs noise; add 'epsilon'"

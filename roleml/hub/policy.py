@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.experiments.experiment import CONDUCTOR
-from roleml.hub.enforcement import check_rules, require_listed
+from roleml.hub.enforcement import check_rules, require_listed, require_secure_sum
 from roleml.hub.layout import groups_in, misfit
 from roleml.hub.messages import HUB, Assignment
 from roleml.hub.settings import DeviceSettings
@@ -127,6 +127,8 @@ def refusal(settings: DeviceSettings, assignment: Assignment, submission: Submis
             for name, role in (each for config in configs for each in config["roles"].items()):
                 if class_of(role) in study.honours:  # the run's process checks the class itself
                     require_listed(settings, name, study.honours[class_of(role)])
+        if settings.has_keys and study.short:
+            require_secure_sum(proposal_of(settings, assignment, submission))
     except ValueError as error:
         return str(error)
     return ""

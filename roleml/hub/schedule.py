@@ -322,7 +322,8 @@ class Schedule:
             roster.hosts = _placed(ticket.actors, self._in_order(roster.able))
         hosts, devices = roster.hosts, set(roster.hosts.values())
         if len(hosts) < ticket.needed:
-            return f"it needs {counted(ticket.needed, 'device')}, and has {len(hosts)}{self._unfit(ticket)}"
+            lack = f"it needs {counted(ticket.needed, 'device')}, and has {len(hosts)}"
+            return lack + self._unfit(ticket) + self._absent(roster)
         if unapproved := roster.unapproved & devices:
             return f"it waits for the approval of {some_names(self._in_order(unapproved))}"
         ahead = not reserved.isdisjoint(devices)
@@ -358,6 +359,15 @@ class Schedule:
         wish = ticket.fleet
         names = [] if wish.devices == FleetOptions.devices else [f"a name that matches '{wish.devices}'"]
         return " with " + " and ".join([*names, *(f"the label {each}" for each in wish.labels)])
+
+    def _absent(self, roster: _Roster) -> str:
+        """Name the devices that a queued run could have if they worked."""
+        names = self._in_order(roster.asked - roster.able - roster.refusals.keys())
+        return "".join(
+            f"; {state}: {some_names(these)}"
+            for state, online in (("offline", False), ("paused", True))
+            if (these := [name for name in names if self.members[name].online == online])
+        )
 
     def _has_room(self, ticket: Ticket, devices: set[str]) -> bool:
         runs = Counter[str]()

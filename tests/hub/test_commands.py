@@ -69,11 +69,11 @@ class Scripted(HubClient):
             raise state
         return asdict(Overview("alice", [state], DEVICES))
 
-    def record(self) -> None:
+    def record(self, warning: str = "late") -> None:
         with Run.begin(self.folder, name="study") as run:
             run.result = {"accuracy": 0.75}
         (self.folder / "record.jsonl").touch()
-        (self.folder / "outcome.json").write_text(json.dumps({"result": run.result, "warnings": ["late"]}))
+        (self.folder / "outcome.json").write_text(json.dumps({"result": run.result, "warnings": [warning]}))
 
 
 @pytest.fixture
@@ -141,7 +141,7 @@ def test_a_run_that_cannot_work_on_devices_is_not_sent(
 def test_watch_prints_each_change_once_and_then_the_result(
     hub: Scripted, command: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    hub.record()
+    hub.record(warning="north/trainer.train raised ValueError: late")
     usual, away = (replace(RUNNING, present=n, waiting={"north": "offline"}) for n in (1, 0))
     hub.states = [QUEUED, QUEUED, usual, replace(usual, seconds=9), OFFLINE, OFFLINE, away, FINISHED]
     assert main(command) == 0
@@ -161,7 +161,7 @@ def test_watch_prints_each_change_once_and_then_the_result(
 def test_watch_fails_with_a_run_that_never_began(hub: Scripted, capsys: pytest.CaptureFixture[str]) -> None:
     hub.states = [replace(QUEUED, state="refused", reason="why")]
     assert main(["watch", "7"]) == 1
-    assert capsys.readouterr().err == "refused\n  refused: why\n"
+    assert capsys.readouterr().err == "refused: why\n"
 
 
 def test_an_interrupted_watch_says_that_the_run_goes_on(

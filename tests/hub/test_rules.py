@@ -176,6 +176,30 @@ def test_a_refusal_names_the_rule(sites: Sites, study: Any, rules: Any, reason: 
     assert (found.startswith("its rule '") and reason in found) if reason else found == "", found
 
 
+KEYED = {"sites": list(NAMES)}
+
+
+@pytest.mark.parametrize("study", [statistics, trees, network_run])
+def test_a_device_with_keys_refuses_a_run_without_secure_sums_before_it_begins(
+    sites: Sites, study: Any
+) -> None:
+    reason = "it has signing keys, so it answers only in secure sums; add 'updates: secure-sum'"
+    assert judged(sites, study(updates=None), KEYED) == reason
+    assert judged(sites, study(updates="secure-sum"), KEYED) == ""
+
+
+@pytest.mark.parametrize("rules", [KEYED, {"requires": ["secure-sum"]}])
+def test_a_refusal_does_not_advise_to_replace_the_noise_by_a_secure_sum(sites: Sites, rules: Any) -> None:
+    assert judged(sites, noisy(epsilon=1), rules).endswith("; add secure-sum at the end of 'updates'")
+
+
+@pytest.mark.parametrize("sums", [{}, KEYED, {"requires": ["secure-sum"]}])
+def test_a_device_with_a_budget_accepts_the_updates_that_it_advises(sites: Sites, sums: Any) -> None:
+    rules = {"epsilon": {"total": 8, "unit": "site"}, **sums}
+    advice = yaml.safe_load(judged(sites, network_run(), rules).partition("; write ")[2])
+    assert judged(sites, network_run(**advice), rules) == ""
+
+
 def test_the_use_of_a_run_tells_the_owner_its_data_and_protection(sites: Sites) -> None:
     data = {"patients": str(sites.folder / "north.csv")}
     protection = ["noise that this device adds for the whole site (epsilon 2)"]

@@ -89,6 +89,17 @@ def test_a_queued_run_names_the_wishes_that_exclude_devices(fleet: Fleet, wish: 
     assert ticket.reason == f"it needs {reason}"
 
 
+def test_a_queued_run_names_the_devices_that_are_offline_or_paused(fleet: Fleet) -> None:
+    fleet.tell("lab2", paused="its file of settings is invalid")
+    fleet.after()
+    fleet.leave("lab10")
+    ticket = fleet.add(at_least=2)
+    fleet.after()
+    assert ticket.reason == "it needs 2 devices, and has 1; offline: lab10; paused: lab2"
+    fleet.tell("lab2", paused="")
+    assert fleet.after(60) == ["running"]
+
+
 def test_a_device_that_was_only_asked_does_not_know_the_secret_of_the_run(fleet: Fleet) -> None:
     ticket = fleet.add(1)
     fleet.check_in("lab10", CheckIn(), 0.0)

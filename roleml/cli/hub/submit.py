@@ -164,7 +164,10 @@ def _follow(client: HubClient, number: int) -> RunView | None:
             elif news != shown and view is not None:
                 unusual = view.reason or view.refusals or view.hanging or view.present < len(view.hosts)
                 lines = remarks(view, warnings=view.state == "failed") if unusual else []
-                say("  ".join(filter(None, [view.state, *facts(view)])), *lines)
+                head = "  ".join(filter(None, [view.state, *facts(view)]))
+                if view.reason and head == view.state:  # the first remark begins with the state
+                    head = lines.pop(0)
+                say(head, *lines)
             shown = news
     return view
 
