@@ -8,7 +8,7 @@ import shutil
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
@@ -322,5 +322,14 @@ class Hub(Role, Runnable):
             visible = {
                 n: each for n, each in schedule.tickets.items() if user in (each.owner, *settings.admins)
             }
-            self.require(number is None or number in visible, f"{user} has no run {number}")
+            if number is not None and number not in visible:
+                raise CallerError(self._why_missing(user, number))
             yield visible
+
+    def _why_missing(self, user: str, number: int) -> str:
+        with suppress(OSError):
+            for line in self._record.lines():
+                is_visible = user in (line.owner, *self._settings().admins)
+                if (line.event, line.number) == ("deleted", number) and is_visible:
+                    return f"{line.by} has deleted run {number} from the hub"
+        return f"{user} has no run {number}"

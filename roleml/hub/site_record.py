@@ -118,7 +118,7 @@ class SiteRecord(Record):
             if run.id == id:
                 return run
         raise CommandError(
-            f"the record in {self.folder} has no run {id}; 'roleml runs {self.folder}' lists it"
+            f"the record in {self.folder} has no run {id}; 'roleml runs {self.folder}' lists its runs"
         )
 
     def approve(self, id: str) -> SiteRun:

@@ -231,6 +231,9 @@ def test_the_hub_records_who_submitted_fetched_stopped_and_deleted(place: Place)
     place.carol.delete_run(2)
     place.restart()
     assert ([each.number for each in place.carol.overview().runs], folder.exists()) == ([1], False)
+    for user, error in ((place.bob, "carol has deleted run 2"), (place.alice, "alice has no run 2")):
+        with pytest.raises(CommandError, match=error):
+            user.view(2)
     of_bob = [
         ("submitted", 2, "bob"),
         ("fetched", 2, "carol"),

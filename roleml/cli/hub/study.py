@@ -15,7 +15,7 @@ from roleml.hub.client import HubClient
 from roleml.hub.copies import Copy
 from roleml.hub.messages import DeviceView, RunView
 from roleml.hub.packing import Draft
-from roleml.hub.schema import OWN_SCHEMA, has_noise, least_in_sum, schema_of, study_of
+from roleml.hub.schema import has_noise, least_in_sum, schema_of, study_of
 from roleml.hub.submission import Submission
 from roleml.hub.use import readings_in
 from roleml.library.conductor.helpers import match_actors
@@ -80,7 +80,8 @@ def studied_schema(
     if asked is None and has_noise(options):
         raise CommandError(
             "this run has noise, and a study of the devices would reveal exact means without it. To allow "
-            f"that, add --study; else {OWN_SCHEMA}"
+            "that, add --study; else add 'schema: !include schema.json', and make that file from public or "
+            "invented rows: roleml data SAMPLE --json"
         )
     number = asked or _submit(client, draft)
     try:

@@ -87,7 +87,10 @@ def run_submit(arguments: argparse.Namespace) -> int:
             elif (schema := studied_schema(client, draft, arguments.study, follow)) is not None:
                 submission = draft.with_schema(schema).submission()
             else:
-                say(f"the study has not finished, so nothing is trained. To do without one, {OWN_SCHEMA}")
+                say(
+                    "the study has not finished, so nothing is trained; remove the cause, and submit again",
+                    f"to do without a study, {OWN_SCHEMA}",
+                )
                 return 1
         number = client.submit(submission)
         if number is None:
