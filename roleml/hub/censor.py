@@ -152,9 +152,9 @@ class Censor:
         elif is_native and envelope.kind is Kind.EVENT and envelope.channel == "log":
             value = self._codec.decode(body)
             for record in value.args["records"]:
-                record["text"] = self.text(record["text"])
+                record["text"] = self._logged(record["text"])
         elif is_native and envelope.kind is Kind.RESULT and envelope.channel == "get-warnings":
-            value = list(map(self.text, self._codec.decode(body)))
+            value = list(map(self._logged, self._codec.decode(body)))
         elif envelope.kind is Kind.RESULT and envelope.source[1] == "":  # the answer of a control
             value = self._report(self._codec.decode(body))
         else:
@@ -177,6 +177,13 @@ class Censor:
         with _phrases.lock:
             _phrases.update()
             return _RUN_OF_HIDDEN.sub(HIDDEN, "".join(self._pieces(text[:MOST_CHARACTERS])))
+
+    def _logged(self, text: str) -> str:
+        """Return the public form of a log line. A censored traceback would be unreadable, so omit it."""
+        message, has_traceback, _ = text.partition("\nTraceback (most recent call last):")
+        if not has_traceback or self._passes(text):
+            return self.text(text)
+        return f"{self.text(message)} (the device's own log has the rest)"
 
     def _report(self, report: Any) -> Any:
         if isinstance(report, dict) and "last_failure" in report:

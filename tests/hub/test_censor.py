@@ -58,6 +58,14 @@ def test_signed_code_keeps_its_own_words_but_no_path_and_no_cell_from_the_librar
     assert "Smith" not in censor.text(OF_DATA.format("Smith"))
 
 
+def test_a_log_line_leaves_without_the_remains_of_its_traceback(censor: Censor) -> None:
+    text = "a background job failed\nTraceback (most recent call last):\n  File 'a.py'\nKeyError: 'Smith'"
+    codec = Codec(usual=Message)
+    envelope = Envelope(Kind.EVENT, "1", ("north", "actor"), ("hub", ""), "log")
+    sent = codec.decode(censor.body(envelope, codec.encode(Message({"records": [{"text": text}]}))))
+    assert sent.args["records"] == [{"text": "a background job failed (the device's own log has the rest)"}]
+
+
 def test_the_owner_reads_the_whole_error(censor: Censor, capsys: pytest.CaptureFixture[str]) -> None:
     assert censor.error("KeyError: 'Smith'") == "KeyError: '…' (the device's own log has the rest)"
     assert "KeyError: 'Smith'" in capsys.readouterr().err
