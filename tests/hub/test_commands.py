@@ -158,6 +158,21 @@ def test_watch_prints_each_change_once_and_then_the_result(
     assert lines[-2:] == ["  warning: late", "its results: roleml fetch 7"]
 
 
+def test_watch_does_not_repeat_a_remark_in_each_round(
+    hub: Scripted, capsys: pytest.CaptureFixture[str]
+) -> None:
+    hub.record()
+    first = replace(RUNNING, reason="it went on without west")
+    hub.states = [first, replace(first, position="round 2/2"), FINISHED]
+    assert main(["watch", "7"]) == 0
+    assert capsys.readouterr().err.splitlines()[:4] == [
+        "running  round 1/2  1 of 1 device  0:00",
+        "  running: it went on without west",
+        "running  round 2/2  1 of 1 device  0:00",
+        "finished  round 2/2  1 of 1 device  0:00",
+    ]
+
+
 def test_watch_fails_with_a_run_that_never_began(hub: Scripted, capsys: pytest.CaptureFixture[str]) -> None:
     hub.states = [replace(QUEUED, state="refused", reason="why")]
     assert main(["watch", "7"]) == 1

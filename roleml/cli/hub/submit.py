@@ -144,7 +144,7 @@ def _follow(client: HubClient, number: int) -> RunView | None:
     from roleml.hub.texts import facts, remarks
 
     shown: object = ()
-    view, logs_at_s = None, 0.0
+    view, position, logs_at_s = None, "", 0.0
     with tempfile.TemporaryDirectory() as folder:
         warnings = Warnings(client, number, Path(folder))
         for view in client.follow(number):
@@ -154,24 +154,18 @@ def _follow(client: HubClient, number: int) -> RunView | None:
                     for line in warnings.new(view):
                         say(line)
                 logs_at_s = monotonic() + LOGS_S
-            news = view and (
-                view.state,
-                view.reason,
-                view.position,
-                view.present,
-                view.hanging,
-                view.refusals,
-            )
-            if news != shown and view is None:
+            status = view and (view.state, view.reason, view.present, view.hanging, view.refusals)
+            if view is None and status != shown:
                 say("the hub is offline; the run continues when it is back")
-            elif news != shown and view is not None:
+            elif view is not None and (status, view.position) != (shown, position):
                 unusual = view.reason or view.refusals or view.hanging or view.present < len(view.hosts)
-                lines = remarks(view, warnings=view.state == "failed") if unusual else []
+                lines = remarks(view, warnings=view.state == "failed") if unusual and status != shown else []
                 head = "  ".join(filter(None, [view.state, *facts(view)]))
-                if view.reason and head == view.state:  # the first remark begins with the state
+                if lines and view.reason and head == view.state:  # the first remark begins with the state
                     head = lines.pop(0)
                 say(head, *lines)
-            shown = news
+                position = view.position
+            shown = status
     return view
 
 
