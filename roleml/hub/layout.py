@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from roleml.hub.messages import HUB
 from roleml.hub.submission import CLIENTS, Study
 from roleml.hub.use import PEER, class_of, options_of
-from roleml.library.conductor.clients import Clients
+from roleml.library.conductor.clients import ClientNames
 from roleml.library.conductor.helpers import match_actors, one_by_one
 from roleml.shared.collections.nested import value_at
 from roleml.shared.units import counted
@@ -31,7 +31,7 @@ def groups_in(study: Study, devices: Sequence[str]) -> dict[str, list[str]]:
         rule = value_at(study.config, "relationship_rules", actor, "client")
         if class_of(_aggregator(study, actor)) == _AGGREGATOR and isinstance(rule, str):
             pattern = rule.partition("/")[0]
-            pattern = Clients.resolved(pattern, dict.fromkeys(devices, ())) or pattern
+            pattern = ClientNames.resolved(pattern, dict.fromkeys(devices, ())) or pattern
             groups[actor] = match_actors(devices, pattern)
     return groups
 

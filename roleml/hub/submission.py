@@ -14,7 +14,7 @@ from roleml.core.builders.value_types import without_empty
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.hub.messages import HUB, parsed
 from roleml.hub.signatures import sign
-from roleml.library.conductor.clients import Clients
+from roleml.library.conductor.clients import ClientNames
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.library.conductor.types import validate_run_spec_template
 from roleml.messaging.codec import Body, Codec
@@ -41,8 +41,8 @@ MOST_BYTES = 8 << 20
 #: Each machine makes the configurations of all actors, so a file of a large simulation would block them all.
 MOST_ACTORS = 10_000
 #: Placeholders in a study from the short form: all devices, the data with the following name, and the script.
-CLIENTS, DATA, SCRIPT = Clients.ALL, "$data:", "$script"
-#: the beginning of the placeholder for the devices with a label: see `Clients.labelled`
+CLIENTS, DATA, SCRIPT = ClientNames.ALL, "$data:", "$script"
+#: the beginning of the placeholder for the devices with a label: see `ClientNames.labelled`
 _LABELLED = f"{CLIENTS}@"
 #: The submitter's script among the files of a study.
 SCRIPT_FILE = "submitted-script.py"
@@ -194,7 +194,7 @@ def _resolved(value: Any, start: str, devices: Mapping[str, Sequence[str]]) -> A
     if not isinstance(value, str) or not value.startswith(start):
         return value
     pattern, slash, role = value.partition("/")
-    return (Clients.resolved(pattern, devices) or pattern) + slash + role
+    return (ClientNames.resolved(pattern, devices) or pattern) + slash + role
 
 
 def _encoded(value: Any) -> bytes:

@@ -7,7 +7,7 @@ import pytest
 from roleml import federated
 from roleml.core.builders.errors import ConfigError
 from roleml.federated.training import experiment_of
-from roleml.library.architectures import Architecture, Clients, Coordinator
+from roleml.library.architectures import Architecture, ClientNames, Coordinator
 from roleml.library.architectures.graphs import neighbours_in
 from roleml.simulation import Experiment
 
@@ -105,9 +105,9 @@ def test_a_random_graph_follows_the_seed_and_is_not_a_circle_of_near_neighbours(
 
 
 def test_placeholders_stand_for_the_devices_of_a_run():
-    devices, clients = {"c": ["east"], "a": ["east", "gpu"], "b": []}, Clients(None)
-    patterns = [Clients.ALL, clients.share(0, 2), clients.share(1, 2), clients.labelled("east"), "server"]
-    assert [Clients.resolved(each, devices) for each in patterns] == ["c|a|b", "a", "b|c", "c|a", None]
+    devices, clients = {"c": ["east"], "a": ["east", "gpu"], "b": []}, ClientNames(None)
+    patterns = [ClientNames.ALL, clients.share(0, 2), clients.share(1, 2), clients.labelled("east"), "server"]
+    assert [ClientNames.resolved(each, devices) for each in patterns] == ["c|a|b", "a", "b|c", "c|a", None]
 
 
 def test_groups_may_have_the_names_that_the_data_give_their_clients(tmp_path):
@@ -137,10 +137,10 @@ class Plain(Architecture):
         return {
             "profiles": [{"name": "centre"}],
             "roles": {
-                Clients.ALL: {"trainer": setup.trainer("centre")},
+                ClientNames.ALL: {"trainer": setup.trainer("centre")},
                 "centre": {"coordinator": setup.coordinator(Coordinator)},
             },
-            "relationship_rules": {"centre": {"client": f"{Clients.ALL}/trainer"}},
+            "relationship_rules": {"centre": {"client": f"{ClientNames.ALL}/trainer"}},
         }
 
 

@@ -10,7 +10,7 @@ import torch  # noqa: F401  # `make unit` leaves this file out
 
 from roleml import federated
 from roleml.core.role.exceptions import HandlerError
-from roleml.library.architectures import Architecture, Clients
+from roleml.library.architectures import Architecture, ClientNames
 from roleml.library.architectures.local import LocalObserver
 from roleml.library.updates.step import Stage, Step
 from tests.architectures.softmax import BATCH, DATA, FIRST, LR, Softmax, epoch, fedavg, own_weights, weight_of
@@ -115,11 +115,11 @@ class Pairs(Architecture):
     supports = frozenset({"optimizer"})
 
     def build(self, setup):
-        trainers = {Clients.ALL: {"trainer": setup.trainer("server")}}
+        trainers = {ClientNames.ALL: {"trainer": setup.trainer("server")}}
         return {
             "profiles": [{"name": "server"}],
             "roles": {**trainers, "server": {"coordinator": InPairs.configured(setup)}},
-            "relationship_rules": {"server": {"client": f"{Clients.ALL}/trainer"}},
+            "relationship_rules": {"server": {"client": f"{ClientNames.ALL}/trainer"}},
         }
 
 

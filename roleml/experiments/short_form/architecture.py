@@ -13,7 +13,7 @@ from roleml.library.algorithms import make_algorithm
 from roleml.library.architectures import (
     ARCHITECTURES,
     Architecture,
-    Clients,
+    ClientNames,
     Coordinator,
     Setup,
     make_architecture,
@@ -93,12 +93,12 @@ def used_features(plan: Plan) -> Iterator[tuple[str, str]]:
         yield "per-round", "per_round"
 
 
-def clients_of(plan: Plan) -> Clients:
+def clients_of(plan: Plan) -> ClientNames:
     if not plan.share:
-        return Clients(None)
+        return ClientNames(None)
     if plan.data is not None and plan.data.parts.natural and plan.data.clients[0] != "0":
-        return Clients(list(plan.data.clients))
-    return Clients([f"client{i + 1}" for i in range(plan.clients)])
+        return ClientNames(list(plan.data.clients))
+    return ClientNames([f"client{i + 1}" for i in range(plan.clients)])
 
 
 def layout_of(architecture: Architecture, setup: Setup) -> Config:
@@ -117,7 +117,7 @@ def layout_of(architecture: Architecture, setup: Setup) -> Config:
             "architecture", f"is {name}, whose 'build' must give one actor the role 'coordinator'"
         )
     if _lacks_clients(layout, actor):
-        rule = {actor: {"client": f"{Clients.ALL}/trainer"}}
+        rule = {actor: {"client": f"{ClientNames.ALL}/trainer"}}
         raise option_error(
             "architecture", f"is {name}, whose coordinator has no clients; add 'relationship_rules': {rule}"
         )
@@ -154,7 +154,7 @@ def with_baselines(layout: Config, setup: Setup) -> Config:
             "impl": {**trainer["impl"], "model": model},
         }
 
-    roles[Clients.ALL] = {**roles[Clients.ALL], ALONE: alone(setup.client_role)}
+    roles[ClientNames.ALL] = {**roles[ClientNames.ALL], ALONE: alone(setup.client_role)}
     if setup.pooled_role is None:
         return {**layout, "roles": roles}
     rules = layout.get("relationship_rules", {})
@@ -170,7 +170,9 @@ def refuse_other_trainers(layout: Config, changes: Any) -> None:
     """Raise ValueError if the key `roles` changes the clients' trainers, and not those of the baselines."""
     roles, changes = layout["roles"], changes if isinstance(changes, Mapping) else {}
     copies = [(actor, role) for actor in roles for role in (ALONE, "trainer") if role in roles[actor]]
-    left = [each for each in copies if each != (Clients.ALL, "trainer") and value_at(changes, *each) is None]
+    left = [
+        each for each in copies if each != (ClientNames.ALL, "trainer") and value_at(changes, *each) is None
+    ]
     if left and any(value_at(each, "trainer") is not None for each in changes.values()):
         names = " and ".join("/".join(each) for each in left)
         raise ValueError(

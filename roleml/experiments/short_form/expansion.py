@@ -42,7 +42,7 @@ from roleml.experiments.short_form.options import STUDY, check_options, form_of,
 from roleml.experiments.short_form.plan import Plan
 from roleml.experiments.short_form.trees_and_statistics import compile_tables, uses_columns
 from roleml.library.algorithms import make_algorithm
-from roleml.library.architectures import Clients, Setup
+from roleml.library.architectures import ClientNames, Setup
 from roleml.library.conductor.helpers import Template, escaped
 from roleml.library.data.data import not_warning
 from roleml.library.data.options import listed
@@ -118,9 +118,9 @@ def _verbatim(roles: Config) -> Config:
     for each in list(settings(roles)):
         if isinstance(each.value, str) and each.value.startswith(IN_RUN):
             inner = each.names[3:]  # after the actor, the role and `impl`
-            is_of_script = value_at(roles, Clients.ALL, "trainer", "class") == "script" and inner[2:3] == (
-                "data",
-            )
+            is_of_script = value_at(roles, ClientNames.ALL, "trainer", "class") == "script" and inner[
+                2:3
+            ] == ("data",)
             if inner[0].startswith("dataset") or is_of_script:
                 roles = replaced(roles, each.path, f"$t[$]{each.value[1:]}")
     return roles
@@ -179,7 +179,7 @@ def planning(
 
 def _compile_tables(plan: Plan) -> tuple[Config, Description]:
     roles, description = compile_tables(plan)
-    rules = {"server": {"client": f"{Clients.ALL}/trainer"}}
+    rules = {"server": {"client": f"{ClientNames.ALL}/trainer"}}
     return {"profiles": [{"name": "server"}], "roles": roles, "relationship_rules": rules}, description
 
 
@@ -236,7 +236,7 @@ def _datasets(plan: Plan, *, of_clients: bool) -> Config:
     return {name: plan.dataset(part, of_clients=of_clients) for name, part in parts.items()}
 
 
-def _baselines(plan: Plan, clients: Clients) -> Config | None:
+def _baselines(plan: Plan, clients: ClientNames) -> Config | None:
     """Return the coordinator's option `baselines`. Raises ValueError if the run cannot have any."""
     if not plan.options.baselines:
         return None

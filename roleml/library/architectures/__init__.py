@@ -9,13 +9,13 @@ from roleml.library.architectures.base import FEATURES, Architecture
 from roleml.library.architectures.coordinator import Coordinator
 from roleml.library.architectures.observer import Observer
 from roleml.library.architectures.registry import ARCHITECTURES, make_architecture
-from roleml.library.architectures.setup import Clients, Setup
+from roleml.library.architectures.setup import ClientNames, Setup
 
 __all__ = [
     "ARCHITECTURES",
     "FEATURES",
     "Architecture",
-    "Clients",
+    "ClientNames",
     "Coordinator",
     "Observer",
     "Setup",

@@ -14,7 +14,7 @@ from typing import Any, Literal
 from roleml.core.context import RoleInstanceID
 from roleml.library.architectures.base import Architecture, require_count
 from roleml.library.architectures.coordinator import Coordinator
-from roleml.library.architectures.setup import Clients, Setup
+from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.architectures.turns import Turns
 from roleml.library.mergers.robust import least_models
 from roleml.library.models.arrays import named
@@ -90,10 +90,10 @@ class Async(Architecture):
         return {
             "profiles": [{"name": "server"}],
             "roles": {
-                Clients.ALL: {"trainer": setup.trainer("server")},
+                ClientNames.ALL: {"trainer": setup.trainer("server")},
                 "server": {"coordinator": setup.coordinator(BufferedServer, fedbuff=asdict(self), **own)},
             },
-            "relationship_rules": {"server": {"client": f"{Clients.ALL}/trainer"}},
+            "relationship_rules": {"server": {"client": f"{ClientNames.ALL}/trainer"}},
             "fleet": {"at_least": needed},
         }
 

@@ -21,7 +21,7 @@ from roleml.core.role.types import ErrorHandlingStrategy, Message
 from roleml.library.architectures.base import Architecture, require_count
 from roleml.library.architectures.graphs import GRAPHS, neighbours_in
 from roleml.library.architectures.observer import Observer
-from roleml.library.architectures.setup import Clients, Setup
+from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.architectures.turns import Turns
 from roleml.library.mergers.robust import least_models, merger_factory
 from roleml.library.models.entries import Entries
@@ -339,11 +339,11 @@ class Gossip(Architecture):
         role = setup.role(Peer, updates=updates, merger=merger, graph=None if near else graph)
         own = {"in_rounds": self.mode == "rounds", "limits_turns": "records" in setup.uses or None}
         observer = GossipObserver.configured(setup, updates=None, merger=None, **own)
-        peers = f"{Clients.ALL}/{PEER}"
+        peers = f"{ClientNames.ALL}/{PEER}"
         return {
             "profiles": [{"name": "observer"}],
             "roles": {
-                Clients.ALL: {
+                ClientNames.ALL: {
                     "trainer": setup.trainer("observer"),
                     PEER: {**role, "callers": ["observer", peers]},
                 },
@@ -351,8 +351,8 @@ class Gossip(Architecture):
             },
             "relationships": {name: {PEER: [f"{each}/{PEER}" for each in near[name]]} for name in near},
             "relationship_rules": {
-                "observer": {"client": f"{Clients.ALL}/trainer", PEER: peers},
-                **({} if near else {Clients.ALL: {PEER: peers}}),
+                "observer": {"client": f"{ClientNames.ALL}/trainer", PEER: peers},
+                **({} if near else {ClientNames.ALL: {PEER: peers}}),
             },
             "fleet": {"at_least": max(least, 2, graph["degree"] + 1 if self.graph == "random" else 0)},
         }

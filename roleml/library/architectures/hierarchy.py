@@ -18,7 +18,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange, MemberHandler, Task
 from roleml.library.architectures.base import Architecture, require_count
 from roleml.library.architectures.coordinator import Coordinator
-from roleml.library.architectures.setup import Clients, Setup
+from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.mergers.robust import least_models, merger_factory
 from roleml.library.models.entries import Entries
 from roleml.library.rounds.aggregation import Aggregation
@@ -269,7 +269,7 @@ class Hierarchy(Architecture):
         return {
             "profiles": [{"name": name} for name in ("server", *roles)],
             "roles": {
-                Clients.ALL: {"trainer": setup.trainer("server", *groups)},
+                ClientNames.ALL: {"trainer": setup.trainer("server", *groups)},
                 **{
                     name: {AGGREGATOR: {**roles[name], "callers": parents.get(name, "server")}}
                     for name in roles
@@ -278,7 +278,7 @@ class Hierarchy(Architecture):
             },
             "relationship_rules": {
                 **rules,
-                "server": {AGGREGATOR: "|".join(level), "client": f"{Clients.ALL}/trainer"},
+                "server": {AGGREGATOR: "|".join(level), "client": f"{ClientNames.ALL}/trainer"},
             },
             "fleet": {"at_least": least * len(groups)},
         }
@@ -288,7 +288,7 @@ class Hierarchy(Architecture):
         levels = ", then ".join([counted(counts[0], "aggregator"), *map(str, counts[1:])])
         return f"{levels}; the server merges " + ("in each round" if every == 1 else f"every {every} rounds")
 
-    def _counts(self, clients: Clients) -> list[int]:
+    def _counts(self, clients: ClientNames) -> list[int]:
         """Return the number of aggregators of each level."""
         given, most = self.aggregators, math.inf if clients.names is None else len(clients.names)
         if given is None:
@@ -305,7 +305,7 @@ class Hierarchy(Architecture):
             most = count
         return counts
 
-    def _groups(self, clients: Clients, least: int) -> dict[str, str]:
+    def _groups(self, clients: ClientNames, least: int) -> dict[str, str]:
         """Return the pattern of each lowest aggregator's clients. Each needs at `least` so many."""
         count = self._counts(clients)[0]
         if isinstance(self.aggregators, Mapping):
@@ -332,7 +332,7 @@ class Hierarchy(Architecture):
         return patterns
 
 
-def _pattern_of(clients: Clients, name: str, members: Any) -> str:
+def _pattern_of(clients: ClientNames, name: str, members: Any) -> str:
     if isinstance(members, Mapping) and members.keys() == {"label"}:
         return clients.labelled(str(members["label"]))
     if not isinstance(members, list | tuple) or not members:

@@ -6,7 +6,7 @@ from typing import Any
 
 from roleml.library.architectures.base import FEATURES, Architecture
 from roleml.library.architectures.observer import Observer
-from roleml.library.architectures.setup import Clients, Setup
+from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.rounds.round import Round
 
 __all__ = ["Local", "LocalObserver"]
@@ -42,10 +42,10 @@ class Local(Architecture):
         return {
             "profiles": [{"name": "observer"}],
             "roles": {
-                Clients.ALL: {"trainer": setup.trainer("observer")},
+                ClientNames.ALL: {"trainer": setup.trainer("observer")},
                 "observer": {"coordinator": LocalObserver.configured(setup)},
             },
-            "relationship_rules": {"observer": {"client": f"{Clients.ALL}/trainer"}},
+            "relationship_rules": {"observer": {"client": f"{ClientNames.ALL}/trainer"}},
         }
 
     def describe(self, setup: Setup) -> str:

@@ -6,7 +6,7 @@ from typing import Any
 
 from roleml.library.architectures.base import FEATURES, Architecture
 from roleml.library.architectures.coordinator import Coordinator
-from roleml.library.architectures.setup import Clients, Setup
+from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.rounds.round import Round
 
 __all__ = ["Pooled", "PooledCoordinator"]
@@ -36,11 +36,13 @@ class Pooled(Architecture):
         return {
             "profiles": [{"name": "server"}, {"name": "pool"}],
             "roles": {
-                Clients.ALL: {"trainer": setup.trainer("server")},
+                ClientNames.ALL: {"trainer": setup.trainer("server")},
                 "pool": {"trainer": {**setup.pooled_role, "callers": "server"}},
                 "server": {"coordinator": setup.coordinator(PooledCoordinator)},
             },
-            "relationship_rules": {"server": {"client": f"{Clients.ALL}/trainer", "pool": "pool/trainer"}},
+            "relationship_rules": {
+                "server": {"client": f"{ClientNames.ALL}/trainer", "pool": "pool/trainer"}
+            },
         }
 
     def describe(self, setup: Setup) -> str:

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from roleml.library.architectures.base import FEATURES, Architecture
-from roleml.library.architectures.setup import Clients, Setup
+from roleml.library.architectures.setup import ClientNames, Setup
 
 __all__ = ["Server", "aggregator_role"]
 
@@ -31,8 +31,8 @@ class Server(Architecture):
         }
         return {
             "profiles": [{"name": "server"}],
-            "roles": {Clients.ALL: {"trainer": setup.trainer("server")}, "server": server},
-            "relationship_rules": {"server": {"client": f"{Clients.ALL}/trainer"}},
+            "roles": {ClientNames.ALL: {"trainer": setup.trainer("server")}, "server": server},
+            "relationship_rules": {"server": {"client": f"{ClientNames.ALL}/trainer"}},
         }
 
 

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from roleml.core.builders.value_types import without_empty
-from roleml.library.conductor.clients import Clients
+from roleml.library.conductor.clients import ClientNames
 from roleml.shared.named import UNSAVED, as_plain
 
-__all__ = ["Clients", "Setup"]
+__all__ = ["ClientNames", "Setup"]
 
 Config = dict[str, Any]
 
@@ -19,7 +19,7 @@ Config = dict[str, Any]
 class Setup:
     """A training apart from its architecture."""
 
-    clients: Clients
+    clients: ClientNames
     seed: int
     uses: frozenset[str]
     """The `FEATURES` that the run uses."""

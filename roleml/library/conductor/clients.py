@@ -10,11 +10,11 @@ from typing import ClassVar
 from roleml.core.context import check_name
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["Clients"]
+__all__ = ["ClientNames"]
 
 
 @dataclass(frozen=True)
-class Clients:
+class ClientNames:
     """The clients of a run, as patterns for a configuration.
 
     Standing devices are not known before the run. Their patterns are placeholders, which `resolved` replaces.
@@ -72,7 +72,7 @@ class Clients:
     @staticmethod
     def resolved(pattern: str, devices: Mapping[str, Sequence[str]]) -> str | None:
         """Return the pattern that a placeholder stands for, given the labels of each device, or else None."""
-        found = re.fullmatch(rf"{re.escape(Clients.ALL)}(?:#(\d+):(\d+)|@(.+))?", pattern)
+        found = re.fullmatch(rf"{re.escape(ClientNames.ALL)}(?:#(\d+):(\d+)|@(.+))?", pattern)
         if found is None:
             return None
         if found[1]:

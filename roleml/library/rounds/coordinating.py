@@ -158,7 +158,7 @@ class BaseCoordinator(Role):
             self._running.release()
 
     def _run_rounds(self, rounds: int, train: Callable[[Progress], Round | str]) -> dict[str, Any] | None:
-        """Run the rounds. `train` returns the next round, or the reason why there is none."""
+        """Run the rounds. `train` returns the next round, or the reason why the run ends."""
         progress, reason = self.__begin_run(rounds), None
         while progress.rounds_done < rounds and (reason := self.goal.reached(progress)) is None:
             if isinstance(this := train(progress), str):
