@@ -121,7 +121,7 @@ def steps_of(plan: Plan, *, of_changes: bool = True) -> list[Any]:
         steps.append({"clip": {"norm": options.clip or 1.0}})
     if options.epsilon and of_clients:
         steps.append({"noise": {"epsilon": options.epsilon, "delta": options.delta}})
-    elif not options.epsilon:
+    elif not options.epsilon and of_clients:  # else `record_options` asks for a budget
         plan.refuse({"delta", "of"}, "without 'epsilon'")
     if of_changes and steps and Stage.CHANGE not in map(_stage, steps):
         steps.append("delta")
