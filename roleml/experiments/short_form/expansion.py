@@ -100,10 +100,8 @@ def compile_plan(plan: Plan, config: Mapping[str, Any]) -> Compiled:
         refuse_other_trainers(layout, changes.get("roles"))
         result = changed(template, changes)
         if (least := value_at(layout, "fleet", "at_least")) is not None:
-            result["fleet"] = {
-                **result["fleet"],
-                "at_least": max(least, result["fleet"].get("at_least") or 1),
-            }
+            wished = value_at(result, "fleet", "at_least") or 1
+            result["fleet"] = {**result["fleet"], "at_least": max(least, wished)}
         if "roles" in changes:
             description = replace(Description.of_handwritten(result), architecture=description.architecture)
         metric = description.method.metric
@@ -114,13 +112,11 @@ def compile_plan(plan: Plan, config: Mapping[str, Any]) -> Compiled:
 
 def _verbatim(roles: Config) -> Config:
     """Escape all that looks like a template, and the names in the data that look like paths in the run."""
-    roles = escaped(roles)
+    roles, has_scripts = escaped(roles), value_at(roles, ClientNames.ALL, "trainer", "class") == "script"
     for each in list(settings(roles)):
         if isinstance(each.value, str) and each.value.startswith(IN_RUN):
             inner = each.names[3:]  # after the actor, the role and `impl`
-            is_of_script = value_at(roles, ClientNames.ALL, "trainer", "class") == "script" and inner[
-                2:3
-            ] == ("data",)
+            is_of_script = has_scripts and inner[2:3] == ("data",)
             if inner[0].startswith("dataset") or is_of_script:
                 roles = replaced(roles, each.path, f"$t[$]{each.value[1:]}")
     return roles
