@@ -74,7 +74,7 @@ class MaskedSum(PartialSum):
         except TooFewClientsError as error:
             self._record(error, this)
             self._updates.abandoned(replace(this.cohort, clients=sorted(receipts)))
-            left_early = len(receipts) < self._sums.threshold and (this.lost or this.failed)
+            left_early = len(receipts) < self._secure.threshold and (this.lost or this.failed)
             if self._attempts == ATTEMPTS or not (error.lost or error.failed or left_early):
                 raise
             if (reason := self._updates.end(this.cohort)) is not None:

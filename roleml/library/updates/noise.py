@@ -10,6 +10,7 @@ import numpy as np
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
+from roleml.core.role.exceptions import CallerError
 from roleml.library.floors import spend
 from roleml.library.updates.accountant import Accountant, required_multiplier
 from roleml.library.updates.clip import Clip
@@ -149,8 +150,8 @@ class Noise(Step):
                 f"the limit is {self.budget:g}; train without this client, or with a larger 'epsilon'",
             )
         # only the noise of this client counts for its site, whose updates can be two norms apart
-        is_paid = spend(self.multiplier / math.sqrt(self.together) / 2)
-        role.require(is_paid, f"{role.id} has spent the epsilon of this run")
+        if not spend(self.multiplier / math.sqrt(self.together) / 2):
+            raise CallerError(f"{role.id} has spent the epsilon of this run")
         self._accountant.add(self.multiplier, [role.id])
 
     # at the server
