@@ -68,7 +68,7 @@ OPTIONS: Mapping[str, list[str]] = {
 #: pairs that `roleml check` refuses: some values, the values of another option, and a part of the reason
 REFUSED = [
     ({"scaffold", "fednova"}, {"server", "clients"}, "which sends more than the noise hides"),
-    ({"fedbn"}, {"server", "clients"}, "'evaluate_every' would reveal more of a client than the noise hides"),
+    ({"fedbn"}, {"server", "clients"}, "is fedbn, which needs tests at the clients"),
     ({"median", "trimmed-mean", "krum"}, {"server", "clients"}, "noise protects clients in a mean"),
     ({"median", "trimmed-mean", "krum"}, {"delta random-k"}, "each client sends other numbers"),
     ({"krum"}, {"some", "poisson"}, "MultiKrum needs 5 models"),

@@ -176,7 +176,7 @@ def refuse_other_trainers(layout: Config, changes: Any) -> None:
     if left and any(value_at(each, "trainer") is not None for each in changes.values()):
         names = " and ".join("/".join(each) for each in left)
         raise ValueError(
-            f"'roles' changes a trainer, so a baseline would train otherwise; change {names} too"
+            f"the key 'roles' changes a trainer, so a baseline would train otherwise; change {names} too"
         )
 
 

@@ -85,7 +85,9 @@ class Async(Architecture):
             raise ValueError(f"its buffer and concurrency need {needed} clients, and the run has {known}")
         for step in setup.options.get("updates", ()):
             if named(named(step).get("clip")).get("quantile") is not None:
-                raise ValueError("'clip' with a quantile needs rounds in which all clients train one model")
+                raise ValueError(
+                    "the step clip with a quantile needs rounds in which all clients train one model"
+                )
         own = {"per_round": setup.per_round, "limits_turns": "records" in setup.uses or None}
         return {
             "profiles": [{"name": "server"}],

@@ -327,7 +327,9 @@ class Gossip(Architecture):
             setup.clients.actors,
         )
         if any(spec.cls.stage == Stage.CHANGE for spec in read_steps(updates or [])):
-            raise ValueError("'delta' is for changes of a common model, and peers have none; remove it")
+            raise ValueError(
+                "the step delta is for changes of a common model, and peers have none; remove it"
+            )
         if merger is not None and self.mode == "push":
             raise ValueError("with 'mode: push', a peer has too few models for a robust merger; use rounds")
         graph, least = self._graph(setup), least_models(merger)

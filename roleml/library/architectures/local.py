@@ -8,6 +8,7 @@ from roleml.library.architectures.base import FEATURES, Architecture
 from roleml.library.architectures.observer import Observer
 from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.rounds.round import Round
+from roleml.shared.errors import option_error
 
 __all__ = ["Local", "LocalObserver"]
 
@@ -38,7 +39,7 @@ class Local(Architecture):
 
     def build(self, setup: Setup) -> dict[str, Any]:
         if "baselines" in setup.options:
-            raise ValueError("'baselines' needs a model that the clients train together; remove it")
+            raise option_error("baselines", "needs a model that the clients train together; remove it")
         return {
             "profiles": [{"name": "observer"}],
             "roles": {
