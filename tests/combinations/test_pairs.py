@@ -9,6 +9,7 @@ import os
 from itertools import combinations
 from pathlib import Path
 
+import numpy as np
 import pytest
 import yaml
 
@@ -49,7 +50,9 @@ def test_the_check_refuses_pairs_with_the_reason(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", RUNS[::EVERY], ids=lambda run: "-".join(run.values()).replace(" ", "+"))
-def test_a_combination_learns(options: Run, tmp_path: Path) -> None:
+def test_a_combination_learns(options: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # with secret noise, the last losses of a run would depend on chance
+    monkeypatch.setattr("roleml.library.updates.gaussian._normal", np.random.default_rng(0).standard_normal)
     file = write(options, tmp_path)
     assert not check_file(file).errors
     rows = run(Experiment.load(file).quieter()).metrics
