@@ -30,7 +30,7 @@ from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.answers import Answer, messages_for
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.round import Round
-from roleml.library.updates.pipeline import Pipeline, read_steps, size_of_update
+from roleml.library.updates.pipeline import Pipeline, size_of_update
 from roleml.library.updates.step import Stage
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
@@ -326,7 +326,7 @@ class Gossip(Architecture):
             setup.options.get("merger"),
             setup.clients.actors,
         )
-        if any(spec.cls.stage == Stage.CHANGE for spec in read_steps(updates or [])):
+        if any(spec.cls.stage == Stage.CHANGE for spec in Pipeline(updates or [], merges=False).specs):
             raise ValueError(
                 "the step delta is for changes of a common model, and peers have none; remove it"
             )

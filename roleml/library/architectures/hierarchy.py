@@ -251,7 +251,11 @@ class Hierarchy(Architecture):
 
     def build(self, setup: Setup) -> dict[str, Any]:
         updates, merger = setup.options.get("updates", ()), setup.options.get("merger")
-        secure = Pipeline(updates).secure
+        secure = (steps := Pipeline(updates)).secure
+        if merger is not None and (secure or steps.scattered):
+            raise ValueError(
+                "a robust merger compares whole updates, which secure-sum or random-k hides; use fedavg"
+            )
         least = max(least_models(merger), secure.threshold if secure else 1)
         groups, upper = self._groups(setup.clients, least), [] if secure else _compression(updates)
         lowest = setup.role(EdgeAggregator, updates=updates or None, merger=merger, at_least=least)
