@@ -73,14 +73,14 @@ def sample(runs, every):
 
 
 def plain():
-    """Return a network without batch normalisation, which noise for records refuses."""
+    """Return a network without batch normalisation, whose statistics do not change under noise."""
     return torch.nn.Sequential(torch.nn.Linear(64, 10))
 
 
 def options_of(run):
     architecture, algorithm, updates, privacy = run
     return {
-        "model": plain if privacy == "records" else Tied,
+        "model": plain if privacy in ("noise", "records") else Tied,
         "data": "digits",
         "clients": 6,
         "rounds": 16,
