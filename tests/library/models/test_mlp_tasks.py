@@ -66,6 +66,7 @@ def test_targets_that_do_not_fit_are_refused(task, y, text):
 
 
 @pytest.mark.parametrize(("y", "score"), [(PRICES, "test_r2"), (LABELS, "test_f1")])
+@pytest.mark.slow
 def test_the_short_form_trains_loads_and_continues_it(y, score, tmp_path):
     options = {"clients": 2, "epochs": 5, "quiet": True}
     run = federated.train("mlp", (X, y), rounds=2, output=tmp_path / "a", **options)

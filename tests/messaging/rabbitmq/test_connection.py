@@ -13,6 +13,7 @@ from roleml.shared.deadline import StopDeadline
 from tests.actors import wait_until
 
 
+@pytest.mark.slow
 def test_actors_with_one_url_begin_with_different_hosts_and_try_all(monkeypatch: pytest.MonkeyPatch) -> None:
     tried: list[int] = []
 
