@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import ClassVar
 
 from roleml.core.context import check_name
@@ -26,7 +27,7 @@ class ClientNames:
     names: Sequence[str] | None
     """The names that the data give the clients, such as sites. None on standing devices."""
 
-    @property
+    @cached_property
     def actors(self) -> list[str] | None:
         """The names of the clients' actors. None on standing devices."""
         return None if self.names is None else [f"client{i + 1}" for i in range(len(self.names))]
@@ -56,18 +57,21 @@ class ClientNames:
 
     def actor_of(self, client: str | int) -> str:
         """Return the actor of a client: see `named`."""
-        actors = self.actors
-        if self.names is None or actors is None:
+        if self.names is None:
             if not isinstance(client, str):
                 raise ValueError(f"standing devices have no numbers; write a name instead of {client!r}")
             return check_name("actor", client)
-        known = {str(number): actor for number, actor in enumerate(actors, 1)}
-        known |= zip([*actors, *self.names], [*actors, *actors], strict=True)  # a site may be called 7
-        if str(client) not in known:
+        if str(client) not in self._actor_by_name:
             near = did_you_mean(client, self.names) if isinstance(client, str) else ""
-            hint = near or f"; write a number from 1 to {len(actors)}"
+            hint = near or f"; write a number from 1 to {len(self.names)}"
             raise ValueError(f"there is no client {client!r}{hint}")
-        return known[str(client)]
+        return self._actor_by_name[str(client)]
+
+    @cached_property
+    def _actor_by_name(self) -> dict[str, str]:
+        actors, names = self.actors or [], self.names or ()
+        known = {str(number): actor for number, actor in enumerate(actors, 1)}
+        return known | dict(zip([*actors, *names], [*actors, *actors], strict=True))  # a site may be called 7
 
     @staticmethod
     def resolved(pattern: str, devices: Mapping[str, Sequence[str]]) -> str | None:
