@@ -36,7 +36,6 @@ __all__ = [
     "refusal",
     "require_sums",
     "runs_script",
-    "texts_in",
     "use_of",
 ]
 
@@ -121,14 +120,18 @@ def refusal(settings: DeviceSettings, assignment: Assignment, submission: Submis
         if owner in settings.trusts:
             return f"{error}, and the signature does not match its key of {owner}"
         return f"{error}, and it has no key of {owner} under 'trusts'"
+    needs_sum = settings.has_keys and study.short
+    if not (settings.rules_in_force or needs_sum):
+        return ""
     try:
+        run = proposal_of(settings, assignment, submission)
         if settings.rules_in_force:
-            check_rules(settings, proposal_of(settings, assignment, submission), submission.digest)
+            check_rules(settings, run, submission.digest)
             for name, role in (each for config in configs for each in config["roles"].items()):
                 if class_of(role) in study.honours:  # the run's process checks the class itself
                     require_listed(settings, name, study.honours[class_of(role)])
-        if settings.has_keys and study.short:
-            require_secure_sum(proposal_of(settings, assignment, submission))
+        if needs_sum:
+            require_secure_sum(run)
     except ValueError as error:
         return str(error)
     return ""
@@ -301,12 +304,6 @@ def _check_script(roles: Sequence[Mapping[str, Any]], study: Study) -> None:
 def _is_plain(text: str) -> bool:
     """Tell whether a text is a number, or has no dot."""
     return "." not in text or re.fullmatch(r"-?\d+\.\d+(e[-+]\d+)?", text) is not None
-
-
-def texts_in(config: Mapping[str, Any]) -> set[str]:
-    """Return all keys and values in a configuration that are texts."""
-    values = values_in(config)
-    return {text for each in values for text in (*each.path, each.value) if isinstance(text, str)}
 
 
 def _texts(value: Any, place: _Place = ()) -> Iterator[tuple[_Place, str]]:

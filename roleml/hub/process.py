@@ -42,7 +42,6 @@ from roleml.hub.policy import (
     refusal,
     require_sums,
     runs_script,
-    texts_in,
 )
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.submission import RECORDER, SCRIPT_FILE, Submission
@@ -117,7 +116,7 @@ class _Process:
         self.censor = Censor(
             {JOURNAL, NATIVE_ROLE_NAME, *self._configs, *roles},
             {path: name if name in settings.data else "data" for name, path in data.items()},
-            texts_in(self._study.config),
+            self._study.texts,
             lenient=run.signed and not settings.rules_in_force,
         )
         self._network.censor = self.censor.body

@@ -91,10 +91,15 @@ class Study:
         return FleetOptions(**without_empty(self.config.get("fleet") or {}))
 
     @property
+    def texts(self) -> set[str]:
+        """All keys and values in the configuration that are texts."""
+        values = values_in(self.config)
+        return {text for each in values for text in (*each.path, each.value) if isinstance(text, str)}
+
+    @property
     def labels(self) -> list[str]:
         """The labels by which the run divides its devices."""
-        texts = (text for each in values_in(self.config) for text in (*each.path, each.value))
-        found = (text.partition("/")[0] for text in texts if isinstance(text, str) and not self.actors)
+        found = () if self.actors else (text.partition("/")[0] for text in self.texts)
         return sorted({each.removeprefix(_LABELLED) for each in found if each.startswith(_LABELLED)})
 
     def with_labels(self, labelled: Mapping[str, Sequence[str]]) -> Study:
