@@ -252,15 +252,12 @@ class Overview:
         main = plain_name(self._method.metric or "accuracy")
         spread.sort(key=lambda name: ("test_" not in name, plain_name(name) != main, name))
         for name in spread[:1]:
-            ends = ", ".join(
-                f"{end} {_number(result[f'{name}.{end}'])}" for end in ("best", "median", "worst")
-            )
             where = "in their last answers" if self.plan.options.script else "on their own data"
             if data is not None and data.parts.held_out:
                 if result[f"{name}.best"] == result[f"{name}.worst"]:  # one client has tested all samples
                     break
                 where = "on the samples that each has tested, with those of the held-out clients"
-            yield "clients", f"{plain_name(name)} {where}: {ends}"
+            yield "clients", f"{plain_name(name)} {where}: {_spread(result, name)}"
         if baselines := baselines_in(result):
             yield "or alone?", baselines.verdict
             yield from (("", line) for line in baselines.lines())
@@ -363,11 +360,14 @@ def _without_server(result: Mapping[str, Any]) -> Iterator[Line]:
     ]
     apart = f"their weights are {_number(result[DISTANCE])} from the mean"
     for name in sorted(names, key=lambda name: not name.endswith("accuracy"))[:1]:
-        ends = ", ".join(f"{end} {_number(result[f'{name}.{end}'])}" for end in ("best", "median", "worst"))
-        apart = f"{plain_name(name).removeprefix(OWN)}: {ends}; {apart}"
+        apart = f"{plain_name(name).removeprefix(OWN)}: {_spread(result, name)}; {apart}"
     yield "own models", apart
     if mean := _numbers(result, f"test_{MEAN_MODEL}"):
         yield "mean model", f"{mean} on the test part; this is the model that predicts"
+
+
+def _spread(result: Mapping[str, Any], name: str) -> str:
+    return ", ".join(f"{end} {_number(result[f'{name}.{end}'])}" for end in ("best", "median", "worst"))
 
 
 def rounds_of(outcome: Outcome) -> list[dict[str, Any]]:
