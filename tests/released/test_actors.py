@@ -101,14 +101,16 @@ def run(tmp_path: Path, broker_url: str, package_of):
         config = {"name": "server", "roles": roles, "relationships": relationships, **common}
         (tmp_path / "server.json").write_text(json.dumps(config))
         with ExitStack() as stack:
+            started = []
             for n, (version, model) in enumerate(clients):
                 data = {"constructor": "mine.data", "constructor_args": {"n": n}}
                 elements = {"model": {"class": f"mine.{model}"}, "dataset": data, "dataset_test": data}
                 config = {"name": names[n], "roles": {"trainer": {"class": "epoch", "impl": elements}}}
                 (tmp_path / f"{n}.yaml").write_text(json.dumps({**config, **common}))
-                stack.enter_context(
-                    Program(tmp_path, "roleml", "run", f"{n}.yaml", PYTHONPATH=package_of(version))
-                )
+                client = Program(tmp_path, "roleml", "run", f"{n}.yaml", PYTHONPATH=package_of(version))
+                started.append(stack.enter_context(client))
+            for client in started:  # a released server also calls a client that is still starting
+                client.line_with("(trainer) is READY")
             code, text = run_program(tmp_path, "mine", PYTHONPATH=package_of(server))
         assert code == 0, text
         result = json.loads(text.partition("RESULT")[2].splitlines()[0])
