@@ -47,20 +47,28 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
         if name not in self._names:
             raise KeyError(name)
         contacts = self._addresses if name == CONDUCTOR else self._connections.get(name) or ()
-        relationships = {"manager": [MANAGER]}
-        for relationship, members in (self._relationships.get(name) or {}).items():
-            relationships.setdefault(relationship, []).extend(members_of(relationship, members, name))
+        relationships, links = self.relationships_of(name)
         return {
             **self._shared,
             "name": name,
             "contacts": {other: self._addresses.get(other, "") for other in contacts},
             "relationships": relationships,
-            "relationship_links": self._links.get(name),
+            "relationship_links": links,
             "roles": {
                 **({CONDUCTOR: self._conductor} if name == CONDUCTOR else {}),
                 **(self._roles.get(name) or {}),
             },
         }
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._names
+
+    def relationships_of(self, name: str) -> tuple[dict[str, list[RoleInstanceID]], dict[str, str] | None]:
+        """Return the relationships of an actor, and their links."""
+        relationships = {"manager": [MANAGER]}
+        for relationship, members in (self._relationships.get(name) or {}).items():
+            relationships.setdefault(relationship, []).extend(members_of(relationship, members, name))
+        return relationships, self._links.get(name)
 
     def alike(self) -> list[list[str]]:
         """Return groups of actors that differ only in members, contacts, and arguments of their elements."""

@@ -252,6 +252,11 @@ class Experiment:
         return self._options.batch
 
     @property
+    def separate_actors(self) -> bool:
+        """True if no group trainer may stand for the clients."""
+        return self._options.separate_actors
+
+    @property
     def devices(self) -> Mapping[str, Mapping[str, Any]]:
         return self._options.devices
 

@@ -84,6 +84,9 @@ class ExperimentOptions:
         int,
         Field(Integer(1), "the number of small torch models that each process may train as one computation"),
     ] = 1
+    separate_actors: Annotated[
+        bool, "make each simulated client an actor, even if a group trainer could stand for it"
+    ] = False
     devices: Annotated[
         Mapping[str, Mapping[str, Any]], Field(DEVICES, "profiles of the devices to simulate")
     ] = field(default_factory=dict)

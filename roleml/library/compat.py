@@ -34,6 +34,9 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     "counts_its_dataset": (("get_data_size",), False),
     "only_sets_params": (("apply_update",), False),
     "reads_gradients": ((), True),
+    "trains_in_groups": ((), False),
+    # the roles beside them
+    "asks_only_pools": ((), False),
     # aggregators, mergers and steps for updates
     "accepts_mean": (("add",), False),
     "merges_with_weights": (("make_merger",), True),

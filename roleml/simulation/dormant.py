@@ -25,7 +25,7 @@ from roleml.simulation.devices import device_of
 from roleml.simulation.feed import starting
 from roleml.simulation.processes import SimulatedProcess
 
-__all__ = ["DormantActors", "choose_dormant"]
+__all__ = ["DormantActors", "choose_dormant", "is_passive_role"]
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -59,10 +59,11 @@ def _is_passive(config: Mapping[str, Any]) -> bool:
         return False
     if builder.checkpoint is not None or builder.log_file_path or builder.handshakes or builder.handwaves:
         return False
-    return builder.seed != -1 and all(map(_is_passive_role, builder.roles.values()))
+    return builder.seed != -1 and all(map(is_passive_role, builder.roles.values()))
 
 
-def _is_passive_role(builder: RoleBuilder) -> bool:
+def is_passive_role(builder: RoleBuilder) -> bool:
+    """Tell whether a resolved role only acts when it is called."""
     cls = builder.role_class
     assert cls is not None
     if issubclass(cls, Runnable) or cls.event_handlers or cls.member_handlers:

@@ -13,13 +13,14 @@ from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from roleml.core.actor import rng_state
-from roleml.core.actor.actor import Actor, unwritten
+from roleml.core.actor.actor import unwritten
 from roleml.core.actor.native import NativeRole
 from roleml.core.actor.reports import Report
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.errors import ConfigError
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import logged_warnings
+from roleml.core.role.base import Role
 from roleml.core.role.metrics import METRICS
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.experiments.outcome import total
@@ -33,6 +34,7 @@ from roleml.simulation.availability import ALWAYS
 from roleml.simulation.devices import device_of
 from roleml.simulation.dormant import DormantActors
 from roleml.simulation.feed import Feed, Logged
+from roleml.simulation.groups.trainer import CLIENTS, GROUPS
 from roleml.simulation.idle import IdleModels
 from roleml.simulation.memory import own_bytes
 from roleml.simulation.processes import SimulatedProcess, use_one_thread_of_torch
@@ -93,14 +95,18 @@ class Host:
         """
         self._feed.keeps_metrics, self._feeds_logs = keep, logs
         if pass_on:
-            names = {each["name"]: not logs or each.get("log_remote", True) for each in self._configs}
+            names: dict[str, bool] = {}
+            for each in self._configs:
+                names |= dict.fromkeys(
+                    [each["name"], *each.get(CLIENTS, ())], not logs or each.get("log_remote", True)
+                )
             self._feed.open(self.logged, names | {name: names[first] for name, first in self._chosen.items()})
 
     def measure(self, config: Mapping[str, Any]) -> int:
         """Import what an actor's configuration names, and return the memory that this process then needs."""
         builder = ActorBuilder()
         with contextlib.suppress(ConfigError):  # the deployment will report it
-            builder.load_config(config)
+            builder.load_config(_typical(config))
             builder.check()
         return own_bytes()
 
@@ -112,7 +118,9 @@ class Host:
         """
         gc.disable()
         experiment = self._experiment
-        for config in {tuple(each.get("roles") or ()): each for each in self._configs}.values():
+        for config in {
+            tuple(each.get("roles") or ()): each for each in map(_typical, self._configs)
+        }.values():
             named = {key: config[key] for key in config.keys() - {"contacts", "relationships"}}
             with_defaults({"profiles": [named]})  # imports NumPy and torch if they are used, to seed them
         for config in self._configs:
@@ -122,7 +130,7 @@ class Host:
             device = device_of(name, experiment.devices, experiment.seed)
             if name == CONDUCTOR and experiment.conducted:  # after its crash, the run would never end
                 device = replace(device, running=ALWAYS)
-            with _named(name):
+            with contextlib.nullcontext() if CLIENTS in config else _named(name):
                 process = SimulatedProcess(
                     config, self._broker, device, self._timeline, self._idle, self._feed
                 )
@@ -148,10 +156,13 @@ class Host:
     def _made(self) -> dict[str, SimulatedProcess]:
         return self.processes | self._dormant.woken
 
-    def _of_each(self, describe: Callable[[Actor], T]) -> dict[str, T]:
-        """Describe all actors. For a dormant one, the first of its kind is described."""
-        waiting = self._dormant.waiting.copy()
-        made = {name: describe(process.actor) for name, process in self._made.items()}
+    def _of_each(self, describe: Callable[[Mapping[str, Role]], T]) -> dict[str, T]:
+        """Describe the roles of all actors and clients. For a dormant one, the first of its kind is asked."""
+        waiting, made = self._dormant.waiting.copy(), dict[str, T]()
+        for name, process in self._made.items():
+            made |= (
+                process.group.describe(describe) if process.group else {name: describe(process.actor.roles)}
+            )
         return {name: made[first] for name, first in waiting.items()} | made
 
     def start(self, names: Collection[str]) -> None:
@@ -237,7 +248,7 @@ class Host:
     def sources(self) -> list[RoleInstanceID]:
         """Return the roles that can log metrics."""
         logging = self._of_each(
-            lambda actor: [name for name, it in actor.roles.items() if METRICS in type(it).events]
+            lambda roles: [name for name, it in roles.items() if METRICS in type(it).events]
         )
         return [RoleInstanceID(name, role) for name, roles in logging.items() for role in roles]
 
@@ -247,7 +258,8 @@ class Host:
 
     def reports(self, names: Collection[str] | None = None) -> dict[str, Report]:
         """Return the report of each actor that is not dormant, or of those that have one of these names."""
-        return {name: each.report() for name, each in self._made.items() if names is None or name in names}
+        wanted = (each for name, each in self._made.items() if names is None or name in names)
+        return {name: report for each in wanted for name, report in each.reports().items()}
 
     def paced(self) -> dict[str, set[str]]:
         """Return the channels whose handlers have run, for the actors whose devices slow them."""
@@ -260,15 +272,19 @@ class Host:
     def roles(self) -> dict[str, dict[str, bool]]:
         """Return the roles of each actor, without native ones, and whether each one is `Runnable`."""
         return self._of_each(
-            lambda actor: {
-                role: isinstance(it, Runnable)
-                for role, it in actor.roles.items()
-                if not isinstance(it, NativeRole)
+            lambda roles: {
+                role: isinstance(it, Runnable) for role, it in roles.items() if not isinstance(it, NativeRole)
             }
         )
 
     def _returned(self, name: str, role: str, error: BaseException | None) -> None:
         self.returned(name, role, error)
+
+
+def _typical(config: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a configuration as a user would write it. For a group, it is that of its first client."""
+    clients = config.get(CLIENTS)
+    return clients[next(iter(clients))] if clients else {key: config[key] for key in config if key != GROUPS}
 
 
 @contextlib.contextmanager

@@ -30,6 +30,7 @@ from roleml.shared.tracebacks import add_frames
 from roleml.shared.waiting import first_result
 from roleml.simulation.devices import warn_of_unmatched, warn_of_unused
 from roleml.simulation.dormant import choose_dormant
+from roleml.simulation.groups.choice import choose_groups
 from roleml.simulation.host import Host, Stopped
 from roleml.simulation.memory import PLENTY_BYTES, available_bytes, refuse_workers
 from roleml.simulation.remote import RemoteWorker, joined_workers
@@ -74,8 +75,13 @@ class Hosts:
         #: true if the actors get their roles from the Conductor, after their start
         self.bare = experiment.conductor_deploys()
         all_here = broker.startswith("embedded:") and experiment.workers + experiment.remote_workers == 1
-        dormant = choose_dormant(experiment, every) if all_here and not self.bare else {}
-        configs = self._configs = {name: _from_here(every[name]) for name in every if name not in dormant}
+        grouping = self._grouping = choose_groups(experiment, every, broker)
+        dormant = (
+            choose_dormant(experiment, every) if all_here and not (self.bare or grouping.members) else {}
+        )
+        configs = self._configs = {
+            each["name"]: _from_here(each) for each in grouping.configs(every, dormant)
+        }
         shares = spread(configs, experiment.workers + experiment.remote_workers)
         self._remote = shares[: experiment.remote_workers]
         self._moved = shares[experiment.remote_workers :] if experiment.workers > 1 else []
@@ -119,7 +125,8 @@ class Hosts:
                     )
                 if self._experiment.devices:
                     warn_of_unused(self._experiment.devices, self.names, _merged(self._everywhere("paced")))
-                self._record.finish(_merged(self._everywhere("reports")) if self._record.folder else {})
+                reports = self._everywhere("reports") if self._record.folder else []
+                self._record.finish(self._grouping.without_groups(_merged(reports)))
             elif isinstance(error, Exception):
                 add_frames(error)
                 self._survey()
@@ -229,7 +236,7 @@ class Hosts:
 
     def _survey(self) -> None:
         if self._record.folder is not None:
-            self._record.add_reports(_merged(self._where_possible("reports")))
+            self._record.add_reports(self._grouping.without_groups(_merged(self._where_possible("reports"))))
 
     def _look(self) -> None:
         self._record.tracker.set_busy(chain.from_iterable(self._where_possible("busy")))

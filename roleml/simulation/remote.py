@@ -31,7 +31,7 @@ from roleml.shared.usage import CommandError
 from roleml.shared.waiting import take
 from roleml.simulation.feed import Logged
 from roleml.simulation.host import Host, Returned, Stopped
-from roleml.simulation.worker import Setup, carry_out_calls
+from roleml.simulation.worker import Setup, carry_out_calls, hosted_names
 from roleml.simulation.workers import LAST_S, Answer, BaseWorker, WorkerEndedError
 
 __all__ = ["RemoteWorker", "joined_workers", "work"]
@@ -125,7 +125,7 @@ def work(broker: str, folder: Path, say: Callable[[str], object]) -> None:
             time.sleep(LOOK_S)
         try:
             experiment, configs, _ = line.receive()
-            say(f"hosting {some_of([each['name'] for each in configs])}")
+            say(f"hosting {some_of(hosted_names(configs))}")
             here = [{**each, "src": source, "workdir": os.getcwd()} for each in configs]
             _serve(_RemoteHost(experiment, here, broker), line)
         except (EOFError, BrokenPipeError) as error:

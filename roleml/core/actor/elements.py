@@ -128,6 +128,11 @@ class ElementInstance(Generic[T]):
         with self._turns.take():
             self._destruct(self._holder.replace(None))
 
+    def swap(self, obj: T | None) -> None:
+        """Use an object that another element has made. After None, the next object is made as the first."""
+        self._holder.replace(None if obj is None else Held(obj, initialised=True))
+        self._made = int(obj is not None)
+
     @property
     def resident(self) -> T | None:
         """The object, if it exists and is not stored elsewhere."""

@@ -11,7 +11,7 @@ from roleml.core.actor.group.util.collections import TaskResultCollector
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, Service, Task
-from roleml.core.role.elements import Factory
+from roleml.core.role.elements import ElementImplementation, Factory
 from roleml.core.role.exceptions import ChannelNotFoundError, RoleInteractionError
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import ErrorHandlingStrategy, TaskInvocation
@@ -70,6 +70,8 @@ class CollectiveAggregator(Role):
     override it or `new_merger`, and for the options that only it has.
     """
 
+    asks_only_pools = True
+
     #: the maximum weight of a source
     max_weight = math.inf
 
@@ -115,6 +117,19 @@ class CollectiveAggregator(Role):
     merger: Factory[Any] = Factory(object, default_constructor=DictKeyValueMerger)
 
     aggregation_completed = Event()
+
+    @staticmethod
+    def why_single_clients(options: Mapping[str, Any], elements: Mapping[str, ElementImplementation]) -> str:
+        """Return why these options or this merger need calls to single clients, or an empty string."""
+        if names := sorted(options.keys() & {"collect_channel", "weight_source_channel"}):
+            return f"has the option {names[0]!r}"
+        merger = elements.get("merger", ElementImplementation())
+        cls = merger.constructor or merger.cls
+        if isinstance(cls, type) and (
+            not issubclass(cls, RoundMerger) or declared(cls, "is_only_mean_and_step")
+        ):
+            return ""
+        return "has a merger that may ask a client about its model"
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state of the optimiser. An interrupted round starts again from the beginning."""
@@ -346,6 +361,8 @@ class WeightedCollectiveAggregator(CollectiveAggregator):
     The constructor of `merger` gets the weights. A coordinator takes them from the answers of the clients;
     the task `aggregate` requests them first.
     """
+
+    asks_only_pools = True
 
     merges_with_weights = True
 

@@ -275,13 +275,14 @@ class ClientVersions:
 
     def _ask(self, clients: Collection[RoleInstanceID]) -> None:
         known = (self._current, self._earlier, self._without_train2)
-        new = [client for client in clients if not any(client in each for each in known)]
+        actors = (client for client in clients if client[0] not in self._role.ctx.group_trainers)
+        new = [client for client in actors if not any(client in each for each in known)]
         answers = dict(zip(new, self._role.base.parameters(self._role.name, new, "train2"), strict=True))
         self._current.update(client for client in new if not isinstance(answers[client], Exception))
         # an actor that does not know the question raises the same error as a role that lacks the task
         refused = [client for client in new if isinstance(answers[client], ChannelNotFoundError)]
-        actors = {client.actor_name for client in refused}
-        reports = self._role.base.reports_of(actors, REPORT_TIMEOUT_S) if actors else {}
+        names = {client.actor_name for client in refused}
+        reports = self._role.base.reports_of(names, REPORT_TIMEOUT_S) if names else {}
         for client in refused:
             if not isinstance(
                 report := reports.get(client.actor_name), Exception

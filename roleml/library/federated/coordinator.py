@@ -44,6 +44,11 @@ class FLCoordinator(BaseCoordinator):
     is not merged. `BaseCoordinator` tests the models, and saves checkpoints with all roles of the server.
     """
 
+    asks_only_pools = True
+    """True if this very class reaches clients only through a `ClientPool`, and ignores their events.
+    In a simulation, a group trainer may then stand for them.
+    """
+
     __is_initialised = False
 
     def __init__(
@@ -137,6 +142,13 @@ class FLCoordinator(BaseCoordinator):
         )
         #: the calls of the current or last round
         self._answers = self._clients.calls(TRAIN)
+
+    @staticmethod
+    def why_single_clients(options: Mapping[str, Any], elements: Mapping[str, Any]) -> str:
+        """Return why these options need clients that answer one by one, or an empty string."""
+        usual = {"enough": 1.0, "deadline_s": None, "late_weight": 0.0}
+        given = (name for name, value in usual.items() if repr(options.get(name, value)) != repr(value))
+        return next((f"has the option {name!r}, for which single clients may be late" for name in given), "")
 
     def attach(self, name: str, base: RoleHost) -> None:
         if not self.__is_initialised:  # a subclass may omit super().__init__()

@@ -60,7 +60,7 @@ class Quorum:
             this.nbytes -= size_of(requests[client].payloads)
         if requests:
             self.answers.ask(requests)
-        for answer in self.answers.until(Deadline(self._deadline.seconds), this.enough - len(this.answers)):
+        for answer in self.answers.until(Deadline(self._deadline.seconds)):
             yield answer
             if answer.client in this.answers:
                 self._deadline.record(answer.seconds)

@@ -36,6 +36,8 @@ class EpochTrainer(SummingTrainer):
     answers_in_sums = made_on_demand = True
     honours: ClassVar[tuple[str, ...]] = ("min_count", "columns", "requires", "epsilon")
     """The rules of a site that this very class keeps. A subclass has to declare them again."""
+    trains_in_groups = True
+    """True if this very class only answers tasks and emits events. A simulation needs no actor for it."""
     reads_gradients = False
     """False if this very class does not use the model's gradients after a round, so they may be freed."""
     counts_its_dataset = True

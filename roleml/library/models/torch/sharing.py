@@ -1,0 +1,106 @@
+"""The check that lets simulated clients share a torch model: has a task changed more than the weights?"""
+
+from __future__ import annotations
+
+import io
+import pickle
+import zlib
+from collections.abc import Collection
+from types import FunctionType, ModuleType
+from typing import Any
+
+import torch
+from torch import nn
+from torch.optim import Optimizer
+
+from roleml.library.compat import declared
+from roleml.library.models.torch.base import SimpleTorchModel
+
+__all__ = ["SharedModel", "set_modes"]
+
+
+class SharedModel:
+    """A new model, with a fingerprint of all that it holds except for the weights that tasks replace.
+
+    The fingerprint covers the attributes of the model, its layers, its loss and its optimiser, and all that
+    they refer to. The modes of the layers (training or evaluation) are not in it: each client has its own.
+    """
+
+    def __init__(self, model: SimpleTorchModel, names: Collection[str]) -> None:
+        self.model = model
+        state = model.module.state_dict(keep_vars=True)
+        self._weights = {id(each): each for name in names if torch.is_tensor(each := state.get(name))}
+        self._layers = {id(layer): layer for layer in model.module.modules()}
+        self._first_modes = self._modes()
+        self.fingerprint = self._take_fingerprint()
+
+    @staticmethod
+    def of(model: Any, names: Collection[str]) -> SharedModel | None:
+        """Return None for a model that cannot be checked, or whose answers would be its own tensors."""
+        if not isinstance(model, SimpleTorchModel) or not model.copy_on_get_params:
+            return None
+        shared = SharedModel(model, names) if declared(model, "params_are_state_dict") else None
+        return shared if shared and shared.fingerprint is not None else None
+
+    def enter(self, modes: bytes | None) -> None:
+        """Give the layers the modes of a client, or those of a new model."""
+        for layer, mode in zip(self._layers.values(), modes or self._first_modes, strict=True):
+            if layer.training != mode:
+                layer.training = bool(mode)
+
+    def leave(self) -> tuple[bytes, bool]:
+        """Return the modes of the layers, and whether anything else but the weights has changed."""
+        return self._modes(), self._take_fingerprint() != self.fingerprint
+
+    def _modes(self) -> bytes:
+        return bytes(layer.training for layer in self._layers.values())
+
+    def _take_fingerprint(self) -> bytes | None:
+        file = io.BytesIO()
+        try:
+            _Fingerprint(file, self._weights, self._layers).dump(vars(self.model))
+        except Exception:  # noqa: BLE001  # pickling runs the code of any class, and the answer is then no
+            return None
+        return file.getvalue()
+
+
+def set_modes(model: SimpleTorchModel, modes: bytes) -> None:
+    """Give the layers of a client's own model the modes that `SharedModel.leave` has returned."""
+    for layer, mode in zip(model.module.modules(), modes, strict=False):
+        layer.training = bool(mode)
+
+
+class _Fingerprint(pickle.Pickler):
+    """A pickler whose output is only compared. It also writes the state that pickles leave out."""
+
+    def __init__(self, file: io.BytesIO, weights: Collection[int], layers: Collection[int]) -> None:
+        super().__init__(file)
+        self._weights, self._layers = weights, layers
+
+    def reducer_override(self, part: Any) -> Any:
+        if part is tuple:
+            return NotImplemented
+        if isinstance(part, type | ModuleType):
+            return tuple, (id(part),)
+        if isinstance(part, torch.Tensor):
+            values = None if id(part) in self._weights else _checksum(part)
+            return tuple, (values, part.requires_grad, part.grad if part.is_leaf else None, vars(part))
+        if isinstance(part, nn.Module | Optimizer):
+            # most attributes are empty tables of hooks
+            state = {name: each for name, each in vars(part).items() if not _is_empty(each)}
+            if id(part) in self._layers:
+                del state["training"]
+            return tuple, (id(type(part)),), state
+        if isinstance(part, FunctionType):
+            cells = [cell.cell_contents for cell in part.__closure__ or ()]
+            return tuple, (id(part.__code__),), [cells, part.__defaults__, vars(part)]
+        return NotImplemented
+
+
+def _is_empty(value: Any) -> bool:
+    return isinstance(value, dict | set) and not value
+
+
+def _checksum(tensor: torch.Tensor) -> tuple[Any, ...]:
+    content = tensor.detach().cpu().contiguous().reshape(-1).view(torch.uint8).numpy()
+    return tuple(tensor.shape), str(tensor.dtype), zlib.crc32(content.data)

@@ -1,0 +1,177 @@
+"""The choice of the clients that group trainers stand for, in place of actors.
+
+That is only possible if nobody can tell: all other roles ask their clients through a `ClientPool`, and wait
+for all of them.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import count, islice
+from typing import Any
+
+from roleml.core.actor.reports import Report
+from roleml.core.builders.errors import ConfigError, Problems
+from roleml.core.builders.role import RoleBuilder
+from roleml.core.context import Relationships, RoleInstanceID, check_name
+from roleml.experiments.configs import CONDUCTOR, DeployedConfigs
+from roleml.experiments.experiment import Experiment
+from roleml.experiments.keys import DEFAULT_CONDUCTOR
+from roleml.library.compat import declared
+from roleml.simulation.dormant import is_passive_role
+from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE
+
+__all__ = ["Grouping", "choose_groups"]
+
+logger = logging.getLogger("roleml.simulation")
+
+#: Keys of an actor that mean nothing to a client without one.
+_OF_ACTORS = ("log_file_path", "tracing", "handshakes", "handwaves")
+
+Configs = Mapping[str, Mapping[str, Any]]
+
+
+@dataclass(frozen=True)
+class Grouping:
+    """The group trainers of a run."""
+
+    #: the names of the clients, by the name of the group's actor
+    members: dict[str, list[str]] = field(default_factory=dict)
+    #: the group trainer, by the name of the client
+    trainers: dict[str, RoleInstanceID] = field(default_factory=dict)
+
+    def configs(self, every: Configs, without: Collection[str]) -> Iterator[Mapping[str, Any]]:
+        """Yield the configurations of the actors in order, with each group in its first client's place."""
+        first = {names[0]: group for group, names in self.members.items()}
+        for name in every:
+            if name in first:
+                shared = every[name].items()
+                config = {key: each for key, each in shared if key not in ("checkpoint", "resume")}
+                clients = _Some(every, self.members[first[name]])
+                yield config | {"name": first[name], "roles": {}, "contacts": {}, CLIENTS: clients}
+            elif name not in self.trainers and name not in without:
+                yield {**every[name], GROUPS: self.trainers} if self.trainers else every[name]
+
+    def without_groups(self, reports: dict[str, Report]) -> dict[str, Report]:
+        """Return reports in which the calls of clients replace those of their group trainers."""
+        for report in reports.values() if self.members else ():
+            report["calls"] = [
+                each for each in report["calls"] if each["target"].split("/")[0] not in self.members
+            ]
+            report["links"] = {
+                name: each for name, each in report["links"].items() if name not in self.members
+            }
+        for name, report in reports.items():
+            for call in report.pop("received", ()):
+                (actor, role), target = call["caller"], f"{name}/{call['role']}"
+                if (caller := reports.get(actor)) is not None:
+                    told = {
+                        "role": role,
+                        "target": target,
+                        "channel": call["channel"],
+                        "number": call["number"],
+                    }
+                    caller["calls"].append(told)
+                    caller["links"][name] = caller["links"].get(name, 0) + call["nbytes"]
+        return reports
+
+
+class _Some(Mapping[str, Mapping[str, Any]]):
+    """Some configurations of a mapping that makes them when they are read. A pickle has all of them."""
+
+    def __init__(self, every: Configs, names: Sequence[str]) -> None:
+        self._every, self._names = every, names
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._names)
+
+    def __len__(self) -> int:
+        return len(self._names)
+
+    def __getitem__(self, name: str) -> Mapping[str, Any]:
+        return self._every[name]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return dict, (dict(self),)
+
+
+def choose_groups(experiment: Experiment, every: Configs, broker: str) -> Grouping:
+    """Return a group for each worker. If trainers need separate actors, log why, and return no groups."""
+    if not isinstance(every, DeployedConfigs) or experiment.separate_actors:
+        return Grouping()
+    kinds = [(names, _roles_in(every[names[0]])) for names in every.alike() or ([each] for each in every)]
+    kinds = [(names, roles) for names, roles in kinds if names != [CONDUCTOR]]
+    by_roles: dict[frozenset[str], list[str]] = {}
+    for names, roles in kinds:
+        if roles and all(declared(each.role_class or object, "trains_in_groups") for each in roles):
+            by_roles.setdefault(frozenset(each.name for each in roles), []).extend(names)
+    clients = max(by_roles.values(), key=len, default=[])
+    if len(clients) < 2:
+        return Grouping()
+    number = min(len(clients), experiment.workers + experiment.remote_workers)
+    unused = (name for i in count(1) if (name := f"group{i}") not in every)
+    members = {name: clients[i::number] for i, name in enumerate(islice(unused, number))}
+    trainers: dict[str, RoleInstanceID] = {}
+    for group, names in members.items():
+        trainers |= dict.fromkeys((check_name("actor", each) for each in names), RoleInstanceID(group, ROLE))
+    reasons = (
+        *_objections_of_run(experiment, broker),
+        *_objections_of_commands(experiment.commands, every, trainers),
+        *(text for names, roles in kinds for text in _objections_of_roles(names[0], roles, trainers)),
+    )
+    if reasons:
+        logger.info("each client is a separate actor, which is slower, because %s", reasons[0])
+        return Grouping()
+    return Grouping(members, trainers)
+
+
+def _roles_in(config: Mapping[str, Any]) -> list[RoleBuilder]:
+    """Return the roles of an actor, without the class if they have errors. Building it reports those."""
+    try:
+        roles = [RoleBuilder(name, spec) for name, spec in config["roles"].items()]
+    except ConfigError:
+        return []
+    for role in roles:
+        role.resolve(Problems())
+    return roles
+
+
+def _objections_of_run(experiment: Experiment, broker: str) -> Iterator[str]:
+    if experiment.devices:
+        yield "the run simulates devices"
+    if not broker.startswith("embedded:") and not experiment.remote_workers:
+        yield "other programs may use the clients through the broker"
+    if experiment.conductor != DEFAULT_CONDUCTOR:
+        yield "a Conductor of your own may call single clients"
+    for key in filter(experiment.actor.get, (*_OF_ACTORS, "element_preset")):
+        yield f"the actors have the key {key!r}"
+
+
+def _objections_of_commands(
+    commands: Sequence[str] | None, every: DeployedConfigs, clients: Collection[str]
+) -> Iterator[str]:
+    if commands is None:
+        yield "commands from the console may call single clients"
+    relationships, links = every.relationships_of(CONDUCTOR)
+    known = Relationships(relationships, links)
+    for command in commands or ():
+        verb, target, *_ = *command.replace("'", "").replace('"', "").split(), "", ""
+        called = [each.actor_name for each in known.get_relationship(target)] or [target.partition("/")[0]]
+        if verb != "call" or any(each in clients for each in called):
+            yield f"the command {command!r} may use single clients"
+
+
+def _objections_of_roles(actor: str, roles: Sequence[RoleBuilder], clients: Collection[str]) -> Iterator[str]:
+    for role in roles:
+        cls, name = role.role_class, f"{actor}/{role.name}"
+        if cls is None:
+            yield f"{name} has errors"
+        elif actor in clients:
+            if not is_passive_role(role):
+                yield f"{name} has an element that is made at the start, or saved at the end"
+        elif not declared(cls, "asks_only_pools") and not declared(cls, "trains_in_groups"):
+            yield f"{name}, a {cls.__qualname__}, may call single clients or listen to their events"
+        elif reason := getattr(cls, "why_single_clients", lambda *_: "")(role.config.options, role.impls):
+            yield f"{name} {reason}"
