@@ -38,6 +38,7 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     # the roles beside them
     "asks_only_pools": ((), False),
     # aggregators, mergers and steps for updates
+    "adds_any": (("add",), None),
     "accepts_mean": (("add",), False),
     "merges_with_weights": (("make_merger",), True),
     "needs_numbers": (("push", "_push", "merge"), False),

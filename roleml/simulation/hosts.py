@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 
 from roleml.core.actor.actor import require_written
 from roleml.core.actor.reports import Report
+from roleml.core.context import RoleInstanceID
 from roleml.core.executions import STOP_TIMEOUT_S
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.experiments.outcome import total
@@ -31,6 +32,7 @@ from roleml.shared.waiting import first_result
 from roleml.simulation.devices import warn_of_unmatched, warn_of_unused
 from roleml.simulation.dormant import choose_dormant
 from roleml.simulation.groups.choice import choose_groups
+from roleml.simulation.groups.trainer import ROLE
 from roleml.simulation.host import Host, Stopped
 from roleml.simulation.memory import PLENTY_BYTES, available_bytes, refuse_workers
 from roleml.simulation.remote import RemoteWorker, joined_workers
@@ -88,6 +90,9 @@ class Hosts:
         if self.bare:
             configs = self._configs = {name: experiment.actor_config(name) for name in configs}
         self._away = set(chain.from_iterable(self._moved + self._remote))
+        grouping.trainers.away = [
+            RoleInstanceID(name, ROLE) for name in grouping.members if name in self._away
+        ]
         #: the actors of this process
         here = [config for name, config in configs.items() if name not in self._away]
         self.here = Host(experiment, here, broker)

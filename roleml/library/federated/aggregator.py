@@ -252,6 +252,31 @@ class CollectiveAggregator(Role):
         merger.push(caller, update)
 
     @Service(expand=True)
+    def terms_of_sums(self, _: RoleInstanceID, tensors: bool) -> dict[str, Any] | None:
+        """Return the `max_weight` for `add-sum`, as `weighting` does. None if this role needs single models.
+
+        `tensors` is True if all entries of the models are torch tensors.
+        """
+        merger, weighted = self._merger, declared(self, "merges_with_weights")
+        is_mean = isinstance(merger, WeightedArrayDictAverager if weighted else ArrayDictAverager)
+        if not (is_mean and declared(merger, "is_plain_mean") and declared(self, "accepts_mean")):
+            return None
+        accepted = declared(merger.new_sum, "adds_any")
+        is_own = getattr(merger, "weights", self._weights) is not self._weights
+        if is_own or not (accepted == "arrays" or (accepted == "tensors" and tensors)):
+            return None
+        return {"max_weight": self.max_weight if weighted else None}
+
+    @Service(expand=True)
+    def add_sum(
+        self, _: RoleInstanceID, weights: Mapping[RoleInstanceID, float], parts: Mapping[str, Any]
+    ) -> None:
+        """Merge the models of some sources, given their weights and the `parts` of their `ArrayDictSum`."""
+        self._merger.push_sum(parts, list(weights.values()))
+        self._weights.update(weights)
+        self._sources += weights
+
+    @Service(expand=True)
     def merge(self, _: RoleInstanceID) -> Any:
         """Return the model merged from those added since `begin`."""
         if isinstance(self._merger, RoundMerger):

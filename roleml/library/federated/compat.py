@@ -93,7 +93,7 @@ class Neighbours(ServerRoles):
         try:
             answer = super().call(target, channel, args, **payloads)
         except ChannelNotFoundError:
-            if channel not in ("optimizes", "merges-any-form"):
+            if channel not in ("optimizes", "merges-any-form", "terms-of-sums"):
                 raise
             return False
         if channel == "begin" and isinstance(answer, str):

@@ -7,7 +7,7 @@ weights. See `exact` for the method and its limits.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, TypeVar
 
 import numpy as np
@@ -36,6 +36,9 @@ class ArrayDictSum:
         #: for each name something of the type of the first value, without its content
         self._like: dict[str, Any] = {}
         self._empty = True
+
+    adds_any = "arrays"
+    """The values that `add` takes as they are. Others may then add them, and pass the sum to `add_parts`."""
 
     def add(self, values: Arrays, weight: float = 1.0) -> None:
         """
@@ -116,6 +119,11 @@ class ArrayDictAverager(ValueMerger[Arrays, dict[str, npt.NDArray[Any]]]):
         self._sum.add(value)
         self._count += 1
 
+    def push_sum(self, parts: Mapping[str, Any], weights: Sequence[float]) -> None:
+        """Push several dicts, given the `parts` of their sum, in which each has the weight 1."""
+        self._sum.add_parts(parts)
+        self._count += len(weights)
+
     def merge(self) -> dict[str, npt.NDArray[Any]]:
         return self._sum.value(self._count or 1)
 
@@ -168,6 +176,11 @@ class WeightedArrayDictAverager(WeightedMerger[Key, Arrays, dict[str, npt.NDArra
         weight = weight_of(self.weights, key)
         self._sum.add(value, weight)
         self._arrived.append(weight)
+
+    def push_sum(self, parts: Mapping[str, Any], weights: Sequence[float]) -> None:
+        """Push several dicts, given the `parts` of their sum, and their weights in it."""
+        self._sum.add_parts(parts)
+        self._arrived += weights
 
     def merge(self) -> dict[str, npt.NDArray[Any]]:
         return self._sum.value(total_weight(self._arrived)) if self._arrived else {}

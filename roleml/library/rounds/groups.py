@@ -7,17 +7,30 @@ then asks for the rest.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 from roleml.core.actor.error_translation import at_caller
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.types import Message, TaskInvocation
+from roleml.library.rounds.group_sums import Summable, Summed
 from roleml.messaging.envelope import Failure
 from roleml.shared.executors import Instant
 
-__all__ = ["GroupCall", "Outcome", "by_group"]
+__all__ = ["GroupCall", "Outcome", "Placement", "by_group"]
+
+
+class Placement(dict[str, RoleInstanceID]):
+    """The group trainer of each client, by the client's name. It is the `group_trainers` of a context."""
+
+    #: the group trainers that are in another process than their callers
+    away: Collection[RoleInstanceID] = ()
+
+    @staticmethod
+    def of(role: Role) -> Placement:
+        found = role.ctx.group_trainers
+        return found if isinstance(found, Placement) else Placement(found)
 
 
 def by_group(
@@ -71,7 +84,8 @@ class GroupCall:
         different = {id(each.payloads): each.payloads for each in messages.values()}
         numbers = {identity: number for number, identity in enumerate(different)}
         calls = [(*client, dict(each.args), numbers[id(each.payloads)]) for client, each in messages.items()]
-        payloads = {"calls": calls, "payloads": list(map(dict, different.values()))}
+        terms = {i: each.terms for i, each in enumerate(different.values()) if isinstance(each, Summable)}
+        payloads = {"calls": calls, "payloads": list(map(dict, different.values())), "terms": terms}
         self._send("ask", {"channel": channel, "key": key}, payloads)
         return dict(self._open)
 
@@ -84,10 +98,13 @@ class GroupCall:
             for outcome in failed:
                 outcome.error = error
             return failed
-        found = []
-        for actor, name, value, failure in self._task.result():
+        found, reply = [], self._task.result()
+        summed = _summed(reply["sums"])
+        for actor, name, value, failure in reply["outcomes"]:
             if (own := self._open.pop(RoleInstanceID(actor, name), None)) is not None:
                 own.value, own.error = value, failure and at_caller(Failure.of_parts(failure).to_error())
+                if own.client in summed:
+                    own.value = {**value, "update": summed[own.client]}
                 found.append(own)
         del self._task  # with the reply, which may be large
         if self._open:
@@ -104,3 +121,14 @@ class GroupCall:
             self.group, task, {"call": self._id, **args}, payloads, wait=False
         )
         self._task.add_done_callback(Instant(lambda _: self._on_reply(self)))
+
+
+def _summed(sums: list[Mapping[str, Any]]) -> dict[RoleInstanceID, Summed]:
+    """Return what stands for the update of each client in the sums of a reply."""
+    found = {}
+    for total in sums:
+        weights, pending = dict[RoleInstanceID, float](), [total]
+        for actor, name, weight, nbytes in total["clients"]:
+            weights[client := RoleInstanceID(actor, name)] = weight
+            found[client] = Summed(nbytes, weights, pending)
+    return found

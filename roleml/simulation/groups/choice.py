@@ -20,6 +20,7 @@ from roleml.experiments.configs import CONDUCTOR, DeployedConfigs
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import DEFAULT_CONDUCTOR
 from roleml.library.compat import declared
+from roleml.library.rounds.groups import Placement
 from roleml.simulation.dormant import is_passive_role
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE
 
@@ -40,7 +41,7 @@ class Grouping:
     #: the names of the clients, by the name of the group's actor
     members: dict[str, list[str]] = field(default_factory=dict)
     #: the group trainer, by the name of the client
-    trainers: dict[str, RoleInstanceID] = field(default_factory=dict)
+    trainers: Placement = field(default_factory=Placement)
 
     def configs(self, every: Configs, without: Collection[str]) -> Iterator[Mapping[str, Any]]:
         """Yield the configurations of the actors in order, with each group in its first client's place."""
@@ -113,7 +114,7 @@ def choose_groups(experiment: Experiment, every: Configs, broker: str) -> Groupi
     number = min(len(clients), experiment.workers + experiment.remote_workers)
     unused = (name for i in count(1) if (name := f"group{i}") not in every)
     members = {name: clients[i::number] for i, name in enumerate(islice(unused, number))}
-    trainers: dict[str, RoleInstanceID] = {}
+    trainers = Placement()
     for group, names in members.items():
         trainers |= dict.fromkeys((check_name("actor", each) for each in names), RoleInstanceID(group, ROLE))
     reasons = (

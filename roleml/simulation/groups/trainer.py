@@ -12,7 +12,8 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import Task
 from roleml.core.role.types import Message
 from roleml.simulation.groups.client import Client, Surroundings
-from roleml.simulation.groups.work import Reply, Work
+from roleml.simulation.groups.replies import Replies
+from roleml.simulation.groups.work import Work
 
 __all__ = ["CLIENTS", "FEW", "GROUPS", "ROLE", "GroupTrainer"]
 
@@ -37,6 +38,7 @@ class GroupTrainer(Role):
     def __init__(self, configs: Mapping[str, Mapping[str, Any]], surroundings: Surroundings) -> None:
         super().__init__()
         self._configs, self._surroundings = configs, surroundings
+        self._replies: dict[str, Replies] = {}
         self._clients: dict[str, Client] = {}
         self._work: dict[str, Work] = {}
         self._making = threading.Lock()
@@ -65,27 +67,35 @@ class GroupTrainer(Role):
         key: str,
         calls: Sequence[tuple[str, str, Mapping[str, Any], int]],
         payloads: Sequence[Mapping[str, Any]],
-    ) -> Reply:
+        terms: Mapping[int, Mapping[str, Any]],
+    ) -> dict[str, Any]:
         """Run a task of some clients. Return their outcomes, or the first ones if they take much memory.
 
-        Each of the `calls` has a client's actor and role, its args, and the index of its `payloads`.
+        Each of the `calls` has a client's actor and role, its args, and the index of its `payloads`. The
+        updates for an index with `terms` come back as one sum.
         """
+        from roleml.simulation.groups.summing import GroupSum  # needs NumPy
+
+        sums = {i: GroupSum(self, payloads[i]["update"], each) for i, each in terms.items()}
+        self._replies[call] = Replies({RoleInstanceID(*each[:2]): sums[i] for *each, i in calls if i in sums})
         messages = {RoleInstanceID(actor, role): Message(args, payloads[i]) for actor, role, args, i in calls}
         work = self._work[call] = Work(self.client, caller, channel, key, messages)
+        work.served = self._replies[call].served
         return self._reply(call, work)
 
     @Task("continue", expand=True)
-    def continue_call(self, _: RoleInstanceID, call: str) -> Reply:
+    def continue_call(self, _: RoleInstanceID, call: str) -> dict[str, Any]:
         """Return further outcomes of an earlier `ask`."""
         self.require(call in self._work, f"{self.id} has no open call {call}")
         return self._reply(call, self._work[call])
 
-    def _reply(self, call: str, work: Work) -> Reply:
+    def _reply(self, call: str, work: Work) -> dict[str, Any]:
         try:
-            return work.next_reply()
+            return self._replies[call].of(work.next_reply(), is_last=work.is_over)
         finally:
             if work.is_over:
                 self._work.pop(call, None)
+                self._replies.pop(call, None)
 
     def reports(self, own: Report) -> dict[str, Report]:
         """Return a report for each client that has been made, given that of this role's actor."""

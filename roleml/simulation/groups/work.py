@@ -57,6 +57,8 @@ class Work:
         self._running = 0
         self._ready: Reply = []
         self._ready_bytes = 0
+        #: gets each result with its size, and returns those to send
+        self.served: Callable[[Call, Any, int], tuple[Any, int]] = lambda _, value, nbytes: (value, nbytes)
 
     @property
     def is_over(self) -> bool:
@@ -103,7 +105,7 @@ class Work:
     def _run(self, call: Call) -> None:
         value, failure, nbytes = None, None, 0
         try:
-            value, nbytes = self._client(call.target.actor_name).serve(call)
+            value, nbytes = self.served(call, *self._client(call.target.actor_name).serve(call))
         except BaseException as error:  # noqa: BLE001  # the caller gets it, as from a client that is an actor
             failure = describe(error).parts()
         with self._changed:
