@@ -44,7 +44,7 @@ from roleml.experiments.short_form.options import (
 )
 from roleml.library.compat import declared
 from roleml.library.conductor.expansion import expand, outline
-from roleml.library.conductor.helpers import escaped, one_by_one
+from roleml.library.conductor.helpers import addresses_in, escaped
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
 from roleml.runs.defaults import with_run_seed, with_shared_seeds
 from roleml.runs.settings import SettingError, with_settings
@@ -401,8 +401,7 @@ class Experiment:
         if not self.conducted:
             return [each["name"] for each in self.config["profiles"]]
         keys = ("profiles", "profiles_separate", "profiles_individual")
-        names = [each["name"] for key in keys for each in one_by_one(self.config.get(key))]
-        return [name for name in names if name != CONDUCTOR]
+        return [name for key in keys for name, _ in addresses_in(self.config.get(key)) if name != CONDUCTOR]
 
     def run_spec(self, warn: Callable[[str], object] = logger.warning) -> RunSpec:
         """Return the configuration to deploy: the expanded template, with the random values for the seed."""

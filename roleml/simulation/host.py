@@ -71,7 +71,7 @@ class Host:
         self._timeline = Timeline()
         self._idle = IdleModels(experiment.idle_models_mb / experiment.workers)
         self._undo: Callable[[], object] = lambda: None
-        self._collects = gc.isenabled()
+        self._collects = False
         self.processes: dict[str, SimulatedProcess] = {}
         #: set this before :meth:`build`
         self.returned: Returned = lambda actor, role, error: None
@@ -116,6 +116,7 @@ class Host:
         Garbage is not collected until :meth:`begin`. The actors remain until the end, and searching thousands
         of them again and again takes as long as their deployment.
         """
+        self._collects = gc.isenabled()
         gc.disable()
         experiment = self._experiment
         for config in {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextvars
+import gc
 import logging
 import os
 import queue
@@ -47,6 +48,18 @@ logger = logging.getLogger("roleml.simulation")
 BROKEN_OFF_S = 0.1
 
 
+@contextmanager
+def _without_collection() -> Iterator[None]:
+    """Pause the garbage collector, which would search the names of a million clients again and again."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
 class Hosts:
     """A context manager that creates all actors of an experiment, and stops them on exit.
 
@@ -54,6 +67,7 @@ class Hosts:
     The exit raises OSError if an element, such as the model, cannot be written to its destination.
     """
 
+    @_without_collection()
     def __init__(
         self, experiment: Experiment, broker: str, record: Record | None = None, *, keep_metrics: bool = True
     ) -> None:

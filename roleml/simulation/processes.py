@@ -167,7 +167,10 @@ class SimulatedProcess:
             self._pacer = Pacer(self._device, self._timeline, self.paced)
         builder = _Builder(self._broker) if self._like is None else _LateBuilder(self._broker, self._like)
         builder.group_trainers = config.get(GROUPS, {})
-        builder.load_config({key: each for key, each in config.items() if key not in (CLIENTS, GROUPS)})
+        own = {key: each for key, each in config.items() if key not in (CLIENTS, GROUPS)}
+        if GROUPS in config:  # its members are parsed already, and may be a million
+            builder.relationships |= own.pop("relationships")
+        builder.load_config(own)
         with wrapped_transports(self._wrap):
             actor = builder.build()
         if CLIENTS in config:

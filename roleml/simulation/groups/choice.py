@@ -9,7 +9,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import count, islice
+from functools import partial
+from itertools import count, islice, repeat
 from typing import Any
 
 from roleml.core.actor.reports import Report
@@ -44,6 +45,10 @@ class Grouping:
 
     def configs(self, every: Configs, without: Collection[str]) -> Iterator[Mapping[str, Any]]:
         """Yield the configurations of the actors in order, with each group in its first client's place."""
+        if not self.members:
+            yield from (every[name] for name in every if name not in without)
+            return
+        assert isinstance(every, DeployedConfigs)
         first = {names[0]: group for group, names in self.members.items()}
         for name in every:
             if name in first:
@@ -51,8 +56,8 @@ class Grouping:
                 config = {key: each for key, each in shared if key not in ("checkpoint", "resume")}
                 clients = _Some(every, self.members[first[name]])
                 yield config | {"name": first[name], "roles": {}, "contacts": {}, CLIENTS: clients}
-            elif name not in self.trainers and name not in without:
-                yield {**every[name], GROUPS: self.trainers} if self.trainers else every[name]
+            elif name not in self.trainers:
+                yield {**every.of(name, unknown=self.trainers), GROUPS: self.trainers}
 
     def without_groups(self, reports: dict[str, Report]) -> dict[str, Report]:
         """Return reports in which the calls of clients replace those of their group trainers."""
@@ -101,7 +106,9 @@ def choose_groups(experiment: Experiment, every: Configs, broker: str) -> Groupi
     """Return a group for each worker. If trainers need separate actors, log why, and return no groups."""
     if not isinstance(every, DeployedConfigs) or experiment.separate_actors:
         return Grouping()
-    kinds = [(names, _roles_in(every[names[0]])) for names in every.alike() or ([each] for each in every)]
+    kinds = [
+        (names, _roles_in(every.roles_of(names[0]))) for names in every.alike() or ([each] for each in every)
+    ]
     kinds = [(names, roles) for names, roles in kinds if names != [CONDUCTOR]]
     by_roles: dict[frozenset[str], list[str]] = {}
     for names, roles in kinds:
@@ -115,7 +122,7 @@ def choose_groups(experiment: Experiment, every: Configs, broker: str) -> Groupi
     members = {name: clients[i::number] for i, name in enumerate(islice(unused, number))}
     trainers: dict[str, RoleInstanceID] = {}
     for group, names in members.items():
-        trainers |= dict.fromkeys((check_name("actor", each) for each in names), RoleInstanceID(group, ROLE))
+        trainers.update(zip(map(partial(check_name, "actor"), names), repeat(RoleInstanceID(group, ROLE))))
     reasons = (
         *_objections_of_run(experiment, broker),
         *_objections_of_commands(experiment.commands, every, trainers),
@@ -127,10 +134,10 @@ def choose_groups(experiment: Experiment, every: Configs, broker: str) -> Groupi
     return Grouping(members, trainers)
 
 
-def _roles_in(config: Mapping[str, Any]) -> list[RoleBuilder]:
+def _roles_in(specs: Mapping[str, Any]) -> list[RoleBuilder]:
     """Return the roles of an actor, without the class if they have errors. Building it reports those."""
     try:
-        roles = [RoleBuilder(name, spec) for name, spec in config["roles"].items()]
+        roles = [RoleBuilder(name, spec) for name, spec in specs.items()]
     except ConfigError:
         return []
     for role in roles:
