@@ -23,7 +23,7 @@ from roleml.core.builders.role import RoleBuilder
 from roleml.core.context import ActorProfile, Context, Relationships, RoleInstanceID, as_instance
 from roleml.core.role.base import Role, RoleHost
 from roleml.core.role.exceptions import CallerError
-from roleml.core.role.types import Message
+from roleml.core.role.types import Args, Message, MessageHandler, Payloads
 from roleml.library.models.parameters import size_of
 from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.envelope import Kind
@@ -130,12 +130,11 @@ class Client:
         traffic[0] += 1
         traffic[1] += call.nbytes
 
-        def run(shares_update: bool) -> Any:
-            message = _own_copy(call.message, shares_update)
-            return run_handler(self._stats, self._checkpoints, request, handler, call.caller, message)
-
-        borrower = self._borrowers.get(name)
-        work = partial(run, False) if borrower is None else partial(borrower.run, call.message, run)
+        if (borrower := self._borrowers.get(name)) is None:
+            message = _own_copy(call.message, shares_update=False)
+        else:
+            handler, message = partial(_with_model, borrower, handler), call.message
+        work = partial(run_handler, self._stats, self._checkpoints, request, handler, call.caller, message)
         value = self._surroundings.pace(self, request, work)
         traffic[2] += (nbytes := size_of(value))
         return value, nbytes
@@ -184,7 +183,14 @@ class Client:
         self._surroundings.emitted(RoleInstanceID(self.profile.name, name), channel_name, message)
 
 
-def _own_copy(message: Message, shares_update: bool) -> Message:
+def _with_model(
+    borrower: Borrower, handler: MessageHandler, caller: RoleInstanceID, args: Args, payloads: Payloads
+) -> Any:
+    message = Message(args, payloads)
+    return borrower.run(message, lambda is_lent: handler(caller, *_own_copy(message, shares_update=is_lent)))
+
+
+def _own_copy(message: Message, *, shares_update: bool) -> Message:
     """Return a message that a client may change. A borrowed model only reads the arrays in `update`."""
     args, payloads = copy.deepcopy(message.args), dict(message.payloads)
     if not shares_update or args.get("updates"):
