@@ -27,7 +27,6 @@ from roleml.library.recorder.entries import Entry
 from roleml.messaging.embedded import broker_at
 from roleml.messaging.stats import Sent
 from roleml.runs.defaults import with_defaults
-from roleml.shared.executors import shared_pool
 from roleml.shared.interfaces import Runnable
 from roleml.simulation.availability import ALWAYS
 from roleml.simulation.devices import device_of
@@ -171,7 +170,6 @@ class Host:
         self._collect()
         self._undo = _compute_in_one_thread()
         self._limit.begin(max(1, cores() // self._experiment.workers))
-        shared_pool().batch = self._experiment.batch
         self._timeline.begin(begin_s)
         for process in self.processes.values():
             process.begin()
@@ -217,7 +215,6 @@ class Host:
 
     def _restore(self) -> None:
         self._limit.end()
-        shared_pool().batch = 1
         gc.unfreeze()
         self._collect()
         self._undo()

@@ -10,7 +10,6 @@ import pytest
 import torch
 
 from roleml.core.builders.errors import ConfigError
-from roleml.shared.executors import shared_pool
 from roleml.shared.yaml_files import load_yaml
 from roleml.simulation import Experiment, run
 from tests.simulation.test_idle import CONFIG
@@ -39,7 +38,6 @@ def test_the_server_gets_the_same_model_as_without_batching(
     experiment = experiment.changed(settings={"coordinator.algorithm": algorithm})
     expected = weights(experiment, 1, 1)
     torch.testing.assert_close(weights(experiment, 3, workers), expected, rtol=1e-5, atol=1e-5)
-    assert shared_pool().batch == 1
 
 
 def test_each_worker_says_once_that_models_must_be_trained_alone(

@@ -11,9 +11,7 @@ from torch.optim import Optimizer
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.mistakes import explaining
 from roleml.library.models.torch.batches import MeanLoss, as_batch, clear_gradients, computes_ahead, loss_of
-from roleml.library.models.torch.batching import batching, pays
 from roleml.library.models.torch.loss_terms import backward
-from roleml.shared.executors import shared_pool
 
 __all__ = ["default_xy_train"]
 
@@ -35,8 +33,7 @@ def default_xy_train(
     `outputs_of`.
     """
     with explaining(data):
-        train = batching.train if shared_pool().batch > 1 and pays(module) else _train
-        return train(module, optimizer, criterion, data, device)
+        return _train(module, optimizer, criterion, data, device)
 
 
 def _train(
