@@ -80,7 +80,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
         if not uses_columns(short):
             model = try_model(plan, described, None if short.get("roles") else plan.data, output)
             if not short.get("roles"):  # else the clients may have other models
-                check_stack(plan, model)
+                check_stack(plan, model, has_actors=bool(experiment.devices or experiment.separate_actors))
             partial = make_algorithm(described.method.algorithm).partial is True
             warnings = [*warnings, *label_warnings(plan, described, model)]
     return Validated(experiment.as_validated(described), plan, model, partial, found, warnings)

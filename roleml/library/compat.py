@@ -25,7 +25,7 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     "changes_training": (("train",), True),
     "acts_at_server": (("state", "travelling", "check", "next_model"), True),
     "trains_as_usual": (("train",), False),
-    "trains_in_stacks": (("train", "adjusted"), False),
+    "trains_in_stacks": (("train", "adjusted", "set_params", "update_params"), False),
     "can_drop_gradients": (("drop_gradients",), False),
     "params_are_state_dict": (("get_params",), False),
     "test_metrics": (("test",), ()),

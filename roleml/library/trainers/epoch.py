@@ -149,6 +149,10 @@ class EpochTrainer(SummingTrainer):
         """
         return self._take_part(Request(caller, num_epochs, algorithm, updates, update, state, options))
 
+    def local_training(self) -> LocalTrainer:
+        """Return the object that does the work of `train` and `train2`."""
+        return self.__local
+
     def _take_part(self, request: Request) -> dict[str, Any]:
         with self.lock:
             return self.__local.answer(self.model(), self.dataset(), request)

@@ -41,6 +41,8 @@ class Grouping:
     members: dict[str, list[str]] = field(default_factory=dict)
     #: the group trainer, by the name of the client
     trainers: dict[str, RoleInstanceID] = field(default_factory=dict)
+    #: why the clients are separate actors, if they could have had groups
+    objection: str = ""
 
     def configs(self, every: Configs, without: Collection[str]) -> Iterator[Mapping[str, Any]]:
         """Yield the configurations of the actors in order, with each group in its first client's place."""
@@ -123,7 +125,7 @@ def choose_groups(experiment: Experiment, every: Configs, broker: str) -> Groupi
     )
     if reasons:
         logger.info("each client is a separate actor, which is slower, because %s", reasons[0])
-        return Grouping()
+        return Grouping(objection=reasons[0])
     return Grouping(members, trainers)
 
 

@@ -10,13 +10,14 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, TypeVar, cast
 
 from roleml.core.actor.callers import Callers, require_allowed
 from roleml.core.actor.calls import find_handler, run_handler
 from roleml.core.actor.checkpoints import Checkpoints
 from roleml.core.actor.elements import Elements
 from roleml.core.actor.handler_stats import HandlerStats
+from roleml.core.actor.idempotency import TaskName
 from roleml.core.actor.reports import Report, describe_failure, describe_role
 from roleml.core.builders.errors import ConfigError, placed
 from roleml.core.builders.role import RoleBuilder
@@ -31,6 +32,8 @@ from roleml.messaging.server import Request
 from roleml.simulation.groups.lending import Borrower, Lender
 
 __all__ = ["Call", "Client", "Surroundings"]
+
+T = TypeVar("T")
 
 
 class Call(NamedTuple):
@@ -139,6 +142,29 @@ class Client:
         value = self._surroundings.pace(self, request, work)
         traffic[2] += (nbytes := size_of(value))
         return value, nbytes
+
+    def role_that_runs(self, call: Call) -> Role | None:
+        """Return the role of a call, or None if the task has run before. Raises CallerError like `serve`."""
+        name = call.target.instance_name
+        if name in self._callers:
+            require_allowed(self.ctx, self._callers[name], call.caller, call.target, call.channel)
+        is_done = self._checkpoints.has_done(TaskName(call.caller, name, call.channel, call.key))
+        return None if is_done else self.roles.get(name)
+
+    def lender_for(self, call: Call) -> Lender | None:
+        """Return the lender whose model a task will get, if that is certain."""
+        borrower = self._borrowers.get(call.target.instance_name)
+        return borrower and borrower.lender_for(call.message)
+
+    def with_model(self, call: Call, look: Callable[[], T]) -> T:
+        """Call a function while a role has the model for a task, which has not begun yet."""
+        name = call.target.instance_name
+        request = Request(Kind.SERVICE, call.caller, call.target, call.channel, None, "", "", call.key, None)
+        borrower = self._borrowers.get(name)
+        work = look if borrower is None else partial(borrower.run, call.message, lambda _: look())
+        with self.roles[name].quiescent():
+            found: T = self._surroundings.pace(self, request, work)
+        return found
 
     def close(self) -> None:
         self._checkpoints.close()

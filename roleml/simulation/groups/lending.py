@@ -74,6 +74,12 @@ class Lender:
                 self._free.clear()
             return shared if self._is_open else None
 
+    def will_lend(self, names: frozenset[str], *, is_new: bool) -> bool:
+        """Tell whether `lend` would provide a model that is known to be like the others."""
+        with self._lock:
+            fits = self._is_open and self._first is not None and self._first[0] == names
+            return fits and not (is_new and self._compared < COMPARED)
+
     def take_back(self, shared: SharedModel) -> None:
         with self._lock:
             if self._is_open:
@@ -111,6 +117,13 @@ class Borrower:
                     self._element.swap(None)
                     self._names = names
                     self._lender.take_back(shared)
+
+    def lender_for(self, message: Message) -> Lender | None:
+        """Return the lender if a task with this message will get one of its models."""
+        update = message.payloads.get("update")
+        names = frozenset(update if isinstance(update, Mapping) else ())
+        lends = not self._owns and self._lender.will_lend(names, is_new=not self._names)
+        return self._lender if lends else None
 
     def _run_alone(self, names: frozenset[str], task: Callable[[bool], Any]) -> Any:
         """Run a task that uses no model, or that makes the client's own."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from roleml.core.actor.reports import Report
 from roleml.core.context import RoleInstanceID
@@ -13,6 +13,9 @@ from roleml.core.role.channels import Task
 from roleml.core.role.types import Message
 from roleml.simulation.groups.client import Client, Surroundings
 from roleml.simulation.groups.work import Reply, Work
+
+if TYPE_CHECKING:
+    from roleml.simulation.groups.stacked import Stacks
 
 __all__ = ["CLIENTS", "FEW", "GROUPS", "ROLE", "GroupTrainer"]
 
@@ -39,7 +42,14 @@ class GroupTrainer(Role):
         self._configs, self._surroundings = configs, surroundings
         self._clients: dict[str, Client] = {}
         self._work: dict[str, Work] = {}
+        self._stacks: Stacks | None = None
         self._making = threading.Lock()
+
+    def use_stacks(self, size: int) -> None:
+        """Train the models of up to so many clients as one computation."""
+        from roleml.simulation.groups.stacked import Stacks  # needs NumPy
+
+        self._stacks = Stacks(self.client, size)
 
     def prepare(self) -> None:
         """Make the first client, so that errors come early. Make all if they are few, or have checkpoints."""
@@ -71,7 +81,7 @@ class GroupTrainer(Role):
         Each of the `calls` has a client's actor and role, its args, and the index of its `payloads`.
         """
         messages = {RoleInstanceID(actor, role): Message(args, payloads[i]) for actor, role, args, i in calls}
-        work = self._work[call] = Work(self.client, caller, channel, key, messages)
+        work = self._work[call] = Work(self.client, caller, channel, key, messages, self._stacks)
         return self._reply(call, work)
 
     @Task("continue", expand=True)

@@ -7,7 +7,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from roleml.core.actor.error_translation import describe
 from roleml.core.context import RoleInstanceID
@@ -17,6 +17,9 @@ from roleml.library.models.parameters import size_of
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.shared.executors import shared_pool, waiting
 from roleml.simulation.groups.client import Call, Client
+
+if TYPE_CHECKING:
+    from roleml.simulation.groups.stacked import Stacks
 
 __all__ = ["Reply", "Work"]
 
@@ -39,14 +42,17 @@ class Work:
         channel: str,
         key: str,
         messages: Mapping[RoleInstanceID, Message],
+        stacks: Stacks | None = None,
     ) -> None:
-        self._client = client
         different = {id(each.payloads): each.payloads for each in messages.values()}
         sizes = {identity: size_of(payloads) for identity, payloads in different.items()}
         self._waiting = deque(
             Call(caller, target, channel, key, each, sizes[id(each.payloads)])
             for target, each in messages.items()
         )
+        self._serve: Callable[[Call], tuple[Any, int]] = lambda call: client(call.target[0]).serve(call)
+        if stacks is not None and channel == "train2":
+            self._serve = stacks.serving(list(self._waiting))
         #: the largest request or answer so far
         self._nbytes = max(sizes.values(), default=0)
         #: lasts through all replies, unlike that of a single task
@@ -103,7 +109,7 @@ class Work:
     def _run(self, call: Call) -> None:
         value, failure, nbytes = None, None, 0
         try:
-            value, nbytes = self._client(call.target.actor_name).serve(call)
+            value, nbytes = self._serve(call)
         except BaseException as error:  # noqa: BLE001  # the caller gets it, as from a client that is an actor
             failure = describe(error).parts()
         with self._changed:

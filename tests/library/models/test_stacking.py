@@ -118,7 +118,7 @@ DATA = [batches(client) for client in range(6)]
 
 def epochs_of(stacker: Stacker, models: Sequence[Any], data: Sequence[Batches]) -> list[Epoch]:
     starts = [stacker.start(model) for model in models]
-    return [Epoch(model, start, own) for model, start, own in zip(models, starts, data, strict=True) if start]
+    return [Epoch(start, own) for start, own in zip(starts, data, strict=True) if start]
 
 
 def compare(make: Callable[..., Any], data: Sequence[Batches] = DATA, rounds: int = 2) -> None:
@@ -129,10 +129,10 @@ def compare(make: Callable[..., Any], data: Sequence[Batches] = DATA, rounds: in
         epochs = epochs_of(stacker, together, data)[: None if number else -1]
         stacker.train(epochs)
         assert len(epochs) >= len(data) - 1
-        for epoch, model in zip(epochs, alone, strict=False):
+        for epoch, model, stacked in zip(epochs, alone, together, strict=False):
             assert epoch.metrics == pytest.approx(model.train(epoch.batches), rel=1e-4)
-            epoch.weights.write(epoch.model)
-            assert_same(epoch.model, model)
+            epoch.weights.write(stacked)
+            assert_same(stacked, model)
 
 
 def assert_same(model: Any, expected: Any) -> None:
@@ -195,9 +195,7 @@ def test_clients_share_a_model_and_have_their_own_options_for_several_epochs_of_
     stacker, shared = Stacker(), Model(seed=0)
     start = stacker.start(shared)
     assert start is not None
-    epochs = [
-        Epoch(shared, start, own, {"lr": 0.1 + at % 2 / 10}, (0.7, start)) for at, own in enumerate(DATA)
-    ]
+    epochs = [Epoch(start, own, {"lr": 0.1 + at % 2 / 10}, (0.7, start)) for at, own in enumerate(DATA)]
     stacker.train(epochs)
     stacker.train(epochs)
     assert_same(shared, Model(seed=0))

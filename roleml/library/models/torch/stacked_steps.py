@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from collections.abc import Mapping, Set
+from dataclasses import dataclass, fields, replace
 from typing import Any
 
 import torch
@@ -38,6 +39,10 @@ class Rule:
         if self.betas:
             return ("exp_avg", "exp_avg_sq", *(["max_exp_avg_sq"] if self.amsgrad else []))
         return ("momentum_buffer",) if self.momentum else ()
+
+    def changed(self, options: Mapping[str, Any], known: Set[str]) -> Rule:
+        """Return this rule with those options that the optimiser knows."""
+        return replace(self, **_numbers(options, options.keys() & known)) if options else self
 
     def step(self, weight: torch.Tensor, gradient: torch.Tensor, state: Tensors) -> None:
         """Change the weights and their state: the `averages`, and with them the count `STEP`."""
@@ -77,13 +82,17 @@ _OPTIONS = frozenset(each.name for each in fields(Rule))
 
 def rule_of(optimizer: Optimizer, group: dict[str, Any]) -> Rule:
     """Return the current options of one of an optimiser's `param_groups`."""
-    names = _OPTIONS & optimizer.defaults.keys()
-    options: dict[str, Any] = {name: float(group[name]) for name in names - {"betas"}}
-    if "betas" in names:
-        options["betas"] = tuple(map(float, group["betas"]))
+    options = _numbers(group, optimizer.defaults.keys())
     if type(optimizer) is AdamW:  # torch 2.6 does not have the option
         options["decoupled_weight_decay"] = True
     return Rule(**options)
+
+
+def _numbers(options: Mapping[str, Any], names: Set[str]) -> dict[str, Any]:
+    return {
+        name: tuple(map(float, options[name])) if name == "betas" else float(options[name])
+        for name in _OPTIONS.intersection(names)
+    }
 
 
 def step_count(steps: float, group: dict[str, Any], weight: torch.Tensor) -> torch.Tensor:

@@ -16,6 +16,7 @@ import pickle
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import reduce
 from types import FunctionType
 from typing import Any
 
@@ -27,16 +28,19 @@ from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.compat import declared
-from roleml.library.models.torch.batches import MeanLoss
+from roleml.library.models.torch.base import warn_of_misspelt
+from roleml.library.models.torch.batches import MeanLoss, clear_gradients
 from roleml.library.models.torch.stacked_losses import Batch, Losses, WithLoss, has_hooks
 from roleml.library.models.torch.stacked_steps import OPTIMIZERS, STEP, Rule, Tensors, rule_of, step_count
 
-__all__ = ["Epoch", "Stacker", "Weights", "is_large", "obstacle", "warn_of"]
+__all__ = ["NO_MODEL", "Epoch", "Stacker", "Weights", "is_large", "obstacle"]
 
 logger = logging.getLogger("roleml.simulation")
 
 #: On the CPU, stacking the parameters of a larger model takes more time than it saves.
 MOST_PARAMETERS = 1_000_000
+#: Stands for the model in `seeded_training` while only the data are read.
+NO_MODEL = nn.Identity()
 _ARRAYS = (np.ndarray, torch.Tensor)
 
 
@@ -51,7 +55,7 @@ def obstacle(model: Any, batch: Any = None) -> str | None:
     reasons: list[str] = []
     stacker = Stacker(lambda _, reason: reasons.append(reason))
     if (start := stacker.start(model)) and batch is not None:
-        stacker.train([Epoch(model, start, [batch]) for _ in range(2)])
+        stacker.train([Epoch(start, [batch]) for _ in range(2)])
     return reasons[0] if reasons else None
 
 
@@ -75,9 +79,7 @@ def _evident_obstacle(model: Any) -> str | None:
     return None
 
 
-def warn_of(model: Any, reason: str) -> None:
-    """Say once why such models are not stacked."""
-    name = type(getattr(model, "module", model)).__qualname__
+def _warn(name: str, reason: str) -> None:
     warn_once(logger, f"models with a {name} are trained one after the other: {reason}")
 
 
@@ -101,10 +103,18 @@ class Weights:
     values: Tensors
     #: by the name of the parameter; `STEP` is a number
     state: Mapping[str, Mapping[str, Any]]
+    #: the settings of each group of the optimiser, and the names of all its options
+    rules: tuple[Rule, ...]
+    options: frozenset[str]
 
     def write(self, model: Any) -> None:
         """Copy the values into a model, which has the structure of the one that they began with."""
-        own, optimizer = _tensors_of(model), model.optimizer
+        module, optimizer = model.module.train(), model.optimizer
+        clear_gradients(optimizer)
+        if has_hooks(optimizer):  # FedProx takes new weights without a step for a mistake; this one is empty
+            optimizer.step()
+        parts = {"module": module, "criterion": model.criterion}
+        own = {name: _tensor_at(parts, name) for name in self.values}
         with torch.no_grad():
             for name, value in self.values.items():
                 own[name].copy_(value)
@@ -121,8 +131,6 @@ class Weights:
 class Epoch:
     """One pass of a client over its data. After a training in a stack, it has `metrics` and new `weights`."""
 
-    #: provides the options of the optimiser; many clients may have the same model
-    model: Any
     weights: Weights
     batches: Sequence[Any]
     #: as for the model's `train`
@@ -135,15 +143,16 @@ class Epoch:
 class Stacker:
     """A trainer of stacks, which remembers the structures of models. Use it in one thread at a time."""
 
-    def __init__(self, tell: Callable[[Any, str], None] = warn_of) -> None:
-        """`tell` gets each model that cannot be stacked, and the reason."""
+    def __init__(self, tell: Callable[[str, str], None] = _warn) -> None:
+        """`tell` gets the name of each module that cannot be stacked, and the reason."""
         self._tell = tell
         self._kinds: dict[Hashable, _Kind | None] = {}
 
     def start(self, model: Any) -> Weights | None:
         """Return a copy of a model's values. Return None if it cannot be stacked."""
+        label = type(getattr(model, "module", model)).__qualname__
         if reason := _evident_obstacle(model):
-            self._tell(model, reason)
+            self._tell(label, reason)
             return None
         model.module.train()
         whole, optimizer = WithLoss(model.module, model.criterion), model.optimizer
@@ -159,7 +168,7 @@ class Stacker:
                 losses = Losses(whole, model.device)
                 self._kinds[key] = _Kind(losses, groups, _structure(losses.example, losses.example.tensors()))
         except (pickle.PickleError, TypeError, AttributeError, RuntimeError) as error:
-            self._tell(model, f"the module cannot be copied: {error}")
+            self._tell(label, f"the module cannot be copied: {error}")
             return None
         if (kind := self._kinds[key]) is None or kind.is_refused:
             return None
@@ -168,6 +177,8 @@ class Stacker:
             kind,
             {name: each.detach().clone() for name, each in own.items()},
             {name: {**each, STEP: float(each.get(STEP, 1))} for name, each in states.items() if each},
+            tuple(rule_of(optimizer, group) for group in optimizer.param_groups),
+            frozenset(optimizer.param_groups[0]),
         )
 
     def train(self, epochs: Sequence[Epoch]) -> None:
@@ -188,17 +199,17 @@ class Stacker:
 
     def _refuse(self, epoch: Epoch, reason: str) -> None:
         epoch.weights.kind.is_refused = True
-        self._tell(epoch.model, reason)
+        self._tell(type(epoch.weights.kind.losses.example.module).__qualname__, reason)
 
 
 def _rules(epoch: Epoch) -> tuple[Rule, ...] | None:
     """Return the options of the optimiser in an epoch, or None if one is not a number."""
-    optimizer = epoch.model.optimizer
-    with epoch.model.adjusted(**epoch.options):
-        try:
-            return tuple(rule_of(optimizer, group) for group in optimizer.param_groups)
-        except (TypeError, ValueError):  # the optimiser itself will raise it for this client
-            return None
+    try:
+        if unknown := epoch.options.keys() - epoch.weights.options:
+            warn_of_misspelt(unknown, epoch.weights.options)
+        return tuple(rule.changed(epoch.options, epoch.weights.options) for rule in epoch.weights.rules)
+    except (TypeError, ValueError):  # the optimiser itself will raise it for this client
+        return None
 
 
 def _is_pair(batch: Any) -> bool:
@@ -351,8 +362,9 @@ def _form(batch: Batch, first: int = 0) -> Hashable:
     return x.shape[first:], y.shape[first:], type(x), type(y), x.dtype, y.dtype
 
 
-def _tensors_of(model: Any) -> Tensors:
-    return WithLoss(model.module, model.criterion).tensors()
+def _tensor_at(parts: Mapping[str, nn.Module], name: str) -> Any:
+    first, *path = name.split(".")
+    return reduce(getattr, path, parts[first])
 
 
 class _Structure(pickle.Pickler):
