@@ -10,20 +10,21 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, TypeVar, cast
 
 from roleml.core.actor.callers import Callers, require_allowed
 from roleml.core.actor.calls import find_handler, run_handler
 from roleml.core.actor.checkpoints import Checkpoints
 from roleml.core.actor.elements import Elements
 from roleml.core.actor.handler_stats import HandlerStats
+from roleml.core.actor.idempotency import TaskName
 from roleml.core.actor.reports import Report, describe_failure, describe_role
 from roleml.core.builders.errors import ConfigError, placed
 from roleml.core.builders.role import RoleBuilder
 from roleml.core.context import ActorProfile, Context, Relationships, RoleInstanceID, as_instance
 from roleml.core.role.base import Role, RoleHost
 from roleml.core.role.exceptions import CallerError
-from roleml.core.role.types import Message
+from roleml.core.role.types import Args, Message, MessageHandler, Payloads
 from roleml.library.models.parameters import size_of
 from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.envelope import Kind
@@ -31,6 +32,8 @@ from roleml.messaging.server import Request
 from roleml.simulation.groups.lending import Borrower, Lender
 
 __all__ = ["Call", "Client", "Surroundings"]
+
+T = TypeVar("T")
 
 
 class Call(NamedTuple):
@@ -130,15 +133,37 @@ class Client:
         traffic[0] += 1
         traffic[1] += call.nbytes
 
-        def run(shares_update: bool) -> Any:
-            message = _own_copy(call.message, shares_update)
-            return run_handler(self._stats, self._checkpoints, request, handler, call.caller, message)
-
-        borrower = self._borrowers.get(name)
-        work = partial(run, False) if borrower is None else partial(borrower.run, call.message, run)
+        if (borrower := self._borrowers.get(name)) is None:
+            message = _own_copy(call.message, shares_update=False)
+        else:
+            handler, message = partial(_with_model, borrower, handler), call.message
+        work = partial(run_handler, self._stats, self._checkpoints, request, handler, call.caller, message)
         value = self._surroundings.pace(self, request, work)
         traffic[2] += (nbytes := size_of(value))
         return value, nbytes
+
+    def role_that_runs(self, call: Call) -> Role | None:
+        """Return the role of a call, or None if the task has run before. Raises CallerError like `serve`."""
+        name = call.target.instance_name
+        if name in self._callers:
+            require_allowed(self.ctx, self._callers[name], call.caller, call.target, call.channel)
+        is_done = self._checkpoints.has_done(TaskName(call.caller, name, call.channel, call.key))
+        return None if is_done else self.roles.get(name)
+
+    def lender_for(self, call: Call) -> Lender | None:
+        """Return the lender whose model a task will get, if that is certain."""
+        borrower = self._borrowers.get(call.target.instance_name)
+        return borrower and borrower.lender_for(call.message)
+
+    def with_model(self, call: Call, look: Callable[[], T]) -> T:
+        """Call a function while a role has the model for a task, which has not begun yet."""
+        name = call.target.instance_name
+        request = Request(Kind.SERVICE, call.caller, call.target, call.channel, None, "", "", call.key, None)
+        borrower = self._borrowers.get(name)
+        work = look if borrower is None else partial(borrower.run, call.message, lambda _: look())
+        with self.roles[name].quiescent():
+            found: T = self._surroundings.pace(self, request, work)
+        return found
 
     def close(self) -> None:
         self._checkpoints.close()
@@ -184,7 +209,14 @@ class Client:
         self._surroundings.emitted(RoleInstanceID(self.profile.name, name), channel_name, message)
 
 
-def _own_copy(message: Message, shares_update: bool) -> Message:
+def _with_model(
+    borrower: Borrower, handler: MessageHandler, caller: RoleInstanceID, args: Args, payloads: Payloads
+) -> Any:
+    message = Message(args, payloads)
+    return borrower.run(message, lambda is_lent: handler(caller, *_own_copy(message, shares_update=is_lent)))
+
+
+def _own_copy(message: Message, *, shares_update: bool) -> Message:
     """Return a message that a client may change. A borrowed model only reads the arrays in `update`."""
     args, payloads = copy.deepcopy(message.args), dict(message.payloads)
     if not shares_update or args.get("updates"):

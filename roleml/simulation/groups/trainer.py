@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from roleml.core.actor.reports import Report
 from roleml.core.context import RoleInstanceID
@@ -14,6 +14,9 @@ from roleml.core.role.types import Message
 from roleml.simulation.groups.client import Client, Surroundings
 from roleml.simulation.groups.replies import Replies
 from roleml.simulation.groups.work import Work
+
+if TYPE_CHECKING:
+    from roleml.simulation.groups.stacked import Stacks
 
 __all__ = ["CLIENTS", "FEW", "GROUPS", "ROLE", "GroupTrainer"]
 
@@ -41,7 +44,14 @@ class GroupTrainer(Role):
         self._replies: dict[str, Replies] = {}
         self._clients: dict[str, Client] = {}
         self._work: dict[str, Work] = {}
+        self._stacks: Stacks | None = None
         self._making = threading.Lock()
+
+    def use_stacks(self, size: int) -> None:
+        """Train the models of up to so many clients as one computation."""
+        from roleml.simulation.groups.stacked import Stacks  # needs NumPy
+
+        self._stacks = Stacks(self.client, size)
 
     def prepare(self) -> None:
         """Make the first client, so that errors come early. Make all if they are few, or have checkpoints."""
@@ -79,7 +89,7 @@ class GroupTrainer(Role):
         sums = {i: GroupSum(self, payloads[i]["update"], each) for i, each in terms.items()}
         self._replies[call] = Replies({RoleInstanceID(*each[:2]): sums[i] for *each, i in calls if i in sums})
         messages = {RoleInstanceID(actor, role): Message(args, payloads[i]) for actor, role, args, i in calls}
-        work = self._work[call] = Work(self.client, caller, channel, key, messages)
+        work = self._work[call] = Work(self.client, caller, channel, key, messages, self._stacks)
         work.served = self._replies[call].served
         return self._reply(call, work)
 
