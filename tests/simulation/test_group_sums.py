@@ -136,13 +136,13 @@ def test_sums_of_torch_models_with_statistics_have_the_same_bits(
     sums: list[Any], architecture: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def weights(name: str) -> dict[str, Any]:
-        options = {"clients": 10, "rounds": 1, "architecture": architecture, "quiet": True}
+        options = {"clients": 10, "rounds": 2, "architecture": architecture, "quiet": True}
         return dict(federated.train(normalised, (x, y), output=tmp_path / name, **options).model.state_dict())
 
     x = np.random.default_rng(0).normal(size=(203, 4)).astype(np.float32)
     y = (x[:, 0] > 0).astype(np.int64)
     summed = weights("summed")
-    assert len(sums) == (1 if architecture == "server" else 4)
+    assert len(sums) == (2 if architecture == "server" else 4)
     monkeypatch.undo()
     torch.testing.assert_close(summed, weights("single"), rtol=0, atol=0)
 

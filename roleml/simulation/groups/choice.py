@@ -23,6 +23,7 @@ from roleml.experiments.keys import DEFAULT_CONDUCTOR
 from roleml.library.compat import declared
 from roleml.library.rounds.groups import Placement
 from roleml.simulation.dormant import is_passive_role
+from roleml.simulation.groups.division import divide
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE
 
 __all__ = ["Grouping", "choose_groups"]
@@ -122,7 +123,8 @@ def choose_groups(experiment: Experiment, every: Configs, broker: str) -> Groupi
         return Grouping()
     number = min(len(clients), experiment.workers + experiment.remote_workers)
     unused = (name for i in count(1) if (name := f"group{i}") not in every)
-    members = {name: clients[i::number] for i, name in enumerate(islice(unused, number))}
+    samples = experiment.description.samples if number > 1 else {}
+    members = dict(zip(islice(unused, number), divide(clients, number, samples), strict=True))
     trainers = Placement()
     for group, names in members.items():
         trainers.update(zip(map(partial(check_name, "actor"), names), repeat(RoleInstanceID(group, ROLE))))
