@@ -289,6 +289,7 @@ class Experiment:
         actor: Mapping[str, Any] | None = None,
         settings: Mapping[str, Any] | None = None,
         track: str | Sequence[str] | None = None,
+        separate_actors: bool | None = None,
     ) -> Experiment:
         """Return an experiment with other settings. `None` leaves a setting unchanged.
 
@@ -317,6 +318,7 @@ class Experiment:
                 "workers": workers,
                 "remote_workers": remote_workers,
                 "batch": batch,
+                "separate_actors": separate_actors,
                 "track": track,
                 "devices": devices,
                 "actor": {**self.actor, **actor} if actor else None,

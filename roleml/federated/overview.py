@@ -315,6 +315,8 @@ class Overview:
             "cost",
             f"{size(outcome.bytes_sent if nbytes is None else nbytes)} sent, {outcome.seconds:.1f} s",
         )
+        if outcome.why_separate:
+            yield "actors", f"one for each client, which is slower, since {outcome.why_separate}"
         new = [text for text in outcome.warnings if text not in self._told]
         yield from (("warning", text) for text in new[:5])
 

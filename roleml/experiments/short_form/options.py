@@ -124,6 +124,7 @@ class Training(DataOptions):
             "rounding",
         ),
     ] = 1
+    separate_actors: Annotated[bool, "make each simulated client an actor, which is slower"] = False
     track: Annotated[str | None, "a tracker for the run: mlflow, tensorboard or wandb"] = None
     checkpoint: Annotated[str | None, "a folder for the state after each round, to resume the run"] = None
     resume: Annotated[bool, "continue from 'checkpoint'"] = False
@@ -242,7 +243,7 @@ def run_section(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the section `experiment` that the options of a short form stand for."""
     given = without_empty(options)
     section = {"commands": ["call coordinator run"]}
-    section |= {key: given[key] for key in ("seed", "workers", "track") if key in given}
+    section |= {key: given[key] for key in ("seed", "workers", "separate_actors", "track") if key in given}
     section |= {"batch": given["stack"]} if "stack" in given else {}
     if "checkpoint" not in given:
         return section
