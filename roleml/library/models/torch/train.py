@@ -13,6 +13,7 @@ from roleml.library.models.mistakes import explaining
 from roleml.library.models.torch.batches import MeanLoss, as_batch, clear_gradients, computes_ahead, loss_of
 from roleml.library.models.torch.batching import batching, pays
 from roleml.library.models.torch.loss_terms import backward
+from roleml.library.models.torch.stepping import step_of
 from roleml.shared.executors import shared_pool
 
 __all__ = ["default_xy_train"]
@@ -49,6 +50,7 @@ def _train(
     module.train()
     mean, before, ahead = MeanLoss(criterion), None, computes_ahead(device)
     unread: list[tuple[torch.Tensor, torch.Tensor]] = []
+    step = step_of(optimizer, device)
     for x, y in data:
         check_cancelled()
         if not len(y):
@@ -57,7 +59,7 @@ def _train(
         clear_gradients(optimizer)
         loss, labels = loss_of(module, criterion, *batch, before)
         backward(loss, optimizer)
-        optimizer.step()
+        step()
         unread.append((loss.detach() if ahead else loss, labels))
         if not ahead or len(unread) == STEPS_AHEAD:  # reading a loss waits for the GPU
             _read(unread, mean)
