@@ -41,6 +41,7 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     "merges_only_models": ((), False),
     "is_plain_mean": (("push", "_push"), False),
     "is_only_mean_and_step": (("push", "merge"), False),
+    "converts_plainly": (("arrays", "as_first"), False),
     "call_of_merged": (("merged",), "needed"),
     # Conductors
     "deploys_as_configured": (("deploy",), False),

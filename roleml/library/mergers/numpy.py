@@ -13,6 +13,7 @@ from typing import Any, ClassVar, TypeVar
 import numpy as np
 import numpy.typing as npt
 
+from roleml.library.compat import declared
 from roleml.library.mergers.base import WeightedMerger
 from roleml.library.mergers.exact import ArraySum
 from roleml.library.models.arrays import as_array, as_like, is_tensor
@@ -30,6 +31,9 @@ class ArrayDictSum:
     The first dict defines the keys, shapes and types. Additional keys of later dicts are ignored. A dict that
     does not match is rejected before any of it is added. The memory does not depend on the number of dicts.
     """
+
+    converts_plainly = True
+    """True if `value` may convert the sums one by one, which takes less memory."""
 
     def __init__(self) -> None:
         self._sums: dict[str, ArraySum] = {}
@@ -66,7 +70,16 @@ class ArrayDictSum:
 
     def value(self, divisor: float = 1.0) -> dict[str, npt.NDArray[Any]]:
         """Return new arrays or tensors, as in the first dict. Integers and booleans become float64."""
-        return self.as_first(self.arrays(divisor))
+        if not declared(self, "converts_plainly"):
+            return self.as_first(self.arrays(divisor))
+        return {name: self._converted(name, divisor) for name in self._sums}
+
+    def _converted(self, name: str, divisor: float) -> Any:
+        """Return one entry of `value`. For float32, it needs no array in full precision."""
+        like = self._like[name]
+        is_single = str(like.dtype).removeprefix("torch.") == "float32"
+        array = self._sums[name].value(divisor, np.float32 if is_single else np.float64)
+        return array if is_single and not is_tensor(like) else self.as_first({name: array})[name]
 
     def arrays(self, divisor: float = 1.0) -> dict[str, npt.NDArray[np.float64]]:
         """Return the sums in full precision, whatever the first dict contains."""

@@ -122,7 +122,16 @@ class LocalTrainer:
         self.memory().updates = self.updates.pipeline
         # the steps compare with the server's model, and a model may change the arrays that it gets
         self.load(model, copy.deepcopy(sent) if self.updates.pipeline else sent, request.caller)
-        local = LocalTraining(self._role.id, model, lambda prefix: self.run(model, data, request, prefix))
+        # then only the weights are read after the epochs, and their copy may take the gradients' place
+        ends_early = not declared(algorithm, "changes_training") and declared(model, "params_are_state_dict")
+
+        def run(prefix: str) -> dict[str, Any]:
+            metrics = self.run(model, data, request, prefix)
+            if ends_early:
+                self.finish(model)
+            return metrics
+
+        local = LocalTraining(self._role.id, model, run)
         with _fixed_statistics(model) if self.private else nullcontext():
             returned: object = algorithm.train(local, request.state)
         if not isinstance(returned, tuple | list) or len(returned) != 2:
@@ -131,7 +140,8 @@ class LocalTrainer:
                 f"in 'return local.weights(), None'; it returned {type(returned).__name__}"
             )
         trained, state = returned
-        self.finish(model)
+        if not ends_early:
+            self.finish(model)
         self._require_hidden(state, algorithm.spec["type"])
         if isinstance(sent, Mapping) and isinstance(trained, Mapping):
             trained = _completed(trained, sent, model, algorithm)
