@@ -100,6 +100,11 @@ class Neighbours(ServerRoles):
             self._only_aggregate = answer
         return answer
 
+    @property
+    def only_aggregates(self) -> bool:
+        """True if the aggregator does not merge models one by one."""
+        return self._only_aggregate is not None
+
     def begin(self, options: Mapping[str, Any]) -> None:
         if self._only_aggregate is None:
             super().begin(options)

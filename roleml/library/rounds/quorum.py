@@ -64,6 +64,7 @@ class Quorum:
             yield answer
             if answer.client in this.answers:
                 self._deadline.record(answer.seconds)
+            del answer  # with its update, before the next one is decoded
             if len(this.answers) >= this.enough:
                 break
         more = bool(selected) and this.asked.issuperset(selected)

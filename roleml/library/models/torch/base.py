@@ -48,6 +48,8 @@ class SimpleTorchModel(FreeableModel, ABC):
 
     params_are_state_dict = True
     """True if `get_params` returns the entries of the module's state dict, under their own names."""
+    allows_views = True
+    """True if the result of `params_in_place` may replace that of `get_params`, also for `set_params`."""
 
     def __init__(
         self,
