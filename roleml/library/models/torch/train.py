@@ -12,6 +12,7 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.mistakes import explaining
 from roleml.library.models.torch.batches import MeanLoss, as_batch, clear_gradients, computes_ahead, loss_of
 from roleml.library.models.torch.loss_terms import backward
+from roleml.library.models.torch.stepping import step_of
 
 __all__ = ["default_xy_train"]
 
@@ -46,6 +47,7 @@ def _train(
     module.train()
     mean, before, ahead = MeanLoss(criterion), None, computes_ahead(device)
     unread: list[tuple[torch.Tensor, torch.Tensor]] = []
+    step = step_of(optimizer, device)
     for x, y in data:
         check_cancelled()
         if not len(y):
@@ -54,7 +56,7 @@ def _train(
         clear_gradients(optimizer)
         loss, labels = loss_of(module, criterion, *batch, before)
         backward(loss, optimizer)
-        optimizer.step()
+        step()
         unread.append((loss.detach() if ahead else loss, labels))
         if not ahead or len(unread) == STEPS_AHEAD:  # reading a loss waits for the GPU
             _read(unread, mean)
