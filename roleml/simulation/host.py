@@ -130,7 +130,7 @@ class Host:
             device = device_of(name, experiment.devices, experiment.seed)
             if name == CONDUCTOR and experiment.conducted:  # after its crash, the run would never end
                 device = replace(device, running=ALWAYS)
-            with contextlib.nullcontext() if CLIENTS in config else _named(name):
+            with _named(next(iter(config.get(CLIENTS, [name])))):
                 process = SimulatedProcess(
                     config, self._broker, device, self._timeline, self._idle, self._feed
                 )

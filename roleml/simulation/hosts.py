@@ -173,6 +173,11 @@ class Hosts:
         if self._record.is_wanted:
             self._record.begin(len(self.names), self._survey, self._look)
 
+    @property
+    def why_separate(self) -> str:
+        """The reason why no group trainer stands for the clients, or an empty string."""
+        return self._grouping.objection
+
     def sent(self) -> Sent:
         """Return the number and size of the messages that all actors have sent."""
         return total(self._everywhere("sent"))

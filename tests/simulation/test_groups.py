@@ -235,7 +235,7 @@ def with_role(config, name, role):
         (configuration(), {"devices": {"client1": {"latency_ms": 1}}}, "the run simulates devices"),
         (configuration(enough=0.9), {}, "server/coordinator has the option 'enough'"),
         (configuration(deadline_s=600), {}, "server/coordinator has the option 'deadline_s'"),
-        (with_role(configuration(), "configurator", Curious), {}, "a Curious, may call single clients"),
+        (with_role(configuration(), "configurator", Curious), {}, "(Curious) may call single clients"),
         (
             configuration(),
             {"commands": ["call client2/trainer train"]},
@@ -246,9 +246,10 @@ def with_role(config, name, role):
 )
 def test_a_run_that_needs_separate_actors_says_why(config, section, reason, groups, caplog):
     with caplog.at_level(logging.INFO, "roleml.simulation"):
-        assert simulate(config, **section).result
-    (line,) = (each for each in caplog.messages if "separate actor" in each)
-    assert reason in line
+        summary = simulate(config, **section).summary()
+    for lines in (caplog.messages, summary.splitlines()):
+        (line,) = (each for each in lines if "separate actor" in each)
+        assert reason in line
     assert not groups
 
 
@@ -284,7 +285,7 @@ def test_a_role_of_ones_own_gets_the_error_of_each_client(tasks, callers, error,
 
 def test_an_error_in_the_configuration_names_the_client(groups):
     config = configuration()
-    config["roles"]["client.*"]["trainer"]["options"] = {"algorithms": ["nowhere.Algorithm"]}
+    config["roles"]["client.*"]["trainer"]["options"] = {"algorithm": []}
     with pytest.raises(ConfigError, match="client1"):
         simulate(config)
 

@@ -6,7 +6,6 @@ for all of them.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -25,8 +24,6 @@ from roleml.simulation.dormant import is_passive_role
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE
 
 __all__ = ["Grouping", "choose_groups"]
-
-logger = logging.getLogger("roleml.simulation")
 
 #: Keys of an actor that mean nothing to a client without one.
 _OF_ACTORS = ("log_file_path", "tracing", "handshakes", "handwaves")
@@ -105,7 +102,7 @@ class _Some(Mapping[str, Mapping[str, Any]]):
 
 
 def choose_groups(experiment: Experiment, every: Configs, broker: str) -> Grouping:
-    """Return a group for each worker. If trainers need separate actors, log why, and return no groups."""
+    """Return a group for each worker. If the trainers need separate actors, return no group, and why."""
     if not isinstance(every, DeployedConfigs) or experiment.separate_actors:
         return Grouping()
     kinds = [
@@ -131,7 +128,6 @@ def choose_groups(experiment: Experiment, every: Configs, broker: str) -> Groupi
         *(text for names, roles in kinds for text in _objections_of_roles(names[0], roles, trainers)),
     )
     if reasons:
-        logger.info("each client is a separate actor, which is slower, because %s", reasons[0])
         return Grouping(objection=reasons[0])
     return Grouping(members, trainers)
 
@@ -181,6 +177,6 @@ def _objections_of_roles(actor: str, roles: Sequence[RoleBuilder], clients: Coll
             if not is_passive_role(role):
                 yield f"{name} has an element that is made at the start, or saved at the end"
         elif not declared(cls, "asks_only_pools") and not declared(cls, "trains_in_groups"):
-            yield f"{name}, a {cls.__qualname__}, may call single clients or listen to their events"
+            yield f"{name} ({cls.__qualname__}) may call single clients, or listen to their events"
         elif reason := getattr(cls, "why_single_clients", lambda *_: "")(role.config.options, role.impls):
             yield f"{name} {reason}"

@@ -8,7 +8,7 @@ import time
 import uuid
 from collections import Counter
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple, TypeVar, cast
 
@@ -19,7 +19,7 @@ from roleml.core.actor.elements import Elements
 from roleml.core.actor.handler_stats import HandlerStats
 from roleml.core.actor.idempotency import TaskName
 from roleml.core.actor.reports import Report, describe_failure, describe_role
-from roleml.core.builders.errors import ConfigError, placed
+from roleml.core.builders.errors import placed
 from roleml.core.builders.role import RoleBuilder
 from roleml.core.context import ActorProfile, Context, Relationships, RoleInstanceID, as_instance
 from roleml.core.role.base import Role, RoleHost
@@ -89,12 +89,8 @@ class Client:
         )
         with self.ctx.activate():
             self._checkpoints.start()
-            try:
-                for role_name, spec in config["roles"].items():
-                    self._add_role(RoleBuilder(role_name, spec, path=("roles", role_name), checked=True))
-            except ConfigError as error:
-                problems = (replace(problem, path=(name, *problem.path)) for problem in error.problems)
-                raise type(error)(*problems) from error.__cause__
+            for role_name, spec in config["roles"].items():
+                self._add_role(RoleBuilder(role_name, spec, path=("roles", role_name), checked=True))
 
     def _add_role(self, builder: RoleBuilder) -> None:
         builder.build()
