@@ -167,6 +167,15 @@ class Host:
             )
         return {name: made[first] for name, first in waiting.items()} | made
 
+    def adopt(
+        self, group: str, configs: Mapping[str, Mapping[str, Any]], states: Mapping[str, bytes]
+    ) -> None:
+        """Let a group take over the clients of a lost one: see `GroupTrainer.adopt`."""
+        trainer = self.processes[group].group
+        assert trainer is not None
+        self._feed.add_like(group, configs)
+        trainer.adopt(configs, states)
+
     def start(self, names: Collection[str]) -> None:
         """Start those of these actors that are here, in order."""
         for name, process in self.processes.items():

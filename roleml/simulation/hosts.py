@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from itertools import chain, groupby
 from tempfile import TemporaryDirectory
 from types import TracebackType
@@ -28,6 +29,7 @@ from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
 from roleml.library.recorder.record import SURVEY_S, Record
 from roleml.messaging.stats import Sent
+from roleml.monitoring.backlog import RunTasks
 from roleml.shared.tracebacks import add_frames
 from roleml.shared.waiting import first_result
 from roleml.simulation.devices import warn_of_unmatched, warn_of_unused
@@ -37,6 +39,7 @@ from roleml.simulation.groups.trainer import ROLE
 from roleml.simulation.host import Host, Stopped
 from roleml.simulation.memory import PLENTY_BYTES, available_bytes, refuse_workers
 from roleml.simulation.remote import RemoteWorker, joined_workers
+from roleml.simulation.rescue import Rescue
 from roleml.simulation.worker import Setup
 from roleml.simulation.workers import Answer, BaseWorker, Worker, WorkerEndedError, spread
 
@@ -115,6 +118,9 @@ class Hosts:
         self.here = Host(experiment, here, broker)
         self.here.add_dormant(dormant, every)
         self.here.returned, self.here.logged = self._returned, self._logged
+        self._rescue = Rescue(experiment, grouping, every, self.here, self._end)
+        #: the metrics of remote workers, which would be lost with them
+        self._remote_metrics: list[Entry] = []
 
     def __enter__(self) -> Hosts:
         for text in self.here.warnings():  # those about the configuration
@@ -126,7 +132,7 @@ class Hosts:
                 self._add_worker(names)
             if self._remote:
                 self._add_remote_workers()
-            self._everywhere("feed", self._keep_metrics, self._record.is_wanted, bool(self._record.folder))
+            self._feed()
             self._everywhere("build")
         except BaseException as error:
             self._stop(failed=True)
@@ -142,9 +148,9 @@ class Hosts:
             self._record.stop_watching()
             if error is None:
                 for worker in self._workers:  # it may end while it writes them
-                    self._stopped[worker] = Stopped(
-                        worker.ask("unwritten").get(), worker.ask("warnings").get()
-                    )
+                    with self._unless_moved(worker):
+                        unwritten, warnings = worker.ask("unwritten"), worker.ask("warnings")
+                        self._stopped[worker] = Stopped(unwritten.get(), warnings.get())
                 if self._experiment.devices:
                     warn_of_unused(self._experiment.devices, self.names, _merged(self._everywhere("paced")))
                 reports = self._everywhere("reports") if self._record.folder else []
@@ -175,6 +181,7 @@ class Hosts:
                 self._record.tracker.expect(source)
             self._record.tracker.set_actors([actor for actor, _ in sources] or self.names)
         self._everywhere("begin", time.monotonic())
+        self._rescue.is_running = not self._lost.done()
         if self._record.is_wanted:
             self._record.begin(len(self.names), self._survey, self._look)
 
@@ -189,7 +196,7 @@ class Hosts:
 
     def metrics(self) -> list[Entry]:
         """Return the metrics that all roles have logged."""
-        return list(chain.from_iterable(self._everywhere("metrics")))
+        return list(chain(*self._everywhere("metrics"), self._remote_metrics))
 
     def warnings(self) -> list[str]:
         """Return the different warnings of this run. After the exit, that includes the stop."""
@@ -236,21 +243,57 @@ class Hosts:
             number, count, self._experiment.sources, setup, self._returned, self._end, self._logged
         )
         self._workers.append(worker)
+        if self._grouping.members:
+            self._rescue.add(names[0], worker)
         if number == 1 and available_bytes() < count * PLENTY_BYTES:
             refuse_workers(count, worker.ask("measure", configs[0]).get())
 
     def _add_remote_workers(self) -> None:
-        joined = self._stack.enter_context(joined_workers(self._experiment, self._broker, len(self._remote)))
+        groups = self._grouping.members
+        joining = joined_workers(self._experiment, self._broker, len(self._remote), has_groups=bool(groups))
+        joined = self._stack.enter_context(joining)
+        # the broker keeps the tasks of a lost group, and no later run could use their answers
+        queues = [({"name": name, "roles": [ROLE]}, self._broker) for name in groups]
+        self._stack.enter_context(RunTasks(queues, logger.debug))
         for (title, line), names in zip(joined, self._remote, strict=True):
             setup = Setup(
                 self._experiment.without_actors(), [self._configs[name] for name in names], self._broker
             )
-            self._workers.append(RemoteWorker(title, line, setup, self._returned, self._end, self._logged))
+            on_lost = partial(self._rescue.lose, names[0]) if groups else self._end
+            worker = RemoteWorker(title, line, setup, self._returned, on_lost, self._logged_remotely)
+            self._workers.append(worker)
+            if groups:
+                self._rescue.add(names[0], worker)
+
+    def _feed(self) -> None:
+        keep, wanted, logs = self._keep_metrics, self._record.is_wanted, bool(self._record.folder)
+        answers = [
+            each.ask(
+                "feed", *((False, keep or wanted) if isinstance(each, RemoteWorker) else (keep, wanted)), logs
+            )
+            for each in self._workers
+        ]
+        self.here.feed(keep, wanted, logs)
+        for answer in answers:
+            answer.get()
 
     def _everywhere(self, method: str, *args: Any) -> list[Any]:
         """Call a method of all hosts at the same time, and return the values."""
         answers = [worker.ask(method, *args) for worker in self._workers]
-        return [getattr(self.here, method)(*args), *(answer.get() for answer in answers)]
+        values = [getattr(self.here, method)(*args)]
+        for worker, answer in zip(self._workers, answers, strict=True):
+            with self._unless_moved(worker):
+                values.append(answer.get())
+        return values
+
+    @contextmanager
+    def _unless_moved(self, worker: BaseWorker) -> Iterator[None]:
+        """Ignore the end of a worker if others have its clients."""
+        try:
+            yield
+        except WorkerEndedError:
+            if not self._rescue.has_moved(worker):
+                raise
 
     def _where_possible(self, method: str) -> list[Any]:
         """Call a method of all hosts, and return the values of those that answer soon."""
@@ -274,7 +317,13 @@ class Hosts:
         else:
             self._record.add_log(item)
 
+    def _logged_remotely(self, item: Entry | LogLine) -> None:
+        if self._keep_metrics and isinstance(item, Entry):
+            self._remote_metrics.append(item)
+        self._logged(item)
+
     def _stop(self, *, failed: bool) -> None:
+        self._rescue.is_running = False
         timeout_s = BROKEN_OFF_S if failed else STOP_TIMEOUT_S
         with self._stack as steps:  # in reverse order; each runs even if the one before was interrupted
             # The Conductor is last. Actors that wait for others end, since these have left.

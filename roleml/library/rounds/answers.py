@@ -174,10 +174,15 @@ class Answers:
             if isinstance(news, str):
                 yield from self._take_change(client, news, at_s)
             elif isinstance(news, GroupCall):
-                for outcome in news.read():
-                    self._arrived.put((outcome.client, outcome, at_s))
+                self._take_reply(news, at_s)
             else:
                 yield from self._take_outcome(client, news, at_s)
+
+    def _take_reply(self, call: GroupCall, at_s: float) -> None:
+        for outcome in call.read():
+            self._arrived.put((outcome.client, outcome, at_s))
+        if moved := call.take_moved():
+            self.ask({client: self._calls[client].message for client in moved if client in self._calls})
 
     def _take_change(self, client: RoleInstanceID, change: MemberChange, at_s: float) -> Iterator[Answer]:
         call = self._calls.get(client)

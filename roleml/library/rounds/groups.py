@@ -1,21 +1,25 @@
 """Calls of clients that a simulation's group trainer stands for: one task for all of them.
 
 The group trainer answers when all clients are done, or earlier if their answers take much memory. The caller
-then asks for the rest.
+then asks for the rest. If the group is lost with its machine, the caller asks those that have taken over.
 """
 
 from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Collection, Mapping
+from functools import cached_property
 from typing import Any
 
 from roleml.core.actor.error_translation import at_caller
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
+from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Message, TaskInvocation
 from roleml.library.rounds.group_sums import Summable, Summed
+from roleml.library.rounds.lifeline import Lifeline
 from roleml.messaging.envelope import Failure
+from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.executors import Instant
 
 __all__ = ["GroupCall", "Outcome", "Placement", "by_group"]
@@ -26,6 +30,11 @@ class Placement(dict[str, RoleInstanceID]):
 
     #: the group trainers that are in another process than their callers
     away: Collection[RoleInstanceID] = ()
+
+    @cached_property
+    def lifelines(self) -> dict[RoleInstanceID, Lifeline]:
+        """For each group trainer on another machine."""
+        return {}
 
     @staticmethod
     def of(role: Role) -> Placement:
@@ -75,6 +84,7 @@ class GroupCall:
         self._role, self.group, self._on_reply = role, group, on_reply
         self._id = uuid.uuid4().hex
         self._open: dict[RoleInstanceID, Outcome] = {}
+        self._lifeline = Placement.of(role).lifelines.get(group)
 
     def begin(
         self, channel: str, messages: Mapping[RoleInstanceID, Message], key: str
@@ -87,18 +97,40 @@ class GroupCall:
         terms = {i: each.terms for i, each in enumerate(different.values()) if isinstance(each, Summable)}
         payloads = {"calls": calls, "payloads": list(map(dict, different.values())), "terms": terms}
         self._send("ask", {"channel": channel, "key": key}, payloads)
+        if self._lifeline is not None:
+            self._lifeline.follow(self)
         return dict(self._open)
+
+    def wake(self) -> None:
+        self._on_reply(self)
+
+    def take_moved(self) -> list[RoleInstanceID]:
+        """Return the clients without an outcome, if other groups have them. The caller asks them there."""
+        if not (self._open and self._lifeline and self._lifeline.has_moved):
+            return []
+        moved, self._open = list(self._open), {}
+        self._task.cancel()
+        return moved
 
     def read(self) -> list[Outcome]:
         """Return the outcomes in the last reply, and ask for the remaining ones."""
-        if not self._open:
+        lifeline = self._lifeline
+        has_moved = lifeline and lifeline.has_moved
+        if not self._open or has_moved:
             return []
+        if has_moved is False:
+            self._task.cancel()
+            return self._fail(at_caller(MsgConnectionError(f"{self.group} was lost")))
         if (error := self._task.exception()) is not None:
-            failed, self._open = list(self._open.values()), {}
-            for outcome in failed:
-                outcome.error = error
-            return failed
+            if lifeline is None or isinstance(error, CallerError):
+                return self._fail(error)
+            lifeline.on_failure(error)
+            return []
         found, reply = [], self._task.result()
+        if lifeline is not None:
+            states = reply["states"]
+            if not lifeline.keep({name: states[name] for name, _ in self._open if name in states}):
+                return []
         summed = _summed(reply["sums"])
         for actor, name, value, failure in reply["outcomes"]:
             if (own := self._open.pop(RoleInstanceID(actor, name), None)) is not None:
@@ -111,6 +143,12 @@ class GroupCall:
             self._send("continue", {}, {})
         return found
 
+    def _fail(self, error: Exception) -> list[Outcome]:
+        failed, self._open = list(self._open.values()), {}
+        for outcome in failed:
+            outcome.error = error
+        return failed
+
     def give_up(self, client: RoleInstanceID) -> None:
         """Stop waiting for a client. After the last one, cancel the group's task."""
         if self._open.pop(client, None) is not None and not self._open:
@@ -120,7 +158,7 @@ class GroupCall:
         self._task: TaskInvocation = self._role.call_task(
             self.group, task, {"call": self._id, **args}, payloads, wait=False
         )
-        self._task.add_done_callback(Instant(lambda _: self._on_reply(self)))
+        self._task.add_done_callback(Instant(lambda _: self.wake()))
 
 
 def _summed(sums: list[Mapping[str, Any]]) -> dict[RoleInstanceID, Summed]:

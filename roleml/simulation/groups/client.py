@@ -161,6 +161,11 @@ class Client:
             found: T = self._surroundings.pace(self, request, work)
         return found
 
+    @property
+    def borrowers(self) -> Mapping[str, Borrower]:
+        """By the name of the role, if that may borrow models."""
+        return self._borrowers
+
     def close(self) -> None:
         self._checkpoints.close()
 

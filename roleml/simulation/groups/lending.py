@@ -125,6 +125,14 @@ class Borrower:
         lends = not self._owns and self._lender.will_lend(names, is_new=not self._names)
         return self._lender if lends else None
 
+    def state(self) -> tuple[list[str], bytes | None] | None:
+        """Return all that the client has kept of its models, or None if it has its own."""
+        return None if self._owns else (list(self._names), self._modes)
+
+    def restore(self, state: tuple[list[str], bytes | None]) -> None:
+        """Continue from the `state` of the same client in another process."""
+        self._names, self._modes = frozenset(state[0]), state[1]
+
     def _run_alone(self, names: frozenset[str], task: Callable[[bool], Any]) -> Any:
         """Run a task that uses no model, or that makes the client's own."""
         if names and self._modes is not None:

@@ -1,13 +1,14 @@
-"""The replies of a group trainer to one call: outcomes of single clients, and sums of their updates."""
+"""The replies of a group trainer to one call: outcomes, sums of updates, and states of clients."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.library.models.parameters import size_of
-from roleml.simulation.groups.client import Call
+from roleml.simulation.groups.client import Call, Client
+from roleml.simulation.groups.states import States
 from roleml.simulation.groups.work import Reply
 
 if TYPE_CHECKING:
@@ -21,10 +22,17 @@ class Replies:
 
     Args:
         sums: for each client whose update may be added to one.
+        states: if the caller stores the states of the clients.
+        made: returns a client, if it exists.
     """
 
-    def __init__(self, sums: Mapping[RoleInstanceID, GroupSum]) -> None:
-        self._sums = sums
+    def __init__(
+        self,
+        sums: Mapping[RoleInstanceID, GroupSum],
+        states: States | None,
+        made: Callable[[str], Client | None],
+    ) -> None:
+        self._sums, self._states, self._made = sums, states, made
         self._held: Reply = []
 
     def served(self, call: Call, value: Any, nbytes: int) -> tuple[Any, int]:
@@ -32,7 +40,7 @@ class Replies:
         if (total := self._sums.get(call.target)) is not None:
             value = total.take(call.target, call.message, value)
             nbytes = size_of(value)
-        return value, nbytes
+        return value, nbytes + (self._states.nbytes(call.target.actor_name) if self._states else 0)
 
     def of(self, outcomes: Reply, *, is_last: bool) -> dict[str, Any]:
         """Return the reply for some outcomes, as `GroupCall` reads it."""
@@ -40,7 +48,13 @@ class Replies:
         for outcome in outcomes:
             total = self._sums.get(client := RoleInstanceID(*outcome[:2]))
             (self._held if total is not None and client in total.clients else sent).append(outcome)
-        if not is_last:
-            return {"outcomes": sent, "sums": []}
-        sums = [each.to_reply() for each in dict.fromkeys(self._sums.values()) if each.clients]
-        return {"outcomes": sent + self._held, "sums": sums}
+        sums = []
+        if is_last:
+            sent += self._held
+            sums = [each.to_reply() for each in dict.fromkeys(self._sums.values()) if each.clients]
+        states = {}
+        if self._states is not None:
+            # A checkpoint has the answer, so it need not wait. Any other state counts only with its answer.
+            clients = (self._made(name) for name, *_ in (outcomes if self._states.folder else sent))
+            states = {each.profile.name: tuple(self._states.of(each)) for each in clients if each}
+        return {"outcomes": sent, "sums": sums, "states": states}

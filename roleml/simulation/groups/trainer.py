@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections import ChainMap
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +14,7 @@ from roleml.core.role.channels import Task
 from roleml.core.role.types import Message
 from roleml.simulation.groups.client import Client, Surroundings
 from roleml.simulation.groups.replies import Replies
+from roleml.simulation.groups.states import States, restore
 from roleml.simulation.groups.work import Work
 
 if TYPE_CHECKING:
@@ -46,6 +48,8 @@ class GroupTrainer(Role):
         self._work: dict[str, Work] = {}
         self._stacks: Stacks | None = None
         self._making = threading.Lock()
+        #: set this if the replies must have the states of the clients
+        self.states: States | None = None
 
     def use_stacks(self, size: int) -> None:
         """Train the models of up to so many clients as one computation."""
@@ -58,6 +62,15 @@ class GroupTrainer(Role):
         for name in self._configs:
             if not self.client(name).keeps_checkpoints and len(self._configs) > FEW:
                 break
+
+    def adopt(self, configs: Mapping[str, Mapping[str, Any]], states: Mapping[str, bytes]) -> None:
+        """Also stand for the clients of a lost group. Each continues from its checkpoint, or its `State`."""
+        self._configs = ChainMap(dict(configs), self._configs)  # type: ignore[arg-type]  # it is only read
+        for name, config in configs.items():
+            if name in states:
+                restore(self.client(name), states[name])
+            elif config.get("checkpoint"):
+                self.client(name)
 
     def client(self, name: str) -> Client:
         """Return a client. Make it if this is its first use."""
@@ -86,8 +99,11 @@ class GroupTrainer(Role):
         """
         from roleml.simulation.groups.summing import GroupSum  # needs NumPy
 
+        if self.states and self.states.folder and not key:  # a lost sum could not be made again
+            terms = {}
         sums = {i: GroupSum(self, payloads[i]["update"], each) for i, each in terms.items()}
-        self._replies[call] = Replies({RoleInstanceID(*each[:2]): sums[i] for *each, i in calls if i in sums})
+        sum_of = {RoleInstanceID(actor, role): sums[i] for actor, role, _, i in calls if i in sums}
+        self._replies[call] = Replies(sum_of, self.states, self._clients.get)
         messages = {RoleInstanceID(actor, role): Message(args, payloads[i]) for actor, role, args, i in calls}
         work = self._work[call] = Work(self.client, caller, channel, key, messages, self._stacks)
         work.served = self._replies[call].served
