@@ -23,7 +23,6 @@ from roleml.experiments.experiment import Experiment
 from roleml.library.rounds.lifeline import Lifeline
 from roleml.shared.replacing import replacing
 from roleml.shared.system_errors import explain
-from roleml.shared.units import some_of
 from roleml.shared.waiting import Milestone
 from roleml.simulation.groups.choice import Configs, Grouping
 from roleml.simulation.groups.division import divide
@@ -132,9 +131,7 @@ class Rescue:
             reason = reason or ("" if self._hosts else "no other worker remains")
             try:
                 if not reason:
-                    logger.warning(
-                        "%s; the others take over %s", str(error).partition(";")[0], some_of(names)
-                    )
+                    logger.warning("%s; the others take over its clients", str(error).partition(";")[0])
                     self._move(names)
             except Exception as failure:  # noqa: BLE001  # of a user's code, which the run's error then names
                 reason = f"another worker cannot make them: {type(failure).__name__}: {failure}"

@@ -89,7 +89,7 @@ def start(double_url: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator
             folder = tmp_path_factory.mktemp("machine")
             (folder / "far_roles.py").write_text(code)
             command = ("roleml", "worker", "--broker", double_url)
-            return programs.enter_context(Program(folder, *command, **environment))
+            return programs.enter_context(Program(folder, *command, TMPDIR=str(folder), **environment))
 
         yield start
 
@@ -141,7 +141,7 @@ def test_checkpoints_outlast_lost_workers_and_resume_with_any_number_of_them(
     continued(1)
     assert continued(4, broker=double_url) == run(experiment.changed(settings={"rounds": 4})).result
     assert [each.end() for each in workers] == [-signal.SIGKILL] * 2
-    assert caplog.text.count("has left the broker; the others take over client") == 2
+    assert caplog.text.count("has left the broker; the others take over its clients") == 2
     assert {each.stem for each in (tmp_path / "saved").glob("client*")} == {
         f"client{i + 1}" for i in range(9)
     }
