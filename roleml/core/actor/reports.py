@@ -118,7 +118,7 @@ class Reports:
         if control is None or role is None:  # it has just ended
             return None
         return {
-            **describe_role(name, role, self.stats, control.status.name, control.executing),
+            **describe_role(name, role, self.stats, str(control.status.name), control.executing),
             "events": self.sources.emitted(name),
             **({"run": self.runnables.describe(name, role)} if isinstance(role, Runnable) else {}),
         }

@@ -67,9 +67,9 @@ class Lender:
 
             shared = SharedModel.of(model, names)
         with self._lock:
-            own = names, shared and shared.fingerprint
+            own = names, None if shared is None else shared.fingerprint
             self._first = self._first or own
-            self._is_open = self._is_open and shared is not None and own == self._first
+            self._is_open &= shared is not None and own == self._first
             if not self._is_open:
                 self._free.clear()
             return shared if self._is_open else None
