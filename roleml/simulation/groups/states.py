@@ -22,7 +22,7 @@ from roleml.simulation.groups.client import Client
 
 __all__ = ["State", "States", "checkpoint_of", "restore"]
 
-#: The limit for a state without checkpoints. That of a generator which shuffles has about 5,000 bytes.
+#: The limit for a state without checkpoints. That of a generator which shuffles has about 3,000 bytes.
 MOST_BYTES = 32_000
 
 
@@ -67,7 +67,8 @@ class States:
         if not self._can_move:  # one objection holds for the whole group
             return State(None)
         state = State(None, objection) if objection else self._without_model(client)
-        self._can_move = self._can_move and not state.objection
+        if state.objection:
+            self._can_move = False
         return state
 
     def _new_version(self, name: str) -> tuple[int, ...] | None:
@@ -78,13 +79,11 @@ class States:
         return None if version == self._sent.get(name) else version
 
     def _without_model(self, client: Client) -> State:
-        from roleml.library.models.parameters import size_of  # needs NumPy
-
         parts = {}
         for name, role in client.roles.items():
             with role.quiescent():
                 borrowed = client.borrowers[name].state() if name in client.borrowers else None
-                if what := "a model of its own" if borrowed is None else next(_unsaved(role), ""):
+                if what := next(_unsaved(role), "a model of its own" if borrowed is None else ""):
                     return State(None, f"has {what}, and the run has no checkpoints")
                 elements = _elements(role)
                 model = elements.pop("model")
@@ -95,10 +94,10 @@ class States:
                     model.swap(None)
                 parts[name] = borrowed, own, {key: each.state_dict() for key, each in elements.items()}
         try:
-            frame = None if size_of(parts) > MOST_BYTES else self._codec.encode(parts).to_frame()
+            frame = self._codec.encode(parts).to_frame()
         except EncodeError as error:
             return State(None, f"has a state that cannot be sent: {error}")
-        if frame is None or len(frame) > MOST_BYTES:
+        if len(frame) > MOST_BYTES:
             text = f"has more than {MOST_BYTES:,} bytes of state, and the run has no checkpoints"
             return State(None, text)
         return State(frame)
@@ -137,11 +136,12 @@ def _unsaved(role: Role) -> Iterator[str]:
     from roleml.library.rounds.memory import Memory
 
     loader = getattr(sys.modules.get("torch.utils.data"), "DataLoader", list)  # a trainer saves its order
+    known = Stateful, list, tuple, loader, FixedTrainingPlanner, type(None)
     if not isinstance(role, Stateful):
         yield f"the role {role.name!r} without 'state_dict'"
     for name, element in _elements(role).items():
         if isinstance(value := element.resident, Memory):
             if unsaved_attributes(value.algorithm):
                 yield "an algorithm with a state"
-        elif not isinstance(value, Stateful | list | tuple | loader | FixedTrainingPlanner | None):
+        elif name != "model" and not isinstance(value, known):
             yield f"the element {name!r} without 'state_dict'"
