@@ -32,4 +32,4 @@ def simulate(task: Task) -> tuple[float, float]:
             output=Path(folder) / "run",
             quiet=True,
         )
-    return run.seconds, math.nan
+    return run.metrics[-1]["total_seconds"], math.nan

@@ -9,7 +9,6 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Callable, Mapping
-from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.actor.elements import ElementInstance
@@ -145,11 +144,11 @@ class Borrower:
 
 
 def _are_same(first: Any, second: Any) -> bool:
-    """Compare plain values. Other objects count as different, since each client has its own copy."""
+    """Compare plain values. Any other object equals only itself."""
     if type(first) is not type(second):
         return False
     if isinstance(first, Mapping):
         return list(first) == list(second) and all(_are_same(first[key], second[key]) for key in first)
     if isinstance(first, list | tuple):
         return len(first) == len(second) and all(map(_are_same, first, second))
-    return isinstance(first, str | int | float | type | FunctionType | None) and bool(first == second)
+    return first is second or (type(first) in (str, int, float) and first == second)
