@@ -28,7 +28,6 @@ from roleml.library.recorder.entries import Entry
 from roleml.messaging.embedded import broker_at
 from roleml.messaging.stats import Sent
 from roleml.runs.defaults import with_defaults
-from roleml.shared.executors import shared_pool
 from roleml.shared.interfaces import Runnable
 from roleml.simulation.availability import ALWAYS
 from roleml.simulation.devices import device_of
@@ -71,7 +70,7 @@ class Host:
         self._timeline = Timeline()
         self._idle = IdleModels(experiment.idle_models_mb / experiment.workers)
         self._undo: Callable[[], object] = lambda: None
-        self._collects = gc.isenabled()
+        self._collects = False
         self.processes: dict[str, SimulatedProcess] = {}
         #: set this before :meth:`build`
         self.returned: Returned = lambda actor, role, error: None
@@ -116,6 +115,7 @@ class Host:
         Garbage is not collected until :meth:`begin`. The actors remain until the end, and searching thousands
         of them again and again takes as long as their deployment.
         """
+        self._collects = gc.isenabled()
         gc.disable()
         experiment = self._experiment
         for config in {
@@ -130,10 +130,12 @@ class Host:
             device = device_of(name, experiment.devices, experiment.seed)
             if name == CONDUCTOR and experiment.conducted:  # after its crash, the run would never end
                 device = replace(device, running=ALWAYS)
-            with contextlib.nullcontext() if CLIENTS in config else _named(name):
+            with _named(next(iter(config.get(CLIENTS, [name])))):
                 process = SimulatedProcess(
                     config, self._broker, device, self._timeline, self._idle, self._feed
                 )
+            if process.group and experiment.batch > 1:
+                process.group.use_stacks(experiment.batch)
             process.when_returned(partial(self._returned, name))
             self.processes[name] = process
         if self._chosen:
@@ -182,7 +184,6 @@ class Host:
         self._collect()
         self._undo = _compute_in_one_thread()
         self._limit.begin(max(1, cores() // self._experiment.workers))
-        shared_pool().batch = self._experiment.batch
         self._timeline.begin(begin_s)
         for process in self.processes.values():
             process.begin()
@@ -228,7 +229,6 @@ class Host:
 
     def _restore(self) -> None:
         self._limit.end()
-        shared_pool().batch = 1
         gc.unfreeze()
         self._collect()
         self._undo()

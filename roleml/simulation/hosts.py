@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextvars
+import gc
 import logging
 import os
 import queue
@@ -47,6 +48,18 @@ logger = logging.getLogger("roleml.simulation")
 BROKEN_OFF_S = 0.1
 
 
+@contextmanager
+def _without_collection() -> Iterator[None]:
+    """Pause the garbage collector, which would search the names of a million clients again and again."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
 class Hosts:
     """A context manager that creates all actors of an experiment, and stops them on exit.
 
@@ -54,6 +67,7 @@ class Hosts:
     The exit raises OSError if an element, such as the model, cannot be written to its destination.
     """
 
+    @_without_collection()
     def __init__(
         self, experiment: Experiment, broker: str, record: Record | None = None, *, keep_metrics: bool = True
     ) -> None:
@@ -76,6 +90,9 @@ class Hosts:
         self.bare = experiment.conductor_deploys()
         all_here = broker.startswith("embedded:") and experiment.workers + experiment.remote_workers == 1
         grouping = self._grouping = choose_groups(experiment, every, broker)
+        if experiment.batch > 1 and not grouping.members:
+            reason = grouping.objection or "no group trainer stands for them"
+            logger.warning("clients are trained one after the other, as separate actors, because %s", reason)
         dormant = (
             choose_dormant(experiment, every) if all_here and not (self.bare or grouping.members) else {}
         )
@@ -155,6 +172,11 @@ class Hosts:
         self._everywhere("begin", time.monotonic())
         if self._record.is_wanted:
             self._record.begin(len(self.names), self._survey, self._look)
+
+    @property
+    def why_separate(self) -> str:
+        """The reason why no group trainer stands for the clients, or an empty string."""
+        return self._grouping.objection
 
     def sent(self) -> Sent:
         """Return the number and size of the messages that all actors have sent."""

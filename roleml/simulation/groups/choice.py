@@ -6,10 +6,10 @@ for all of them.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import count, islice
+from functools import partial
+from itertools import count, islice, repeat
 from typing import Any
 
 from roleml.core.actor.reports import Report
@@ -25,8 +25,6 @@ from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE
 
 __all__ = ["Grouping", "choose_groups"]
 
-logger = logging.getLogger("roleml.simulation")
-
 #: Keys of an actor that mean nothing to a client without one.
 _OF_ACTORS = ("log_file_path", "tracing", "handshakes", "handwaves")
 
@@ -41,9 +39,15 @@ class Grouping:
     members: dict[str, list[str]] = field(default_factory=dict)
     #: the group trainer, by the name of the client
     trainers: dict[str, RoleInstanceID] = field(default_factory=dict)
+    #: why the clients are separate actors, if they could have had groups
+    objection: str = ""
 
     def configs(self, every: Configs, without: Collection[str]) -> Iterator[Mapping[str, Any]]:
         """Yield the configurations of the actors in order, with each group in its first client's place."""
+        if not self.members:
+            yield from (every[name] for name in every if name not in without)
+            return
+        assert isinstance(every, DeployedConfigs)
         first = {names[0]: group for group, names in self.members.items()}
         for name in every:
             if name in first:
@@ -51,8 +55,8 @@ class Grouping:
                 config = {key: each for key, each in shared if key not in ("checkpoint", "resume")}
                 clients = _Some(every, self.members[first[name]])
                 yield config | {"name": first[name], "roles": {}, "contacts": {}, CLIENTS: clients}
-            elif name not in self.trainers and name not in without:
-                yield {**every[name], GROUPS: self.trainers} if self.trainers else every[name]
+            elif name not in self.trainers:
+                yield {**every.of(name, unknown=self.trainers), GROUPS: self.trainers}
 
     def without_groups(self, reports: dict[str, Report]) -> dict[str, Report]:
         """Return reports in which the calls of clients replace those of their group trainers."""
@@ -98,10 +102,12 @@ class _Some(Mapping[str, Mapping[str, Any]]):
 
 
 def choose_groups(experiment: Experiment, every: Configs, broker: str) -> Grouping:
-    """Return a group for each worker. If trainers need separate actors, log why, and return no groups."""
+    """Return a group for each worker. If the trainers need separate actors, return no group, and why."""
     if not isinstance(every, DeployedConfigs) or experiment.separate_actors:
         return Grouping()
-    kinds = [(names, _roles_in(every[names[0]])) for names in every.alike() or ([each] for each in every)]
+    kinds = [
+        (names, _roles_in(every.roles_of(names[0]))) for names in every.alike() or ([each] for each in every)
+    ]
     kinds = [(names, roles) for names, roles in kinds if names != [CONDUCTOR]]
     by_roles: dict[frozenset[str], list[str]] = {}
     for names, roles in kinds:
@@ -115,22 +121,21 @@ def choose_groups(experiment: Experiment, every: Configs, broker: str) -> Groupi
     members = {name: clients[i::number] for i, name in enumerate(islice(unused, number))}
     trainers: dict[str, RoleInstanceID] = {}
     for group, names in members.items():
-        trainers |= dict.fromkeys((check_name("actor", each) for each in names), RoleInstanceID(group, ROLE))
+        trainers.update(zip(map(partial(check_name, "actor"), names), repeat(RoleInstanceID(group, ROLE))))
     reasons = (
         *_objections_of_run(experiment, broker),
         *_objections_of_commands(experiment.commands, every, trainers),
         *(text for names, roles in kinds for text in _objections_of_roles(names[0], roles, trainers)),
     )
     if reasons:
-        logger.info("each client is a separate actor, which is slower, because %s", reasons[0])
-        return Grouping()
+        return Grouping(objection=reasons[0])
     return Grouping(members, trainers)
 
 
-def _roles_in(config: Mapping[str, Any]) -> list[RoleBuilder]:
+def _roles_in(specs: Mapping[str, Any]) -> list[RoleBuilder]:
     """Return the roles of an actor, without the class if they have errors. Building it reports those."""
     try:
-        roles = [RoleBuilder(name, spec) for name, spec in config["roles"].items()]
+        roles = [RoleBuilder(name, spec) for name, spec in specs.items()]
     except ConfigError:
         return []
     for role in roles:
@@ -172,6 +177,6 @@ def _objections_of_roles(actor: str, roles: Sequence[RoleBuilder], clients: Coll
             if not is_passive_role(role):
                 yield f"{name} has an element that is made at the start, or saved at the end"
         elif not declared(cls, "asks_only_pools") and not declared(cls, "trains_in_groups"):
-            yield f"{name}, a {cls.__qualname__}, may call single clients or listen to their events"
+            yield f"{name} ({cls.__qualname__}) may call single clients, or listen to their events"
         elif reason := getattr(cls, "why_single_clients", lambda *_: "")(role.config.options, role.impls):
             yield f"{name} {reason}"
