@@ -124,9 +124,9 @@ class _Reader:
     def __init__(self, view: DatasetView) -> None:
         self._view = view
         self._dataset: Any = None
-        self._take: Callable[[list[int]], Any] | None = None
+        self._take: Callable[[list[int]], tuple[Any, Any] | None] | None = None
 
-    def arrays(self, indices: list[int]) -> Any:
+    def arrays(self, indices: list[int]) -> tuple[Any, Any] | None:
         view = self._view
         if view.modifier is not identity:
             return None

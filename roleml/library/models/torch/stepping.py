@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sized
-from typing import Any
+from typing import Any, cast
 
 import torch
 from torch.optim import SGD, Optimizer
@@ -55,8 +55,8 @@ def _hooks(register: Callable[[Any], RemovableHandle]) -> Sized:
     """Return the collection to which a function adds hooks. It changes with them."""
     with register(lambda *_: None) as handle:
         # if a version of torch does not tell them, there may be some
-        found: Sized = handle.hooks_dict_ref() if hasattr(handle, "hooks_dict_ref") else [handle]
-    return found
+        found = handle.hooks_dict_ref() if hasattr(handle, "hooks_dict_ref") else None
+    return [handle] if found is None else cast("Sized", found)
 
 
 _GLOBAL_HOOKS = _hooks(register_optimizer_step_pre_hook), _hooks(register_optimizer_step_post_hook)
