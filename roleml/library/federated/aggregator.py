@@ -258,6 +258,8 @@ class CollectiveAggregator(Role):
             RoundMerger.entries.put(self._merger, self.__entries_of(self._sources))
             RoundMerger.model.put(self._merger, None)
         merged, self._merger = self._merger.merge(), None
+        if release := getattr(self.merger, "release", None):  # a subclass may have any callable there
+            release()  # with the sum, which is twice as large as the model
         self.aggregation_completed.emit(args={"sources": self._sources})
         return merged
 

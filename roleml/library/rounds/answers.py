@@ -174,10 +174,14 @@ class Answers:
             if isinstance(news, str):
                 yield from self._take_change(client, news, at_s)
             elif isinstance(news, GroupCall):
-                for outcome in news.read():
-                    self._arrived.put((outcome.client, outcome, at_s))
+                self._queue_outcomes(news, at_s)
             else:
                 yield from self._take_outcome(client, news, at_s)
+            del news  # an answer may be large, and the next one far away
+
+    def _queue_outcomes(self, call: GroupCall, at_s: float) -> None:
+        for outcome in call.read():
+            self._arrived.put((outcome.client, outcome, at_s))
 
     def _take_change(self, client: RoleInstanceID, change: MemberChange, at_s: float) -> Iterator[Answer]:
         call = self._calls.get(client)

@@ -7,7 +7,7 @@ then asks for the rest.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from roleml.core.actor.error_translation import at_caller
@@ -62,6 +62,8 @@ class GroupCall:
         self._role, self.group, self._on_reply = role, group, on_reply
         self._id = uuid.uuid4().hex
         self._open: dict[RoleInstanceID, Outcome] = {}
+        #: None between a reply and the request for the next one
+        self._task: TaskInvocation | None = None
 
     def begin(
         self, channel: str, messages: Mapping[RoleInstanceID, Message], key: str
@@ -75,32 +77,32 @@ class GroupCall:
         self._send("ask", {"channel": channel, "key": key}, payloads)
         return dict(self._open)
 
-    def read(self) -> list[Outcome]:
-        """Return the outcomes in the last reply, and ask for the remaining ones."""
+    def read(self) -> Iterator[Outcome]:
+        """Yield the outcomes in the last reply. The next `read`, which follows them, asks for the others."""
         if not self._open:
-            return []
-        if (error := self._task.exception()) is not None:
-            failed, self._open = list(self._open.values()), {}
-            for outcome in failed:
-                outcome.error = error
-            return failed
-        found = []
-        for actor, name, value, failure in self._task.result():
-            if (own := self._open.pop(RoleInstanceID(actor, name), None)) is not None:
-                own.value, own.error = value, failure and at_caller(Failure.of_parts(failure).to_error())
-                found.append(own)
-        del self._task  # with the reply, which may be large
-        if self._open:
+            return
+        task, self._task = self._task, None
+        if task is None:
             self._send("continue", {}, {})
-        return found
+        elif (error := task.exception()) is not None:
+            while self._open:
+                outcome = self._open.pop(next(iter(self._open)))
+                outcome.error = error
+                yield outcome
+        else:
+            for actor, name, value, failure in task.result():
+                if (own := self._open.pop(RoleInstanceID(actor, name), None)) is not None:
+                    own.value, own.error = value, failure and at_caller(Failure.of_parts(failure).to_error())
+                    yield own
+            if self._open:
+                self._on_reply(self)
 
     def give_up(self, client: RoleInstanceID) -> None:
         """Stop waiting for a client. After the last one, cancel the group's task."""
         if self._open.pop(client, None) is not None and not self._open:
-            self._task.cancel()
+            (self._task or self._send("continue", {}, {})).cancel()
 
-    def _send(self, task: str, args: Mapping[str, Any], payloads: Mapping[str, Any]) -> None:
-        self._task: TaskInvocation = self._role.call_task(
-            self.group, task, {"call": self._id, **args}, payloads, wait=False
-        )
+    def _send(self, task: str, args: Mapping[str, Any], payloads: Mapping[str, Any]) -> TaskInvocation:
+        self._task = self._role.call_task(self.group, task, {"call": self._id, **args}, payloads, wait=False)
         self._task.add_done_callback(Instant(lambda _: self._on_reply(self)))
+        return self._task

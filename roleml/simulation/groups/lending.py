@@ -80,6 +80,7 @@ class Lender:
             return fits and not (is_new and self._compared < COMPARED)
 
     def take_back(self, shared: SharedModel) -> None:
+        shared.rest()
         with self._lock:
             if self._is_open:
                 self._free.append(shared)

@@ -30,6 +30,8 @@ Reply = list[tuple[str, str, Any, Any]]
 REPLY_BYTES = 4_000_000
 #: The most jobs of one call that are in the pool of threads at a time.
 MOST_JOBS = 32
+#: From this size of a model on, clients compute in waves, and none while the caller merges their outcomes.
+LARGE_BYTES = 32_000_000
 
 
 class Work:
@@ -63,6 +65,7 @@ class Work:
         self._running = 0
         self._ready: Reply = []
         self._ready_bytes = 0
+        self._is_asked = False
 
     @property
     def is_over(self) -> bool:
@@ -74,10 +77,12 @@ class Work:
         """Wait until all clients are done or a reply is full, and return the outcomes so far."""
         if (task := current_cancellation.get()) is not None:
             task.when_cancelled(lambda: self._cancellation.cancel(str(task)))
+        self._is_asked = True
         self._begin_jobs()
         with waiting(), self._changed:
             self._changed.wait_for(self._has_reply)
             reply, self._ready, self._ready_bytes = self._ready, [], 0
+            self._is_asked = False
         self._begin_jobs()
         check_cancelled()
         return reply
@@ -92,6 +97,8 @@ class Work:
         if self._cancellation.cancelled:
             self._waiting.clear()
             return not self._running
+        if self._running and self._nbytes >= LARGE_BYTES:
+            return False
         return self._ready_bytes >= REPLY_BYTES or not (self._running or self._waiting)
 
     def _begin_jobs(self) -> None:
@@ -99,8 +106,10 @@ class Work:
         least = (shared_pool().limit or 1) + 1
         with self._changed:
             most = max(least, min(MOST_JOBS, REPLY_BYTES // max(self._nbytes, 1)))
+            if self._nbytes >= LARGE_BYTES:
+                most = (shared_pool().limit or 1) if self._is_asked else 0
             is_open = self._ready_bytes < REPLY_BYTES and not self._cancellation.cancelled
-            number = min(len(self._waiting), most - self._running) if is_open else 0
+            number = min(len(self._waiting), max(0, most - self._running)) if is_open else 0
             calls = [self._waiting.popleft() for _ in range(number)]
             self._running += len(calls)
         for call in calls:

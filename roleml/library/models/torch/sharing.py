@@ -18,6 +18,8 @@ from roleml.library.models.torch.base import SimpleTorchModel
 
 __all__ = ["SharedModel", "set_modes"]
 
+LARGE_BYTES = 32_000_000
+
 
 class SharedModel:
     """A new model, with a fingerprint of all that it holds except for the weights that tasks replace.
@@ -51,6 +53,13 @@ class SharedModel:
     def leave(self) -> tuple[bytes, bool]:
         """Return the modes of the layers, and whether anything else but the weights has changed."""
         return self._modes(), self._take_fingerprint() != self.fingerprint
+
+    def rest(self) -> None:
+        """Free the memory of large weights, which the next task replaces. New memory is free until then."""
+        weights = [each for each in self._weights.values() if each.is_cpu]
+        if sum(each.nbytes for each in weights) >= LARGE_BYTES:
+            for each in weights:
+                each.data = torch.empty_like(each)
 
     def _modes(self) -> bytes:
         return bytes(layer.training for layer in self._layers.values())
