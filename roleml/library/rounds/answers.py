@@ -177,6 +177,7 @@ class Answers:
                 self._take_reply(news, at_s)
             else:
                 yield from self._take_outcome(client, news, at_s)
+            del news  # an answer may be large, and the next one far away
 
     def _take_reply(self, call: GroupCall, at_s: float) -> None:
         for outcome in call.read():

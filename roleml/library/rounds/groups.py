@@ -7,7 +7,7 @@ then asks for the rest. If the group is lost with its machine, the caller asks t
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cached_property
 from typing import Any
 
@@ -84,6 +84,8 @@ class GroupCall:
         self._role, self.group, self._on_reply = role, group, on_reply
         self._id = uuid.uuid4().hex
         self._open: dict[RoleInstanceID, Outcome] = {}
+        #: None between a reply and the request for the next one
+        self._task: TaskInvocation | None = None
         self._lifeline = Placement.of(role).lifelines.get(group)
 
     def begin(
@@ -109,56 +111,59 @@ class GroupCall:
         if not (self._open and self._lifeline and self._lifeline.has_moved):
             return []
         moved, self._open = list(self._open), {}
-        self._task.cancel()
+        if self._task is not None:
+            self._task.cancel()
         return moved
 
-    def read(self) -> list[Outcome]:
-        """Return the outcomes in the last reply, and ask for the remaining ones."""
-        lifeline = self._lifeline
-        has_moved = lifeline and lifeline.has_moved
-        if not self._open or has_moved:
-            return []
-        if has_moved is False:
-            self._task.cancel()
-            return self._fail(at_caller(MsgConnectionError(f"{self.group} was lost")))
-        if (error := self._task.exception()) is not None:
-            if lifeline is None or isinstance(error, CallerError):
-                return self._fail(error)
+    def read(self) -> Iterator[Outcome]:
+        """Yield the outcomes in the last reply. The next `read`, which follows them, asks for the others."""
+        if not self._open:
+            return
+        task, self._task, lifeline = self._task, None, self._lifeline
+        if lifeline is not None and lifeline.has_moved is not None:
+            if task is not None:
+                task.cancel()
+            if not lifeline.has_moved:
+                yield from self._failed(at_caller(MsgConnectionError(f"{self.group} was lost")))
+        elif task is None:
+            self._send("continue", {}, {})
+        elif (error := task.exception()) is None:
+            yield from self._outcomes(task.result())
+        elif lifeline is None or isinstance(error, CallerError):
+            yield from self._failed(error)
+        else:
             lifeline.on_failure(error)
-            return []
-        found, reply = [], self._task.result()
-        if lifeline is not None:
+
+    def _outcomes(self, reply: Mapping[str, Any]) -> Iterator[Outcome]:
+        if self._lifeline is not None:
             states = reply["states"]
-            if not lifeline.keep({name: states[name] for name, _ in self._open if name in states}):
-                return []
+            if not self._lifeline.keep({name: states[name] for name, _ in self._open if name in states}):
+                return
         summed = _summed(reply["sums"])
         for actor, name, value, failure in reply["outcomes"]:
             if (own := self._open.pop(RoleInstanceID(actor, name), None)) is not None:
                 own.value, own.error = value, failure and at_caller(Failure.of_parts(failure).to_error())
                 if own.client in summed:
                     own.value = {**value, "update": summed[own.client]}
-                found.append(own)
-        del self._task  # with the reply, which may be large
+                yield own
         if self._open:
-            self._send("continue", {}, {})
-        return found
+            self.wake()
 
-    def _fail(self, error: Exception) -> list[Outcome]:
-        failed, self._open = list(self._open.values()), {}
-        for outcome in failed:
+    def _failed(self, error: Exception) -> Iterator[Outcome]:
+        failed, self._open = self._open, {}
+        for outcome in failed.values():
             outcome.error = error
-        return failed
+            yield outcome
 
     def give_up(self, client: RoleInstanceID) -> None:
         """Stop waiting for a client. After the last one, cancel the group's task."""
         if self._open.pop(client, None) is not None and not self._open:
-            self._task.cancel()
+            (self._task or self._send("continue", {}, {})).cancel()
 
-    def _send(self, task: str, args: Mapping[str, Any], payloads: Mapping[str, Any]) -> None:
-        self._task: TaskInvocation = self._role.call_task(
-            self.group, task, {"call": self._id, **args}, payloads, wait=False
-        )
+    def _send(self, task: str, args: Mapping[str, Any], payloads: Mapping[str, Any]) -> TaskInvocation:
+        self._task = self._role.call_task(self.group, task, {"call": self._id, **args}, payloads, wait=False)
         self._task.add_done_callback(Instant(lambda _: self.wake()))
+        return self._task
 
 
 def _summed(sums: list[Mapping[str, Any]]) -> dict[RoleInstanceID, Summed]:
