@@ -19,6 +19,7 @@ import roleml.essentials as rml
 from roleml.core.builders.errors import ConfigError
 from roleml.core.role.exceptions import HandlerError
 from roleml.library.federated.configurator import ClientConfigurator
+from roleml.library.models.torch import sharing
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.rounds.pool import ClientPool
 from roleml.simulation import Experiment, run
@@ -77,6 +78,8 @@ class Model(SimpleTorchXYModel):
         return module, optimizer(module.parameters(), lr=0.1, momentum=momentum), nn.CrossEntropyLoss()
 
     def test(self, data):
+        if rml.Context.active_context().profile.name != "server":
+            return super().test(data)
         gc.collect()
         return {"weights": self.module.weight.tolist(), "models": len(self.made)}
 
@@ -133,8 +136,13 @@ def groups(monkeypatch):
     return found
 
 
-def test_clients_without_a_state_share_one_model(groups):
-    shared = simulate(configuration()).result
+@pytest.mark.parametrize("large_bytes", [work.LARGE_BYTES, 1], ids=["small", "in waves"])
+def test_clients_without_a_state_share_one_model(large_bytes, groups, monkeypatch):
+    for module in (work, sharing):
+        monkeypatch.setattr(module, "LARGE_BYTES", large_bytes)
+    config = configuration(evaluate_every=1)
+    config["roles"]["client.*"]["trainer"]["impl"]["dataset_test"] = f"{HERE}.batches"
+    shared = simulate(config).result
     assert (len(groups), shared["models"]) == (1, 2)  # the other one is the server's
     assert shared["weights"] == simulate(configuration(), separate_actors=True).result["weights"]
     assert len(groups) == 1

@@ -18,6 +18,7 @@ from roleml.library.models.torch.base import SimpleTorchModel
 
 __all__ = ["SharedModel", "set_modes"]
 
+#: From this size on, an idle model frees the memory of its weights.
 LARGE_BYTES = 32_000_000
 
 
@@ -99,6 +100,8 @@ class _Fingerprint(pickle.Pickler):
             state = {name: each for name, each in vars(part).items() if not _is_empty(each)}
             if id(part) in self._layers:
                 del state["training"]
+            if isinstance(part, Optimizer):  # loading a state changes the order
+                state["param_groups"] = [sorted(group.items()) for group in part.param_groups]
             return tuple, (id(type(part)),), state
         if isinstance(part, FunctionType):
             cells = [cell.cell_contents for cell in part.__closure__ or ()]
