@@ -17,6 +17,7 @@ from torch import nn
 
 import roleml.essentials as rml
 from roleml.core.builders.errors import ConfigError
+from roleml.core.context import Context
 from roleml.core.role.exceptions import HandlerError
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.models.torch import sharing
@@ -78,7 +79,7 @@ class Model(SimpleTorchXYModel):
         return module, optimizer(module.parameters(), lr=0.1, momentum=momentum), nn.CrossEntropyLoss()
 
     def test(self, data):
-        if rml.Context.active_context().profile.name != "server":
+        if Context.active_context().profile.name != "server":
             return super().test(data)
         gc.collect()
         return {"weights": self.module.weight.tolist(), "models": len(self.made)}
