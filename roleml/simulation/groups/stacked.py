@@ -12,7 +12,7 @@ import logging
 import math
 import threading
 import time
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import cached_property
 from itertools import chain
@@ -50,6 +50,7 @@ class Stacks:
     def __init__(self, client: Callable[[str], Client], size: int) -> None:
         self._client, self._size = client, size
         self._lock = threading.Lock()
+        self._last_mu: tuple[dict[str, Any], float | None] = {}, None
 
     def serving(self, calls: Sequence[Call]) -> Serve:
         """Return a function that runs each of these calls like `Client.serve`, in any thread."""
@@ -110,7 +111,7 @@ class Stacks:
             return _alone(f"their role is a {type(role).__qualname__}")
         local, request = role.local_training(), Request.of(call.caller, call.message)
         spec = request.algorithm or Algorithm.spec
-        if (mu := mu_of(make_algorithm({**spec, "type": local.algorithms[spec["type"]]}))) is None:
+        if (mu := self._mu({**spec, "type": local.algorithms[spec["type"]]})) is None:
             return _alone(f"the algorithm {spec['type']} trains in its own way")
 
         def start() -> Weights | None:
@@ -131,6 +132,11 @@ class Stacks:
             else:
                 weights = shared[key] = client.with_model(call, start)
             return weights and _Member(role, data, request, weights, mu)
+
+    def _mu(self, spec: dict[str, Any]) -> float | None:
+        if spec != self._last_mu[0]:  # making an algorithm takes longer than a client's training
+            self._last_mu = spec, mu_of(make_algorithm(spec))
+        return self._last_mu[1]
 
 
 def _alone(reason: str) -> Any:
@@ -162,11 +168,13 @@ class _Member:
                     return None
                 seeded = seeded_training(self._role, step, NO_MODEL, self._data)
                 with seeded, self._local.passes.over(self._data) as batches:
-                    read = _Read(self._data, iter(batches), most_bytes)
-        except Exception as error:  # noqa: BLE001  # of a user's planner or data; `finish` raises it
+                    read = _Read(self._data, batches, most_bytes)
+        except Exception as error:  # noqa: BLE001  # of a user's planner, or of used-up data; `finish` raises it
             self._begun = error
             return None
         self._begun = options, read
+        if read.error is not None:
+            return None
         if read.rest is not None:
             return _alone(f"their batches take more than {MOST_DATA_BYTES / 1e9:g} GB; use a smaller stack")
         return Epoch(self._weights, read.batches, options, self._near)
@@ -204,20 +212,28 @@ class _Member:
 class _Read:
     """A pass over some data, which is read at once up to a number of bytes."""
 
-    def __init__(self, data: Any, batches: Iterator[Any], most_bytes: float) -> None:
+    def __init__(self, data: Any, batches: Iterable[Any], most_bytes: float) -> None:
         self.dataset = getattr(data, "dataset", None)  # errors name its columns and classes
         self.batches: list[Any] = []
         self.rest: Iterator[Any] | None = None
+        self.error: Exception | None = None
         may_refill = not isinstance(data, DatasetView | list | tuple)  # a loader may use its arrays again
-        for batch in batches:
-            self.batches.append(_copied(batch) if may_refill else batch)
-            most_bytes -= getattr(batch[0], "nbytes", 0) if isinstance(batch, tuple | list) and batch else 0
-            if most_bytes < 0:
-                self.rest = batches
-                break
+        try:
+            for batch in (rest := iter(batches)):
+                self.batches.append(_copied(batch) if may_refill else batch)
+                most_bytes -= (
+                    getattr(batch[0], "nbytes", 0) if isinstance(batch, tuple | list) and batch else 0
+                )
+                if most_bytes < 0:
+                    self.rest = rest
+                    break
+        except Exception as error:  # noqa: BLE001  # the client's training gets it after these batches
+            self.error = error
 
     def __iter__(self) -> Iterator[Any]:
-        return chain(self.batches, self.rest or ())
+        yield from chain(self.batches, self.rest or ())
+        if self.error is not None:
+            raise self.error
 
 
 def _copied(batch: Any) -> Any:

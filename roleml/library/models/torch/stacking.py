@@ -30,6 +30,7 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.library.compat import declared
 from roleml.library.models.torch.base import warn_of_misspelt
 from roleml.library.models.torch.batches import MeanLoss, clear_gradients
+from roleml.library.models.torch.parts import copied
 from roleml.library.models.torch.stacked_losses import Batch, Losses, WithLoss, has_hooks
 from roleml.library.models.torch.stacked_steps import OPTIMIZERS, STEP, Rule, Tensors, rule_of, step_count
 
@@ -109,7 +110,9 @@ class Weights:
 
     def write(self, model: Any) -> None:
         """Copy the values into a model, which has the structure of the one that they began with."""
-        module, optimizer = model.module.train(), model.optimizer
+        module, optimizer = model.module, model.optimizer
+        if not module.training:
+            module.train()
         clear_gradients(optimizer)
         if has_hooks(optimizer):  # FedProx takes new weights without a step for a mistake; this one is empty
             optimizer.step()
@@ -176,7 +179,7 @@ class Stacker:
         return Weights(
             kind,
             {name: each.detach().clone() for name, each in own.items()},
-            {name: {**each, STEP: float(each.get(STEP, 1))} for name, each in states.items() if each},
+            {name: {**copied(each), STEP: float(each.get(STEP, 1))} for name, each in states.items() if each},
             tuple(rule_of(optimizer, group) for group in optimizer.param_groups),
             frozenset(optimizer.param_groups[0]),
         )
@@ -194,7 +197,11 @@ class Stacker:
             if not epoch.weights.kind.is_refused and (rules := _rules(epoch)):
                 stacks[epoch.weights.kind, rules, epoch.near and epoch.near[0]].append(epoch)
         for (_, rules, _), alike in stacks.items():  # type: ignore[misc]  # the key above
-            if reason := _Stack(alike, rules).train():
+            try:
+                reason = _Stack(alike, rules).train()
+            except (MemoryError, RuntimeError) as error:  # such as a lack of memory for the whole stack
+                reason = _reason_in(error)
+            if reason:
                 self._refuse(alike[0], reason)
 
     def _refuse(self, epoch: Epoch, reason: str) -> None:
