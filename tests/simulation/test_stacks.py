@@ -171,7 +171,7 @@ X = torch.randn(400, 4, generator=torch.Generator().manual_seed(0))
 def short(model: Any = None, **options: Any) -> federated.Trained:
     torch.manual_seed(0)
     options = {"clients": 8, "rounds": 2, "batch_size": 16, "quiet": True, **options}
-    return federated.train(model or nn.Linear(4, 3), (X, X[:, :3].argmax(dim=1)), **options)
+    return federated.train(model or nn.Sequential(nn.Linear(4, 3)), (X, X[:, :3].argmax(dim=1)), **options)
 
 
 @pytest.mark.parametrize(
@@ -207,7 +207,13 @@ def test_a_stack_without_an_effect_is_refused_before_the_run(options: Any, reaso
 
 @pytest.mark.parametrize(
     ("options", "is_suggested"),
-    [({}, True), ({"per_round": 0.5}, False), ({"stack": 2}, False), ({"algorithm": "fednova"}, False)],
+    [
+        ({}, True),
+        ({"per_round": 0.5}, False),
+        ({"model": nn.Linear(4, 3)}, False),
+        ({"stack": 2}, False),
+        ({"algorithm": "fednova"}, False),
+    ],
 )
 def test_the_summary_of_a_slow_run_suggests_a_stack(
     monkeypatch: pytest.MonkeyPatch, options: Any, is_suggested: bool

@@ -14,12 +14,15 @@ from roleml.library.architectures.gossip import Gossip
 from roleml.library.architectures.pooled import Pooled
 from roleml.library.compat import declared
 from roleml.library.data.data import not_warning
+from roleml.library.models.elements import is_a
 from roleml.shared.errors import option_error
 
 __all__ = ["check_stack", "suggested_stack"]
 
 #: A stack is suggested for so many clients in a round at each worker, and has at most the second number.
 FEWEST_CLIENTS, MOST_CLIENTS = 8, 100
+#: Except in a plain sequence, each size of a last batch takes a step, for which the others must make up.
+FEWEST_BATCHES = 8
 #: The steps of a larger model on the CPU are mostly arithmetic, which a stack does not save.
 MOST_PARAMETERS = 100_000
 
@@ -38,6 +41,11 @@ def suggested_stack(plan: Plan, model: Any, per_round: int) -> int | None:
     if "stack" in plan.given or size < FEWEST_CLIENTS or not declared(model, "trains_in_stacks"):
         return None
     if plan.options.architecture not in ("server", "local"):  # others ask fewer clients at once
+        return None
+    samples = plan.data.size("train") / plan.clients if plan.data else 0
+    if samples < FEWEST_BATCHES * plan.options.batch_size and not is_a(
+        model.module, "torch.nn", "Sequential"
+    ):
         return None
     weights = list(model.module.parameters())
     has_convolutions = any(each.dim() > 2 for each in weights)

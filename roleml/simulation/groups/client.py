@@ -153,7 +153,7 @@ class Client:
     def lender_for(self, call: Call) -> Lender | None:
         """Return the lender whose model a task will get, if that is certain."""
         borrower = self._borrowers.get(call.target.instance_name)
-        return borrower and borrower.lender_for(call.message)
+        return None if borrower is None else borrower.lender_for(call.message)
 
     def with_model(self, call: Call, look: Callable[[], T]) -> T:
         """Call a function while a role has the model for a task, which has not begun yet."""

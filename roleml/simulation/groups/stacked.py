@@ -68,7 +68,7 @@ class Stacks:
                         ready.update(self._train(stack))
                         del untrained[stack_of[call.target]]
             member = ready.pop(call.target, None)
-            token = trained_ahead.set(member and member.finish)
+            token = trained_ahead.set(None if member is None else member.finish)
             try:
                 return self._client(call.target.actor_name).serve(call)
             finally:
@@ -108,15 +108,18 @@ class Stacks:
         if role is None:
             return None
         if type(role) not in (EpochTrainer, LoneTrainer):
-            return _alone(f"their role is a {type(role).__qualname__}")
+            _warn(f"their role is a {type(role).__qualname__}")
+            return None
         local, request = role.local_training(), Request.of(call.caller, call.message)
         spec = request.algorithm or Algorithm.spec
         if (mu := self._mu({**spec, "type": local.algorithms[spec["type"]]})) is None:
-            return _alone(f"the algorithm {spec['type']} trains in its own way")
+            _warn(f"the algorithm {spec['type']} trains in its own way")
+            return None
 
         def start() -> Weights | None:
             if not declared(model := role.model(), "trains_in_stacks"):
-                return _alone(f"their model, a {type(model).__qualname__}, trains in its own way")
+                _warn(f"their model, a {type(model).__qualname__}, trains in its own way")
+                return None
             local.load(model, request.update, request.caller)
             with model.fixed_statistics() if local.private else nullcontext():
                 return self._stacker.start(model)
@@ -131,7 +134,7 @@ class Stacks:
                 weights = shared[key]
             else:
                 weights = shared[key] = client.with_model(call, start)
-            return weights and _Member(role, data, request, weights, mu)
+            return None if weights is None else _Member(role, data, request, weights, mu)
 
     def _mu(self, spec: dict[str, Any]) -> float | None:
         if spec != self._last_mu[0]:  # making an algorithm takes longer than a client's training
@@ -139,7 +142,7 @@ class Stacks:
         return self._last_mu[1]
 
 
-def _alone(reason: str) -> Any:
+def _warn(reason: str) -> None:
     warn_once(logger, f"clients are trained one after the other: {reason}")
 
 
@@ -176,7 +179,8 @@ class _Member:
         if read.error is not None:
             return None
         if read.rest is not None:
-            return _alone(f"their batches take more than {MOST_DATA_BYTES / 1e9:g} GB; use a smaller stack")
+            _warn(f"their batches take more than {MOST_DATA_BYTES / 1e9:g} GB; use a smaller stack")
+            return None
         return Epoch(self._weights, read.batches, options, self._near)
 
     def take(self, epoch: Epoch, seconds: float) -> bool:

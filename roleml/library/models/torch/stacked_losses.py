@@ -124,7 +124,7 @@ class Losses:
                 weight, *bias = (values[name] for name in names)
                 rows = x.flatten(1, -2)
                 rows = torch.baddbmm(bias[0].unsqueeze(1), rows, weight.mT) if bias else rows.bmm(weight.mT)
-                x = rows if x.dim() == 3 else rows.unflatten(1, x.shape[1:-1])
+                x = rows if x.dim() == 3 else rows.view(*x.shape[:-1], -1)
             else:
                 x = x.flatten(2) if type(layer) is nn.Flatten else layer(x)
         return x
@@ -152,7 +152,8 @@ class Losses:
             ignore_index=self._ignored,
             label_smoothing=criterion.label_smoothing,
         )
-        return losses.view(len(y), -1).sum(1) / (y != self._ignored).flatten(1).sum(1).clamp_(min=1)
+        counts: torch.Tensor = (y != self._ignored).flatten(1).sum(1)
+        return losses.view(len(y), -1).sum(1) / counts.clamp_(min=1)
 
 
 def has_hooks(part: object) -> bool:

@@ -47,7 +47,7 @@ _ARRAYS = (np.ndarray, torch.Tensor)
 
 def is_large(module: nn.Module) -> bool:
     """Tell whether such modules train faster one after the other."""
-    known = (each for each in module.parameters() if not nn.parameter.is_lazy(each))
+    known = (each for each in module.parameters() if not isinstance(each, nn.UninitializedParameter))
     return sum(each.numel() for each in known if each.is_cpu) > MOST_PARAMETERS
 
 
@@ -190,15 +190,15 @@ class Stacker:
         If a stack fails, its epochs stay as they were, without `metrics`. Their models can then train them
         one after the other, so that only the client that has caused an error raises it.
         """
-        stacks: dict[Hashable, list[Epoch]] = defaultdict(list)
+        stacks: dict[tuple[tuple[Rule, ...], Hashable], list[Epoch]] = defaultdict(list)
         for epoch in epochs:
             if not all(map(_is_pair, epoch.batches)):
                 self._refuse(epoch, "a batch is not a pair of arrays with a row for each sample")
             if not epoch.weights.kind.is_refused and (rules := _rules(epoch)):
-                stacks[epoch.weights.kind, rules, epoch.near and epoch.near[0]].append(epoch)
-        for (_, rules, _), alike in stacks.items():  # type: ignore[misc]  # the key above
+                stacks[rules, (epoch.weights.kind, epoch.near and epoch.near[0])].append(epoch)
+        for key, alike in stacks.items():
             try:
-                reason = _Stack(alike, rules).train()
+                reason = _Stack(alike, key[0]).train()
             except (MemoryError, RuntimeError) as error:  # such as a lack of memory for the whole stack
                 reason = _reason_in(error)
             if reason:
@@ -316,7 +316,9 @@ class _Stack:
         trained = [values[name].requires_grad_() for name in self._rules]
         before = [each for member in members if (each := self._before(*member))]
         losses, labels = self._kind.losses.of(values, [self._batches[row][at] for row, at in members], before)
-        gradients = torch.autograd.grad(losses.sum(), trained, allow_unused=True)
+        gradients: Sequence[torch.Tensor | None] = torch.autograd.grad(
+            losses.sum(), trained, allow_unused=True
+        )
         with torch.no_grad():
             for (name, rule), weight, gradient in zip(self._rules.items(), trained, gradients, strict=True):
                 if gradient is None:
