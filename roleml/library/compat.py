@@ -28,6 +28,7 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     "trains_in_stacks": (("train", "adjusted", "set_params", "update_params"), False),
     "can_drop_gradients": (("drop_gradients",), False),
     "params_are_state_dict": (("get_params",), False),
+    "allows_views": (("get_params", "set_params", "params_in_place"), False),
     "test_metrics": (("test",), ()),
     # datasets
     "has_plain_items": (("__getitem__",), False),
@@ -45,6 +46,7 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     "merges_only_models": ((), False),
     "is_plain_mean": (("push", "_push"), False),
     "is_only_mean_and_step": (("push", "merge"), False),
+    "converts_plainly": (("arrays", "as_first"), False),
     "call_of_merged": (("merged",), "needed"),
     # Conductors
     "deploys_as_configured": (("deploy",), False),
