@@ -12,7 +12,7 @@ import logging
 import math
 import threading
 import time
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import cached_property
 from itertools import chain
@@ -50,6 +50,7 @@ class Stacks:
     def __init__(self, client: Callable[[str], Client], size: int) -> None:
         self._client, self._size = client, size
         self._lock = threading.Lock()
+        self._last_mu: tuple[dict[str, Any], float | None] = {}, None
 
     def serving(self, calls: Sequence[Call]) -> Serve:
         """Return a function that runs each of these calls like `Client.serve`, in any thread."""
@@ -67,7 +68,7 @@ class Stacks:
                         ready.update(self._train(stack))
                         del untrained[stack_of[call.target]]
             member = ready.pop(call.target, None)
-            token = trained_ahead.set(member and member.finish)
+            token = trained_ahead.set(None if member is None else member.finish)
             try:
                 return self._client(call.target.actor_name).serve(call)
             finally:
@@ -107,15 +108,18 @@ class Stacks:
         if role is None:
             return None
         if type(role) not in (EpochTrainer, LoneTrainer):
-            return _alone(f"their role is a {type(role).__qualname__}")
+            _warn(f"their role is a {type(role).__qualname__}")
+            return None
         local, request = role.local_training(), Request.of(call.caller, call.message)
         spec = request.algorithm or Algorithm.spec
-        if (mu := mu_of(make_algorithm({**spec, "type": local.algorithms[spec["type"]]}))) is None:
-            return _alone(f"the algorithm {spec['type']} trains in its own way")
+        if (mu := self._mu({**spec, "type": local.algorithms[spec["type"]]})) is None:
+            _warn(f"the algorithm {spec['type']} trains in its own way")
+            return None
 
         def start() -> Weights | None:
             if not declared(model := role.model(), "trains_in_stacks"):
-                return _alone(f"their model, a {type(model).__qualname__}, trains in its own way")
+                _warn(f"their model, a {type(model).__qualname__}, trains in its own way")
+                return None
             local.load(model, request.update, request.caller)
             with model.fixed_statistics() if local.private else nullcontext():
                 return self._stacker.start(model)
@@ -130,10 +134,15 @@ class Stacks:
                 weights = shared[key]
             else:
                 weights = shared[key] = client.with_model(call, start)
-            return weights and _Member(role, data, request, weights, mu)
+            return None if weights is None else _Member(role, data, request, weights, mu)
+
+    def _mu(self, spec: dict[str, Any]) -> float | None:
+        if spec != self._last_mu[0]:  # making an algorithm takes longer than a client's training
+            self._last_mu = spec, mu_of(make_algorithm(spec))
+        return self._last_mu[1]
 
 
-def _alone(reason: str) -> Any:
+def _warn(reason: str) -> None:
     warn_once(logger, f"clients are trained one after the other: {reason}")
 
 
@@ -162,13 +171,16 @@ class _Member:
                     return None
                 seeded = seeded_training(self._role, step, NO_MODEL, self._data)
                 with seeded, self._local.passes.over(self._data) as batches:
-                    read = _Read(self._data, iter(batches), most_bytes)
-        except Exception as error:  # noqa: BLE001  # of a user's planner or data; `finish` raises it
+                    read = _Read(self._data, batches, most_bytes)
+        except Exception as error:  # noqa: BLE001  # of a user's planner, or of used-up data; `finish` raises it
             self._begun = error
             return None
         self._begun = options, read
+        if read.error is not None:
+            return None
         if read.rest is not None:
-            return _alone(f"their batches take more than {MOST_DATA_BYTES / 1e9:g} GB; use a smaller stack")
+            _warn(f"their batches take more than {MOST_DATA_BYTES / 1e9:g} GB; use a smaller stack")
+            return None
         return Epoch(self._weights, read.batches, options, self._near)
 
     def take(self, epoch: Epoch, seconds: float) -> bool:
@@ -204,20 +216,28 @@ class _Member:
 class _Read:
     """A pass over some data, which is read at once up to a number of bytes."""
 
-    def __init__(self, data: Any, batches: Iterator[Any], most_bytes: float) -> None:
+    def __init__(self, data: Any, batches: Iterable[Any], most_bytes: float) -> None:
         self.dataset = getattr(data, "dataset", None)  # errors name its columns and classes
         self.batches: list[Any] = []
         self.rest: Iterator[Any] | None = None
+        self.error: Exception | None = None
         may_refill = not isinstance(data, DatasetView | list | tuple)  # a loader may use its arrays again
-        for batch in batches:
-            self.batches.append(_copied(batch) if may_refill else batch)
-            most_bytes -= getattr(batch[0], "nbytes", 0) if isinstance(batch, tuple | list) and batch else 0
-            if most_bytes < 0:
-                self.rest = batches
-                break
+        try:
+            for batch in (rest := iter(batches)):
+                self.batches.append(_copied(batch) if may_refill else batch)
+                most_bytes -= (
+                    getattr(batch[0], "nbytes", 0) if isinstance(batch, tuple | list) and batch else 0
+                )
+                if most_bytes < 0:
+                    self.rest = rest
+                    break
+        except Exception as error:  # noqa: BLE001  # the client's training gets it after these batches
+            self.error = error
 
     def __iter__(self) -> Iterator[Any]:
-        return chain(self.batches, self.rest or ())
+        yield from chain(self.batches, self.rest or ())
+        if self.error is not None:
+            raise self.error
 
 
 def _copied(batch: Any) -> Any:
