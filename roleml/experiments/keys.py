@@ -86,9 +86,6 @@ class ExperimentOptions:
             Integer(1), "the number of clients whose small torch models train as one stack, in each process"
         ),
     ] = 1
-    separate_actors: Annotated[
-        bool, "make each simulated client an actor, even if a group trainer could stand for it"
-    ] = False
     devices: Annotated[
         Mapping[str, Mapping[str, Any]], Field(DEVICES, "profiles of the devices to simulate")
     ] = field(default_factory=dict)
@@ -106,6 +103,9 @@ class ExperimentOptions:
             "configuration keys for every actor, such as 'log_console_level'",
         ),
     ] = field(default_factory=dict)
+    separate_actors: Annotated[
+        bool, "make each simulated client an actor, even if a group trainer could stand for it"
+    ] = False
 
 
 SECTION = Record.of(ExperimentOptions, "experiment", "an experiment")

@@ -16,16 +16,18 @@ from roleml.core.actor.reports import Report
 from roleml.core.builders.errors import ConfigError, Problems
 from roleml.core.builders.role import RoleBuilder
 from roleml.core.context import Relationships, RoleInstanceID, check_name
+from roleml.core.role.base import Role
+from roleml.core.role.elements import ConstructStrategy, ElementImplementation
 from roleml.experiments.configs import CONDUCTOR, DeployedConfigs
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import DEFAULT_CONDUCTOR
 from roleml.library.compat import declared
 from roleml.library.rounds.groups import Placement
-from roleml.simulation.dormant import is_passive_role
+from roleml.shared.interfaces import Runnable
 from roleml.simulation.groups.division import divide
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE
 
-__all__ = ["Grouping", "choose_groups"]
+__all__ = ["Grouping", "choose_groups", "is_passive_role"]
 
 #: Keys of an actor that mean nothing to a client without one.
 _OF_ACTORS = ("log_file_path", "tracing", "handshakes", "handwaves")
@@ -183,3 +185,22 @@ def _objections_of_roles(actor: str, roles: Sequence[RoleBuilder], clients: Coll
             yield f"{name} ({cls.__qualname__}) may call single clients, or listen to their events"
         elif reason := getattr(cls, "why_single_clients", lambda *_: "")(role.config.options, role.impls):
             yield f"{name} {reason}"
+
+
+def is_passive_role(builder: RoleBuilder) -> bool:
+    """Tell whether a resolved role only acts when it is called."""
+    cls = builder.role_class
+    assert cls is not None
+    if issubclass(cls, Runnable) or cls.event_handlers or cls.member_handlers:
+        return False
+    for name, attribute in cls.elements.items():
+        impl = builder.impls.get(name, ElementImplementation()).with_defaults(getattr(cls, attribute))
+        at_start = impl.reads_source or impl.construct_strategy is ConstructStrategy.ONCE_EAGER
+        if at_start or (impl.impl is not None and (impl.destructor or impl.serializer_destination)):
+            return False
+    plugins = [type(getattr(cls, name)) for names in cls.plugin_attributes.values() for name in names]
+    return all(vars(each).get("made_on_demand") for each in plugins) and all(
+        base in Role.__mro__
+        or vars(base).get("made_on_demand", vars(base).keys().isdisjoint(("__new__", "__init__", "attach")))
+        for base in cls.__mro__
+    )

@@ -25,7 +25,6 @@ from roleml.core.context import ActorProfile, Context, Relationships, RoleInstan
 from roleml.core.role.base import Role, RoleHost
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Args, Message, MessageHandler, Payloads
-from roleml.library.models.parameters import size_of
 from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
@@ -114,6 +113,8 @@ class Client:
 
     def serve(self, call: Call) -> tuple[Any, int]:
         """Run a task, and return its result with its size. Raises what the caller would get from an actor."""
+        from roleml.library.models.parameters import size_of  # needs NumPy
+
         name = call.target.instance_name
         if (role := self.roles.get(name)) is None:
             raise CallerError(f"actor {self.profile.name} hosts no role named {name!r}")

@@ -13,7 +13,6 @@ from roleml.core.actor.error_translation import describe
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Message
-from roleml.library.models.parameters import size_of
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.shared.executors import shared_pool, waiting
 from roleml.simulation.groups.client import Call, Client
@@ -46,6 +45,8 @@ class Work:
         messages: Mapping[RoleInstanceID, Message],
         stacks: Stacks | None = None,
     ) -> None:
+        from roleml.library.models.parameters import size_of  # needs NumPy
+
         different = {id(each.payloads): each.payloads for each in messages.values()}
         sizes = {identity: size_of(payloads) for identity, payloads in different.items()}
         self._waiting = deque(
