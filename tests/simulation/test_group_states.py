@@ -51,4 +51,4 @@ def test_a_client_tells_its_state_or_why_it_cannot_move(
     y = (x[:, 0] > 0).astype(np.int64)
     federated.train(wide, (x, y), clients=3, rounds=1, output=tmp_path / "run", quiet=True, **options)
     assert told[0].objection.startswith(objection)
-    assert [bool(each.content) for each in told[:3]] == [not objection] * 3
+    assert {bool(each.content) for each in told} == {not objection}

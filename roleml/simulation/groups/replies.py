@@ -6,7 +6,6 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.context import RoleInstanceID
-from roleml.library.models.parameters import size_of
 from roleml.simulation.groups.client import Call, Client
 from roleml.simulation.groups.states import States
 from roleml.simulation.groups.work import Reply
@@ -38,6 +37,8 @@ class Replies:
     def served(self, call: Call, value: Any, nbytes: int) -> tuple[Any, int]:
         """Return what remains to be sent of a task's result, and its size. Called in the task's thread."""
         if (total := self._sums.get(call.target)) is not None:
+            from roleml.library.models.parameters import size_of  # needs NumPy
+
             value = total.take(call.target, call.message, value)
             nbytes = size_of(value)
         return value, nbytes + (self._states.nbytes(call.target.actor_name) if self._states else 0)
