@@ -28,7 +28,7 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     "trains_in_stacks": (("train", "adjusted", "set_params", "update_params"), False),
     "can_drop_gradients": (("drop_gradients",), False),
     "params_are_state_dict": (("get_params",), False),
-    "allows_views": (("get_params", "set_params", "params_in_place"), False),
+    "allows_views": (("get_params", "set_params", "update_params", "params_in_place"), False),
     "test_metrics": (("test",), ()),
     # datasets
     "has_plain_items": (("__getitem__",), False),

@@ -19,10 +19,12 @@ import roleml.essentials as rml
 from roleml.core.builders.errors import ConfigError
 from roleml.core.context import Context
 from roleml.core.role.exceptions import HandlerError
+from roleml.library.algorithms import Algorithm
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.models.torch import sharing
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.rounds.pool import ClientPool
+from roleml.library.trainers.epoch import EpochTrainer
 from roleml.simulation import Experiment, run
 from roleml.simulation.groups import trainer, work
 from roleml.simulation.groups.trainer import GroupTrainer
@@ -162,6 +164,92 @@ def test_a_state_outside_of_the_weights_stays_with_its_client(model, groups):
     grouped = simulate(configuration(model)).result
     assert groups
     assert grouped["weights"] == simulate(configuration(model), separate_actors=True).result["weights"]
+
+
+class Personal(Model):
+    """A model that keeps its own bias, as FedBN keeps its normalisation."""
+
+    def set_params(self, params):
+        super().set_params({**params, "bias": self.module.bias.detach().clone()})
+
+
+class Mixing(Model):
+    def build_model(self, hooked=False):
+        def mix(module, state, *_):
+            state["weight"] = (state["weight"] + module.weight.detach()) / 2
+
+        class Mixed(nn.Linear):
+            def load_state_dict(self, state, **options):
+                mix(self, state := dict(state))
+                return super().load_state_dict(state, **options)
+
+        module = (nn.Linear if hooked else Mixed)(4, 2)
+        if hooked:
+            module.register_load_state_dict_pre_hook(mix)
+        return module, torch.optim.SGD(module.parameters(), lr=0.1), nn.CrossEntropyLoss()
+
+
+class MixingTrainer(EpochTrainer):
+    trains_in_groups = made_on_demand = True
+
+    def _take_part(self, request):
+        answer = super()._take_part(request)
+        self.model().optimizer.zero_grad()
+        return answer
+
+    @rml.Service(expand=True)
+    def apply_update(self, _, update):
+        own = self.model().get_params()
+        self.model().set_params({name: (each + own[name]) / 2 for name, each in update.items()})
+
+
+@pytest.mark.parametrize(
+    ("role", "model"),
+    [
+        ("epoch", {"class": Personal}),
+        ("epoch", {"class": Mixing}),
+        ("epoch", {"class": Mixing, "constructor_args": {"hooked": True}}),
+        (MixingTrainer, {"class": Model}),
+    ],
+    ids=["set_params", "load_state_dict", "hook", "apply_update"],
+)
+def test_weights_that_a_task_does_not_replace_stay_with_their_client(role, model, groups):
+    config = configuration()
+    config["roles"]["client.*"]["trainer"]["class"] = role
+    config["roles"]["client.*"]["trainer"]["impl"]["model"] = model
+    grouped = simulate(config).result
+    assert groups
+    assert grouped["weights"] == simulate(config, separate_actors=True).result["weights"]
+
+
+class Holding(Algorithm):
+    """An algorithm that keeps or returns a part of the model, without a copy."""
+
+    def __init__(self, kind):
+        self.kind, self.held = kind, None
+
+    def train(self, local, state):
+        module = local.model.module
+        if self.kind == "gradient hook":
+            module.weight.register_hook(lambda gradient: gradient / 2)
+        local.train()
+        local.model.optimizer.zero_grad()
+        if self.kind in ("parameter", "array"):
+            self.held = self.held or [
+                module.weight.data.numpy()[1:] if self.kind == "array" else module.weight
+            ]
+            with torch.no_grad():
+                self.held[0] *= 0.9
+        return module.state_dict() if self.kind == "tensors" else local.weights(), None
+
+
+@pytest.mark.parametrize("kind", ["nothing", "tensors", "array", "parameter", "gradient hook"])
+def test_a_client_keeps_the_model_to_which_its_algorithm_refers(kind, groups):
+    config = configuration(algorithm={"type": f"{HERE}.Holding", "options": {"kind": kind}})
+    config["roles"]["client.*"]["trainer"]["options"] = {"algorithms": [f"{HERE}.Holding"]}
+    grouped = simulate(config).result
+    assert grouped["weights"] == simulate(config, separate_actors=True).result["weights"]
+    assert grouped["models"] == (2 if kind == "nothing" else CLIENTS + 1)
 
 
 def test_only_clients_that_were_asked_are_made(groups, monkeypatch, tmp_path):

@@ -25,6 +25,7 @@ from roleml.core.context import ActorProfile, Context, Relationships, RoleInstan
 from roleml.core.role.base import Role, RoleHost
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Args, Message, MessageHandler, Payloads
+from roleml.library.compat import declared
 from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
@@ -106,7 +107,8 @@ class Client:
         self._elements.apply_defaults(name)
         self._checkpoints.restore(name)
         model = self._elements.find(name, "model")
-        if model is not None and not self._checkpoints.enabled:  # a checkpoint has the client's own model
+        # a checkpoint has the client's own model, and an own `apply_update` may read the old weights
+        if model is not None and not self._checkpoints.enabled and declared(role, "only_sets_params"):
             lender = self._surroundings.lenders.setdefault(name, Lender(builder.impls.get("model")))
             if lender.serves(builder.impls.get("model")):
                 self._borrowers[name] = Borrower(lender, role, model)

@@ -1,7 +1,8 @@
 """Torch models that clients use in turn, as long as that cannot change a result.
 
 A client borrows a model for one task, which replaces the weights. If the task changes anything else, such as
-an optimiser's momentum or a counter, the client keeps that model. The next client then makes a new one.
+an optimiser's momentum or a counter, the client keeps that model. It also does if its answer or its algorithm
+still refers to the model. The next client then makes a new one.
 """
 
 from __future__ import annotations
@@ -109,10 +110,13 @@ class Borrower:
             if shared is None:
                 return self._run_alone(names, task)
             shared.enter(self._modes)
+            answer = None
             try:
-                return task(True)
+                return (answer := task(True))
             finally:
                 self._modes, self._owns = shared.leave()
+                if not self._owns and (algorithm := _own_algorithm(self._role)) is not None:
+                    self._owns = shared.is_part_of((answer, vars(algorithm)))
                 if not self._owns:
                     self._element.swap(None)
                     self._names = names
@@ -150,6 +154,13 @@ class Borrower:
                     f"{self._role.id} has not kept its weights, since each task had brought new ones; send "
                     "all of them in the payload 'update', or write 'separate_actors: true' in 'experiment'"
                 )
+
+
+def _own_algorithm(role: Role) -> object:
+    """Return the algorithm of a trainer, or None if it is one of the library. Those copy what they keep."""
+    memory = getattr(getattr(role, "round_memory", None), "resident", None)
+    algorithm = getattr(memory, "algorithm", None)
+    return None if type(algorithm).__module__.startswith("roleml.") else algorithm
 
 
 def _are_same(first: Any, second: Any) -> bool:

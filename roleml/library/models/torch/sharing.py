@@ -5,10 +5,11 @@ from __future__ import annotations
 import io
 import pickle
 import zlib
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from types import FunctionType, ModuleType
 from typing import Any
 
+import numpy as np
 import torch
 from torch import nn
 from torch.optim import Optimizer
@@ -20,6 +21,8 @@ __all__ = ["SharedModel", "set_modes"]
 
 #: From this size on, an idle model frees the memory of its weights.
 LARGE_BYTES = 32_000_000
+#: The hooks of a tensor. Torch has no public way to ask for them.
+_HOOKS = ("_backward_hooks", "_post_accumulate_grad_hooks")
 
 
 class SharedModel:
@@ -42,8 +45,10 @@ class SharedModel:
         """Return None for a model that cannot be checked, or whose answers would be its own tensors."""
         if not isinstance(model, SimpleTorchModel) or not model.copy_on_get_params:
             return None
-        shared = SharedModel(model, names) if declared(model, "params_are_state_dict") else None
-        return shared if shared and shared.fingerprint is not None else None
+        if not declared(model, "allows_views") or not all(map(_loads_plainly, model.module.modules())):
+            return None  # it may keep some of its weights, or mix them with the new ones
+        shared = SharedModel(model, names)
+        return shared if shared.fingerprint is not None else None
 
     def enter(self, modes: bytes | None) -> None:
         """Give the layers the modes of a client, or those of a new model."""
@@ -54,6 +59,14 @@ class SharedModel:
     def leave(self) -> tuple[bytes, bool]:
         """Return the modes of the layers, and whether anything else but the weights has changed."""
         return self._modes(), self._take_fingerprint() != self.fingerprint
+
+    def is_part_of(self, value: Any) -> bool:
+        """Tell whether a value may refer to a layer of this model, or to the memory of its weights."""
+        try:
+            _Search(self._weights, self._layers).dump(value)
+        except Exception:  # noqa: BLE001  # as for the fingerprint
+            return True
+        return False
 
     def rest(self) -> None:
         """Free the memory of large weights, which the next task replaces. New memory is free until then."""
@@ -94,7 +107,14 @@ class _Fingerprint(pickle.Pickler):
             return tuple, (id(part),)
         if isinstance(part, torch.Tensor):
             values = None if id(part) in self._weights else _checksum(part)
-            return tuple, (values, part.requires_grad, part.grad if part.is_leaf else None, vars(part))
+            hooks = [len(getattr(part, name, None) or ()) for name in _HOOKS]
+            return tuple, (
+                values,
+                part.requires_grad,
+                part.grad if part.is_leaf else None,
+                vars(part),
+                *hooks,
+            )
         if isinstance(part, nn.Module | Optimizer):
             # most attributes are empty tables of hooks
             state = {name: each for name, each in vars(part).items() if not _is_empty(each)}
@@ -107,6 +127,32 @@ class _Fingerprint(pickle.Pickler):
             cells = [cell.cell_contents for cell in part.__closure__ or ()]
             return tuple, (id(part.__code__),), [cells, part.__defaults__, vars(part)]
         return NotImplemented
+
+
+class _Search(_Fingerprint):
+    """A pickler that raises LookupError at one of these layers, or at a view of one of these weights."""
+
+    def __init__(self, weights: Mapping[int, torch.Tensor], layers: Collection[int]) -> None:
+        super().__init__(io.BytesIO(), weights, layers)
+        storages = (each.untyped_storage() for each in weights.values())
+        self._memory = [range(each.data_ptr(), each.data_ptr() + each.nbytes()) for each in storages]
+
+    def reducer_override(self, part: Any) -> Any:
+        if id(part) in self._layers:
+            raise LookupError
+        if isinstance(part, torch.Tensor) or (isinstance(part, np.ndarray) and not part.dtype.hasobject):
+            address = part.data_ptr() if isinstance(part, torch.Tensor) else part.ctypes.data
+            if any(address in each for each in self._memory):
+                raise LookupError
+            return tuple, ()
+        return super().reducer_override(part)
+
+
+def _loads_plainly(layer: nn.Module) -> bool:
+    """Tell whether only torch's own code loads a state dict into a layer."""
+    methods = layer.load_state_dict, layer._load_from_state_dict
+    is_own = any(not getattr(each, "__module__", "").startswith("torch.") for each in methods)
+    return not (is_own or getattr(layer, "_load_state_dict_pre_hooks", None))
 
 
 def _is_empty(value: Any) -> bool:
