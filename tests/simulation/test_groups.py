@@ -9,6 +9,7 @@ import random
 import threading
 import weakref
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -17,7 +18,7 @@ from torch import nn
 
 import roleml.essentials as rml
 from roleml.core.builders.errors import ConfigError
-from roleml.core.context import Context
+from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.exceptions import HandlerError
 from roleml.library.algorithms import Algorithm
 from roleml.library.federated.configurator import ClientConfigurator
@@ -25,6 +26,7 @@ from roleml.library.models.torch import sharing
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.trainers.epoch import EpochTrainer
+from roleml.shared.executors import shared_pool
 from roleml.simulation import Experiment, run
 from roleml.simulation.groups import trainer, work
 from roleml.simulation.groups.trainer import GroupTrainer
@@ -350,6 +352,24 @@ def test_a_run_that_needs_separate_actors_says_why(config, section, reason, grou
     assert not groups
 
 
+class WarmUp(Algorithm):
+    """An algorithm whose clients keep their bias after the first round."""
+
+    is_warm = False
+
+    def travelling(self, params):
+        return {"weight": params["weight"]} if self.is_warm else params
+
+    def next_model(self, *arguments):
+        self.is_warm = True
+        return super().next_model(*arguments)
+
+
+def test_clients_keep_their_weights_for_an_algorithm_that_later_sends_fewer():
+    outcome = simulate(configuration(algorithm=f"{HERE}.WarmUp", clients=3))
+    assert "may send only a part of the model" in outcome.why_separate
+
+
 class Asker(rml.Role):
     asks_only_pools = True
 
@@ -419,6 +439,25 @@ def test_a_cancelled_call_stops_its_clients(groups):
     config["roles"]["client.*"]["trainer"]["impl"]["dataset"] = f"{HERE}.Endless"
     assert simulate(config).result is True
     assert groups
+
+
+def test_a_call_that_is_cancelled_between_two_waves_ends(monkeypatch):
+    monkeypatch.setattr(work, "LARGE_BYTES", 1)
+    monkeypatch.setattr(shared_pool(), "limit", 1)
+    clients = [RoleInstanceID(name, "trainer") for name in "ab"]
+    messages = dict.fromkeys(clients, rml.Message({}, {"update": np.ones(1)}))
+    job = work.Work(lambda _: SimpleNamespace(serve=lambda _: (None, 0)), clients[0], "test", "", messages)
+    begin, caller = job._begin_jobs, threading.Thread(target=job.next_reply, daemon=True)
+
+    def cancel_first():
+        if threading.current_thread() is not caller:
+            job.end(0)
+        begin()
+
+    job._begin_jobs = cancel_first
+    caller.start()
+    caller.join(DEADLINE_S)
+    assert not caller.is_alive()
 
 
 def test_a_round_fails_if_all_clients_do(groups):

@@ -16,10 +16,17 @@ from roleml.library.algorithms.fednova import FedNova
 from roleml.library.algorithms.fedprox import FedProx
 from roleml.library.algorithms.scaffold import Scaffold
 from roleml.library.compat import names_in
-from roleml.shared.importing import load
+from roleml.shared.importing import as_definition, load
 from roleml.shared.suggestions import nearest
 
-__all__ = ["ALGORITHMS", "make_algorithm", "name_of", "saved_state", "unsaved_attributes"]
+__all__ = [
+    "ALGORITHMS",
+    "has_own_travelling",
+    "make_algorithm",
+    "name_of",
+    "saved_state",
+    "unsaved_attributes",
+]
 
 logger = logging.getLogger("roleml.algorithms")
 
@@ -57,6 +64,19 @@ def make_algorithm(spec: Any = None) -> Algorithm:
     algorithm._initial_attributes = _attributes(algorithm)
     _warn_of_misspelt_methods(type(algorithm))
     return algorithm
+
+
+def has_own_travelling(spec: Any) -> bool:
+    """Tell whether the algorithm of a `spec` may send other entries in each round, without making it."""
+    named = (spec.get("type") if isinstance(spec, Mapping) else spec) or "fedavg"
+    if isinstance(named, str) and named in ALGORITHMS:
+        return False
+    try:
+        found = as_definition(named)
+    except (ImportError, AttributeError, ValueError):  # making the algorithm reports it
+        return False
+    method = getattr(type(found) if isinstance(found, Algorithm) else found, "travelling", None)
+    return method not in (Algorithm.travelling, FedBN.travelling)
 
 
 def saved_state(algorithm: Algorithm) -> dict[str, Any]:

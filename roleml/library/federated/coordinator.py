@@ -11,6 +11,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import RoleHost
 from roleml.core.role.channels import Task
 from roleml.core.role.exceptions import CallerError
+from roleml.library.algorithms.registry import has_own_travelling
 from roleml.library.compat import declared
 from roleml.library.federated.compat import Neighbours, guess_mode
 from roleml.library.federated.sampling import select_clients
@@ -147,7 +148,9 @@ class FLCoordinator(BaseCoordinator):
 
     @staticmethod
     def why_single_clients(options: Mapping[str, Any], elements: Mapping[str, Any]) -> str:
-        """Return why these options need clients that answer one by one, or an empty string."""
+        """Return why these options need clients that are actors, or an empty string."""
+        if has_own_travelling(options.get("algorithm")):  # clients that share a model do not keep its weights
+            return "has an algorithm that may send only a part of the model in later rounds"
         usual = {"enough": 1.0, "deadline_s": None, "late_weight": 0.0}
         given = (name for name, value in usual.items() if repr(options.get(name, value)) != repr(value))
         return next((f"has the option {name!r}, for which single clients may be late" for name in given), "")

@@ -63,6 +63,7 @@ class Work:
         self._context = contextvars.copy_context()
         self._context.run(current_cancellation.set, self._cancellation)
         self._changed = threading.Condition()
+        self._cancellation.when_cancelled(partial(_wake, self._changed))  # there may be no job to tell it
         self._running = 0
         self._ready: Reply = []
         self._ready_bytes = 0
@@ -134,3 +135,8 @@ class Work:
         del value
         if self._waiting:
             self._begin_jobs()
+
+
+def _wake(changed: threading.Condition) -> None:
+    with changed:
+        changed.notify_all()
