@@ -96,7 +96,11 @@ class Hosts:
         all_here = broker.startswith("embedded:") and experiment.workers + experiment.remote_workers == 1
         grouping = self._grouping = choose_groups(experiment, every, broker)
         if experiment.batch > 1 and not grouping.members:
-            reason = grouping.objection or "no group trainer stands for them"
+            reason = grouping.objection or (
+                "of the option 'separate_actors'"
+                if experiment.separate_actors
+                else "no group trainer stands for them"
+            )
             logger.warning("clients are trained one after the other, as separate actors, because %s", reason)
         dormant = (
             choose_dormant(experiment, every) if all_here and not (self.bare or grouping.members) else {}

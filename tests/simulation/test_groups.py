@@ -323,6 +323,26 @@ class Curious(ClientConfigurator):
         return {each: {"num_epochs": self.call(each, "get-data-size")} for each in clients}
 
 
+class Own(EpochTrainer):
+    pass
+
+
+class Untruthful(Curious):
+    asks_only_pools = True
+
+
+def test_a_trainer_of_ones_own_says_why_it_is_an_actor(groups):
+    config = configuration()
+    config["roles"]["client.*"]["trainer"]["class"] = Own
+    assert simulate(config).why_separate == "client1/trainer (Own) may call other roles"
+    assert not groups
+
+
+def test_a_call_to_a_single_client_of_a_group_names_the_declaration():
+    with pytest.raises(HandlerError, match=r"is not an actor in this simulation; .* 'asks_only_pools'"):
+        simulate(with_role(configuration(), "configurator", Untruthful))
+
+
 def with_role(config, name, role):
     config["roles"]["server"][name] = role
     return config

@@ -40,6 +40,7 @@ __all__ = ["PARAMETERS", "Calls", "Invocation", "find_handler", "run_handler"]
 
 #: the request for the parameters of a channel
 PARAMETERS = "parameters"
+_SEPARATE = "ask it through a ClientPool, or remove 'asks_only_pools' from the calling role"
 
 logger = logging.getLogger("roleml.managers.task")
 message_logger = logging.getLogger("roleml.managers.service")
@@ -204,6 +205,8 @@ class Calls:
     ) -> tuple[RoleInstanceID, RoleInstanceID, str, Message]:
         """Return the source, the target, the channel and the message of a call in their standard forms."""
         instance = target if isinstance(target, RoleInstanceID) else self.resolve(target)
+        if instance[0] in self._ctx.group_trainers:
+            raise at_caller(CallerError(f"{instance} is not an actor in this simulation; {_SEPARATE}"))
         origin = self._origins.get((name, channel_name)) if type(channel_name) is str else None
         if origin is None:
             origin = self._origins[name, channel_name] = (
@@ -387,7 +390,7 @@ def run_handler(
 ) -> Any:
     """Run the handler of an admitted request, and count it. Raises its error as the caller gets it."""
     name, channel, key = request.target[1], request.channel, request.key
-    save = checkpoints.enabled and getattr(handler, MARK).checkpoint
+    save = checkpoints.path is not None and getattr(handler, MARK).checkpoint
     with stats.handling(name, channel) as began_s:
         cancellation = current_cancellation.get()
         try:

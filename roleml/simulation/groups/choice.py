@@ -119,7 +119,7 @@ def choose_groups(experiment: Experiment, every: Configs, broker: str) -> Groupi
             by_roles.setdefault(frozenset(each.name for each in roles), []).extend(names)
     clients = max(by_roles.values(), key=len, default=[])
     if len(clients) < 2:
-        return Grouping()
+        return Grouping(objection=next(_objections_of_trainers(kinds), ""))
     number = min(len(clients), experiment.workers + experiment.remote_workers)
     unused = (name for i in count(1) if (name := f"group{i}") not in every)
     samples = experiment.description.samples if number > 1 else {}
@@ -146,6 +146,17 @@ def _roles_in(specs: Mapping[str, Any]) -> list[RoleBuilder]:
     for role in roles:
         role.resolve(Problems())
     return roles
+
+
+def _objections_of_trainers(kinds: Sequence[tuple[list[str], list[RoleBuilder]]]) -> Iterator[str]:
+    """Yield why no group can stand for clients that have a trainer of the library, or a subclass."""
+    clients = [
+        each for each in kinds if any(hasattr(role.role_class, "trains_in_groups") for role in each[1])
+    ]
+    for names, roles in clients if sum(len(names) for names, _ in clients) > 1 else ():
+        for role in roles:
+            if role.role_class is not None and not declared(role.role_class, "trains_in_groups"):
+                yield f"{names[0]}/{role.name} ({role.role_class.__qualname__}) may call other roles"
 
 
 def _objections_of_run(experiment: Experiment, broker: str) -> Iterator[str]:

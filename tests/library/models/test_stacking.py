@@ -17,6 +17,7 @@ from roleml.library.algorithms.fedprox import near
 from roleml.library.models.torch import batching, stacking
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.models.torch.stacking import Epoch, Stacker
+from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.messaging.cancellation import Cancellation
 
 #: the tolerance that docs/simulation.md promises
@@ -302,3 +303,27 @@ def test_the_released_function_trains_one_model() -> None:
     model, expected = Model(seed=0), Model(seed=0)
     metrics = batching.batching.train(model.module, model.optimizer, model.criterion, DATA[1], "cpu")
     assert metrics == expected.train(DATA[1])
+
+
+def test_a_module_with_a_state_in_a_closure_is_refused():
+    def counting():
+        module, calls = nn.Linear(4, 2), 0
+
+        def count(*_):
+            nonlocal calls
+            calls += 1
+
+        module.register_forward_hook(count)
+        return module
+
+    model = ModuleModel(module=counting, shape=[4], outputs=2)
+    assert "changes attributes" in stacking.obstacle(model, (torch.zeros(2, 4), torch.tensor([0, 1])))
+
+
+def test_a_module_with_a_lambda_that_uses_its_weights_is_refused():
+    def indirect():
+        module = nn.Sequential(nn.Linear(4, 2))
+        module.forward = lambda x: module[0](x)  # the closure is the point
+        return module
+
+    assert "refers to its weights" in stacking.obstacle(ModuleModel(module=indirect, shape=[4], outputs=2))

@@ -377,25 +377,35 @@ def _tensor_at(parts: Mapping[str, nn.Module], name: str) -> Any:
 
 
 class _Structure(pickle.Pickler):
-    """A pickler that writes a module without the values of its parameters and buffers."""
+    """A pickler that writes a module without the values of its parameters and buffers.
 
-    def __init__(self, file: io.BytesIO, values: Tensors) -> None:
+    `within` are the local functions whose variables it is writing.
+    """
+
+    def __init__(self, file: io.BytesIO, values: Tensors, within: Sequence[Any]) -> None:
         super().__init__(file)
+        self._values, self._within = values, within
         self._names = {id(value): name for name, value in values.items()}
 
     def reducer_override(self, part: Any) -> Any:
         if part is str:
             return NotImplemented
         if name := self._names.get(id(part)):
+            if self._within:  # a copy of the module has the same function, with the weights of the original
+                raise ValueError("the module has a local function or a lambda that refers to its weights")
             return str, (f"{name} {tuple(part.shape)} {part.dtype} {part.device} {part.requires_grad}",)
         if isinstance(part, torch.Tensor):  # its usual form has the address of its memory
             return str, (f"{part.dtype} {part.tolist()}",)
-        is_local = isinstance(part, type | FunctionType) and "<" in part.__qualname__  # pickle refuses them
-        return (str, (str(id(part)),)) if is_local else NotImplemented
+        if not (isinstance(part, type | FunctionType) and "<" in part.__qualname__):
+            return NotImplemented
+        variables = []  # pickle refuses what is local
+        if isinstance(part, FunctionType) and part not in self._within:
+            variables = [part.__defaults__, *(cell.cell_contents for cell in part.__closure__ or ())]
+        return str, (str(id(part)),), _structure(variables, self._values, (*self._within, part))
 
 
-def _structure(module: nn.Module, values: Tensors) -> bytes:
+def _structure(module: object, values: Tensors, within: Sequence[Any] = ()) -> bytes:
     """Return bytes that are equal only for modules that differ in nothing but these tensors' values."""
     file = io.BytesIO()
-    _Structure(file, values).dump(module)
+    _Structure(file, values, within).dump(module)
     return file.getvalue()
