@@ -392,7 +392,7 @@ class _Structure(pickle.Pickler):
             return NotImplemented
         if name := self._names.get(id(part)):
             if self._within:  # a copy of the module has the same function, with the weights of the original
-                raise ValueError("the module has a local function or a lambda that refers to its weights")
+                raise pickle.PicklingError("it has a local function or a lambda that refers to its weights")
             return str, (f"{name} {tuple(part.shape)} {part.dtype} {part.device} {part.requires_grad}",)
         if isinstance(part, torch.Tensor):  # its usual form has the address of its memory
             return str, (f"{part.dtype} {part.tolist()}",)
