@@ -27,12 +27,7 @@ PAGE = HERE.parent / "docs" / "measurements.md"
 MARK = "<!-- made by make bench, {name}: {place} -->"
 
 #: the benchmarks with targets, and their arguments
-BENCHMARKS: dict[str, list[str]] = {
-    "simulation": [],
-    "broker": ["--targets"],
-    "reading": [],
-    "large_model": [],
-}
+BENCHMARKS: dict[str, list[str]] = {"simulation": [], "broker": ["--targets"], "reading": []}
 WORSE = 1.15
 
 

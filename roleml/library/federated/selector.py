@@ -22,8 +22,6 @@ class ClientSelector(Role):
     which the members joined.
     """
 
-    asks_only_pools = True
-
     RELATIONSHIP_NAME = "client"
 
     #: the last view of the relationship, and its members in order
