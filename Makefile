@@ -30,7 +30,7 @@ BIN      := $(VENV)/bin
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo unit test combinations mutants test-newest test-oldest test-part test-brokers update release faults soak compose fuzz broker browser lint format examples bench docs notebook schema clean
+.PHONY: help demo unit test combinations mutants test-newest test-oldest test-part test-brokers update release faults soak compose fuzz broker browser lint format examples bench papers docs notebook schema clean
 
 help: ## show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -134,6 +134,9 @@ examples: $(VENV)/.dev broker ## run all examples on both brokers, and print the
 
 bench: $(VENV)-bench/.peers broker ## measure the targets for speed beside the peers, and write docs/measurements.md
 	$(VENV)-bench/bin/python benchmarks/all.py $(ARGS)
+
+papers: $(VENV)/.dev ## reproduce published results, and write docs/papers.md (hours, or ARGS=synthetic)
+	$(BIN)/python benchmarks/papers.py $(ARGS)
 
 # The peers have their own environment. It borrows the project's packages, so all programs use the same torch.
 $(VENV)-bench/.peers: benchmarks/peers.txt $(VENV)/.dev

@@ -27,7 +27,12 @@ PAGE = HERE.parent / "docs" / "measurements.md"
 MARK = "<!-- made by make bench, {name}: {place} -->"
 
 #: the benchmarks with targets, and their arguments
-BENCHMARKS: dict[str, list[str]] = {"simulation": [], "broker": ["--targets"], "reading": []}
+BENCHMARKS: dict[str, list[str]] = {
+    "simulation": [],
+    "broker": ["--targets"],
+    "reading": [],
+    "large_model": [],
+}
 WORSE = 1.15
 
 

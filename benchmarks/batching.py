@@ -1,4 +1,4 @@
-"""Simulations that train the models of 50 clients as one computation, or one model after the other.
+"""Simulations that train the models of 50 clients as one stack, or one model after the other.
 
 The two take turns, each in a new process. The models are those of `federated.py`.
 
@@ -19,7 +19,7 @@ MODELS = {"logistic": 500, "mlp": 500, "deep": 500}
 
 
 def compare(model: str, rounds: int, turns: int) -> list[Row]:
-    """Return the processor time and the time with batching, compared with those without."""
+    """Return the processor time and the time with stacks, compared with those without."""
     task = {"model": model, "clients": 100, "per_round": 50, "rounds": rounds, "samples": MODELS[model]}
     runs = [(measure(ROLEML, task, batch=1), measure(ROLEML, task, batch=50)) for _ in range(turns)]
     rows = []

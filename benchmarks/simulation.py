@@ -44,15 +44,18 @@ class Program(NamedTuple):
     package: str = "torch"
     #: the number of threads of torch
     threads: int = 1
-    workers: int = 1
+    #: a key of the section `experiment`, with its value
+    setting: tuple[str, int] | None = None
 
 
 ROLEML = Program("RoleML", "roleml")
-WORKERS = Program("RoleML with two workers", "roleml", workers=2)
+WORKERS = Program("RoleML with two workers", "roleml", setting=("workers", 2))
+STACKED = Program("RoleML with `batch`", "roleml", setting=("batch", 100))
+ACTORS = Program("RoleML with separate actors", "roleml", setting=("separate_actors", True))
+SHORT = Program("`federated.train`", "short")
 PFL = Program("pfl-research", "pfl", "pfl")
 PFL_TWO = Program("pfl-research with two threads", "pfl", "pfl", threads=2)
 LOOP = Program("plain loop", "loop")
-BARE = Program("loop with own models, checks and exact sums", "bare")
 FLOWER = Program("Flower without Ray", "flower", "flwr")
 
 
@@ -63,26 +66,33 @@ class Comparison(NamedTuple):
     target: float | None = None
 
 
+MEMORY = Comparison(ROLEML, PFL, "peak_mb", 1.0)
 LOGISTIC = (
-    Comparison(ROLEML, PFL, "seconds", 0.9),
-    Comparison(ROLEML, LOOP, "seconds", 1.5),
+    Comparison(ROLEML, PFL, "seconds", 0.7),
+    Comparison(ROLEML, PFL, "cpu_s", 0.7),
+    MEMORY,
+    Comparison(STACKED, PFL, "seconds", 0.33),
+    Comparison(STACKED, PFL, "cpu_s", 0.33),
+    Comparison(SHORT, ROLEML, "seconds", 1.2),
+    Comparison(ROLEML, LOOP, "seconds"),
+    Comparison(ROLEML, ACTORS, "seconds"),
     Comparison(ROLEML, FLOWER, "seconds"),
-    Comparison(BARE, PFL, "seconds"),
-    Comparison(ROLEML, PFL, "cpu_s", 1.0),
-    Comparison(ROLEML, PFL, "peak_mb", 1.0),
 )
+LARGE_ROUNDS = (Comparison(STACKED, PFL, "seconds", 0.33),)
+MLP = (Comparison(ROLEML, PFL, "seconds", 0.85), MEMORY)
 CNN = (
-    Comparison(ROLEML, PFL_TWO, "seconds", 0.95),
-    Comparison(ROLEML, PFL_TWO, "peak_mb", 1.0),
-    Comparison(WORKERS, PFL_TWO, "rounds_s", 0.9),  # the start of a worker consists of imports
+    Comparison(ROLEML, PFL, "cpu_s", 1.0),
+    Comparison(ROLEML, PFL_TWO, "rounds_s", 1.0),
+    MEMORY,
+    Comparison(WORKERS, PFL_TWO, "rounds_s"),  # the start of a worker consists of imports
 )
 #: The largest relative difference between the final losses. The CNN amplifies errors of rounding.
-TOLERANCE = {"logistic": 1e-3, "cnn": 0.1}
+TOLERANCE = {"logistic": 1e-3, "mlp": 1e-2, "cnn": 0.1}
 
 
 def measure(program: Program, task: Mapping[str, Any], **options: Any) -> Measured:
     """Simulate a task in a new process. `task` has the fields of `federated.Task`."""
-    options |= {"workers": program.workers} if program.workers > 1 else {}
+    options |= dict([program.setting] if program.setting else [])
     given = json.dumps([program.simulator, task, options])
     command = [sys.executable, "-c", "import sys, federated; federated.main(sys.argv[1])", given]
     environment = {**os.environ, "OMP_NUM_THREADS": str(program.threads), "FLWR_TELEMETRY_ENABLED": "0"}
@@ -92,7 +102,9 @@ def measure(program: Program, task: Mapping[str, Any], **options: Any) -> Measur
     return measured
 
 
-def compare(task: Mapping[str, Any], comparisons: tuple[Comparison, ...], turns: int) -> Iterator[Row]:
+def compare(
+    label: str, task: Mapping[str, Any], comparisons: tuple[Comparison, ...], turns: int
+) -> Iterator[Row]:
     """Let the programs take turns, and compare their medians. A row says so if their models differ."""
     possible = [each for each in comparisons if importlib.util.find_spec(each.theirs.package)]
     for name in sorted({each.theirs.name for each in comparisons if each not in possible}):
@@ -100,43 +112,36 @@ def compare(task: Mapping[str, Any], comparisons: tuple[Comparison, ...], turns:
     runs: dict[Program, list[Measured]] = {program: [] for each in possible for program in each[:2]}
     for turn in range(turns):
         for program, own in runs.items():
-            if not turn or program is not FLOWER:  # it has no target, and `make bench` has ten minutes
+            if not turn or program not in (FLOWER, ACTORS, WORKERS):  # they have no target, and are slow
                 own.append(measure(program, task))
-    losses = [run["loss"] for own in runs.values() for run in own]
+    losses = [run["loss"] for program, own in runs.items() for run in own if program is not SHORT]
     if losses and max(losses) - min(losses) > TOLERANCE[task["model"]] * max(losses):
-        name = f"{task['model']}: largest / smallest final loss; the programs did not do the same work"
+        name = f"{label}: largest / smallest final loss; the programs did not do the same work"
         yield Row(name, max(losses) / min(losses), "equal", holds=False)
     for ours, theirs, figure, target in possible:
         mine, other = (statistics.median(run[figure] for run in runs[each]) for each in (ours, theirs))
         title, unit = FIGURES[figure]
-        name = f"{task['model']}, {title}: {ours.name} / {theirs.name}"
+        name = f"{label}, {title}: {ours.name} / {theirs.name}"
         yield _at_most(name, mine / other, target, f"{mine:,.1f} {unit} / {other:,.1f} {unit}")
 
 
 def many(*, quick: bool) -> Iterator[Row]:
     """Measure the cost of clients that do not train, and of the progress display."""
-    few, most = (1000, 20_000) if quick else (10_000, 1_000_000)
-    task = {"model": "logistic", "clients": few, "per_round": 10, "rounds": 1}
-    short = measure(ROLEML, task)
-    name = f"{few:,} clients, made on demand: seconds to start and end"
-    yield _at_most(name, short["seconds"] - short["rounds_s"], 5, comparable=False)
-
-    shown = measure(ROLEML, task | {"per_round": 50, "rounds": 2 if quick else 20}, display=True)
-    name, absolute = (
-        f"{few:,} clients: thread of the display, % of the processor time",
-        "{:.3f} s of {:.1f} s",
+    few, most = (100, 20_000) if quick else (1000, 1_000_000)
+    task = {"model": "logistic", "clients": few, "per_round": few, "rounds": 1}
+    small, large = (measure(ROLEML, task | {"clients": each}) for each in (few, most))
+    name = f"{most:,} clients, of which {few:,} train"
+    absolute = f"{large['peak_mb']:,.0f} MB / {small['peak_mb']:,.0f} MB"
+    yield _at_most(f"{name}: MB more than for {few:,}", large["peak_mb"] - small["peak_mb"], 300, absolute)
+    yield _at_most(
+        f"{name}: seconds to start and end", large["seconds"] - large["rounds_s"], 5, comparable=False
     )
-    share = 100 * shown["display_s"] / shown["cpu_s"]
-    yield _at_most(name, share, 1, absolute.format(shown["display_s"], shown["cpu_s"]))
 
-    cohort = few // 10
-    small, large = (measure(ROLEML, task | {"clients": each, "per_round": cohort}) for each in (few, most))
-    name = f"{most:,} clients, of which {cohort:,} train: kB for each of the others"
-    absolute = f"{large['peak_mb']:,.0f} MB, {large['seconds']:.0f} s, of which {large['rounds_s']:.0f} s"
-    each_kb = 1024 * (large["peak_mb"] - small["peak_mb"]) / (most - few)
-    yield Row(name, each_kb, absolute=f"{absolute} for the round")
-    each_kb = 1024 * (small["peak_mb"] - short["peak_mb"]) / (cohort - 10)
-    yield Row("kB for each client that has trained, with its model", each_kb)
+    task |= {"clients": 10 * few, "per_round": 50, "rounds": 2 if quick else 20}
+    shown = measure(ROLEML, task, display=True)
+    share = 100 * shown["display_s"] / shown["cpu_s"]
+    name = f"{10 * few:,} clients: thread of the display, % of the processor time"
+    yield _at_most(name, share, 1, f"{shown['display_s']:.3f} s of {shown['cpu_s']:.1f} s")
 
 
 def _at_most(name: str, value: float, target: float | None, absolute: str = "", **more: bool) -> Row:
@@ -154,9 +159,21 @@ def main() -> None:
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the rows to this file")
     options = parser.parse_args()
     quick, turns = options.quick, 1 if options.quick else options.turns
-    logistic = {"model": "logistic", "clients": 1000, "per_round": 10, "rounds": 10 if quick else 100}
+    logistic: dict[str, Any] = {
+        "model": "logistic",
+        "clients": 1000,
+        "per_round": 10,
+        "rounds": 10 if quick else 100,
+    }
     cnn = {"model": "cnn", "clients": 100, "per_round": 10, "rounds": 1 if quick else 5}
-    rows = [*compare(logistic, LOGISTIC, turns), *compare(cnn, CNN, turns), *many(quick=quick)]
+    large_rounds = logistic | {"per_round": 100, "rounds": logistic["rounds"] // 10}
+    rows = [
+        *compare("logistic", logistic, LOGISTIC, turns),
+        *compare("logistic, rounds of 100", large_rounds, LARGE_ROUNDS, turns),
+        *compare("two layers", logistic | {"model": "mlp", "rounds": logistic["rounds"] // 2}, MLP, turns),
+        *compare("cnn", cnn, CNN, turns),
+        *many(quick=quick),
+    ]
     report(rows, "simulation")
     write(rows, options.json)
 

@@ -24,7 +24,7 @@ SAMPLE_DATA = "python examples/sample_data.py"
 #: Why a command is not run -> a pattern for the page's name and the command. All other commands are run.
 NOT_RUN = {
     "installs": r": (python3 -m venv|source \.venv|pip install|sudo )",
-    "runs the tests or the benchmarks": r": (make unit|make bench|python benchmarks/steps)",
+    "runs the tests or the benchmarks": r": (make unit|make bench|make papers|python benchmarks/steps)",
     "needs Fashion-MNIST, and a quarter of an hour": r"^architectures\.md: roleml \w+ \S*fashion",
     "downloads a model": r"^fine-tuning\.md: roleml train ",
     "needs Docker's registry": r": (docker compose |brokers/make-env\.sh)",

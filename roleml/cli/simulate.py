@@ -92,6 +92,12 @@ def register(commands: Any) -> None:
         "configuration (default: 1)",
     )
     add(
+        "--separate-actors",
+        action="store_true",
+        default=None,
+        help="make each client an actor, even if a group trainer could stand for it; this is slower",
+    )
+    add(
         "--device",
         metavar="DEVICE",
         help="torch device of models that do not name one: cuda, auto, or a list such as "
@@ -142,6 +148,7 @@ def run(arguments: argparse.Namespace) -> int:
         workers=arguments.workers,
         remote_workers=arguments.remote_workers,
         batch=arguments.batch,
+        separate_actors=arguments.separate_actors,
         track=arguments.track,
         actor=checkpoints_of(arguments),
     )

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import AbstractContextManager
 from contextvars import ContextVar, Token
+from types import MappingProxyType
 from typing import Any, Literal, NamedTuple, TypedDict
 
 from roleml.messaging.codec import register_named_tuple
@@ -390,6 +391,8 @@ class Context(NamedTuple):
     profile: ActorProfile
     #: true if `seed` was configured, and not chosen at random
     seeded: bool = False
+    #: in a simulation: the group trainer that stands for a client, by the name of the client
+    group_trainers: Mapping[str, RoleInstanceID] = MappingProxyType({})
 
     @staticmethod
     def build(

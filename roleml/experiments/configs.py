@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator, Mapping
+from collections.abc import Container, Hashable, Iterator, Mapping
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.library.conductor.deployment import members_of
 from roleml.library.conductor.expansion import RolesByActor
+from roleml.library.conductor.helpers import addresses_in
 
 __all__ = ["CONDUCTOR", "MANAGER", "DeployedConfigs"]
 
@@ -29,7 +30,8 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
 
     def __init__(self, spec: Mapping[str, Any], shared: Mapping[str, Any], conductor: Any) -> None:
         self._shared, self._conductor = shared, conductor
-        self._addresses = {each["name"]: each.get("address") or "" for each in spec.get("profiles") or ()}
+        profiles = spec.get("profiles") or ()
+        self._addresses = profiles if isinstance(profiles, Mapping) else dict(addresses_in(profiles))
         self._roles, self._connections, self._relationships, self._links = (
             spec.get(key) or {} for key in ("roles", "connections", "relationships", "relationship_links")
         )
@@ -44,23 +46,41 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
         return len(self._names)
 
     def __getitem__(self, name: str) -> dict[str, Any]:
+        return self.of(name)
+
+    def of(self, name: str, unknown: Container[str] = ()) -> dict[str, Any]:
+        """Return the configuration of an actor. The `unknown` actors are not among its contacts."""
         if name not in self._names:
             raise KeyError(name)
         contacts = self._addresses if name == CONDUCTOR else self._connections.get(name) or ()
-        relationships = {"manager": [MANAGER]}
-        for relationship, members in (self._relationships.get(name) or {}).items():
-            relationships.setdefault(relationship, []).extend(members_of(relationship, members, name))
+        relationships, links = self.relationships_of(name)
         return {
             **self._shared,
             "name": name,
-            "contacts": {other: self._addresses.get(other, "") for other in contacts},
-            "relationships": relationships,
-            "relationship_links": self._links.get(name),
-            "roles": {
-                **({CONDUCTOR: self._conductor} if name == CONDUCTOR else {}),
-                **(self._roles.get(name) or {}),
+            "contacts": {
+                other: self._addresses.get(other) or "" for other in contacts if other not in unknown
             },
+            "relationships": relationships,
+            "relationship_links": links,
+            "roles": self.roles_of(name),
         }
+
+    def roles_of(self, name: str) -> dict[str, Any]:
+        """Return the roles of an actor."""
+        return {
+            **({CONDUCTOR: self._conductor} if name == CONDUCTOR else {}),
+            **(self._roles.get(name) or {}),
+        }
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._names
+
+    def relationships_of(self, name: str) -> tuple[dict[str, list[RoleInstanceID]], dict[str, str] | None]:
+        """Return the relationships of an actor, and their links."""
+        relationships = {"manager": [MANAGER]}
+        for relationship, members in (self._relationships.get(name) or {}).items():
+            relationships.setdefault(relationship, []).extend(members_of(relationship, members, name))
+        return relationships, self._links.get(name)
 
     def alike(self) -> list[list[str]]:
         """Return groups of actors that differ only in members, contacts, and arguments of their elements."""
@@ -69,8 +89,9 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
         groups: dict[Hashable, list[str]] = {}
         for name in self._names:
             if name != CONDUCTOR:
-                links = self._links.get(name, {}).items()
-                kind = self._roles.kind_of(name), *self._relationships.get(name, ()), *links
+                kind = self._roles.kind_of(name)
+                if name in self._relationships or name in self._links:
+                    kind = kind, *self._relationships.get(name, ()), *self._links.get(name, {}).items()
                 groups.setdefault(kind, []).append(name)
         return list(groups.values())
 

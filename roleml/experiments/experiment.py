@@ -44,7 +44,7 @@ from roleml.experiments.short_form.options import (
 )
 from roleml.library.compat import declared
 from roleml.library.conductor.expansion import expand, outline
-from roleml.library.conductor.helpers import escaped, one_by_one
+from roleml.library.conductor.helpers import addresses_in, escaped
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
 from roleml.runs.defaults import with_run_seed, with_shared_seeds
 from roleml.runs.settings import SettingError, with_settings
@@ -252,6 +252,11 @@ class Experiment:
         return self._options.batch
 
     @property
+    def separate_actors(self) -> bool:
+        """True if no group trainer may stand for the clients."""
+        return self._options.separate_actors
+
+    @property
     def devices(self) -> Mapping[str, Mapping[str, Any]]:
         return self._options.devices
 
@@ -284,6 +289,7 @@ class Experiment:
         actor: Mapping[str, Any] | None = None,
         settings: Mapping[str, Any] | None = None,
         track: str | Sequence[str] | None = None,
+        separate_actors: bool | None = None,
     ) -> Experiment:
         """Return an experiment with other settings. `None` leaves a setting unchanged.
 
@@ -312,6 +318,7 @@ class Experiment:
                 "workers": workers,
                 "remote_workers": remote_workers,
                 "batch": batch,
+                "separate_actors": separate_actors,
                 "track": track,
                 "devices": devices,
                 "actor": {**self.actor, **actor} if actor else None,
@@ -396,8 +403,7 @@ class Experiment:
         if not self.conducted:
             return [each["name"] for each in self.config["profiles"]]
         keys = ("profiles", "profiles_separate", "profiles_individual")
-        names = [each["name"] for key in keys for each in one_by_one(self.config.get(key))]
-        return [name for name in names if name != CONDUCTOR]
+        return [name for key in keys for name, _ in addresses_in(self.config.get(key)) if name != CONDUCTOR]
 
     def run_spec(self, warn: Callable[[str], object] = logger.warning) -> RunSpec:
         """Return the configuration to deploy: the expanded template, with the random values for the seed."""

@@ -82,7 +82,9 @@ class ExperimentOptions:
     ] = 0
     batch: Annotated[
         int,
-        Field(Integer(1), "the number of small torch models that each process may train as one computation"),
+        Field(
+            Integer(1), "the number of clients whose small torch models train as one stack, in each process"
+        ),
     ] = 1
     devices: Annotated[
         Mapping[str, Mapping[str, Any]], Field(DEVICES, "profiles of the devices to simulate")
@@ -101,6 +103,9 @@ class ExperimentOptions:
             "configuration keys for every actor, such as 'log_console_level'",
         ),
     ] = field(default_factory=dict)
+    separate_actors: Annotated[
+        bool, "make each simulated client an actor, even if a group trainer could stand for it"
+    ] = False
 
 
 SECTION = Record.of(ExperimentOptions, "experiment", "an experiment")

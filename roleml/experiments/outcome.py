@@ -47,6 +47,8 @@ class Outcome:
     warnings: Sequence[str] = ()
     #: the run, if it was recorded
     run: Run | None = field(default=None, repr=False, compare=False)
+    #: why each client was an actor, although a group trainer is faster; empty if there was no such choice
+    why_separate: str = ""
 
     @property
     def total_bytes(self) -> int | None:
@@ -80,6 +82,8 @@ class Outcome:
             lines.append(printable(", ".join(f"{key} {_shown(value)}" for key, value in shown.items())))
         elif self.result is not None:
             lines.append(printable(str(self.result), indent=""))
+        if self.why_separate:
+            lines.append(printable(f"each client was a separate actor, since {self.why_separate}"))
         lines += [f"warning: {printable(text)}" for text in self.warnings[:MOST_WARNINGS]]
         if (left := len(self.warnings) - MOST_WARNINGS) > 0:
             lines.append(f"and {left} more warnings in the log")

@@ -62,6 +62,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
     # a complete configuration needs no NumPy
     from roleml.experiments.checks.trial import label_warnings, try_model
     from roleml.experiments.short_form.expansion import compile_plan, planning
+    from roleml.experiments.short_form.stack import check_stack
     from roleml.experiments.short_form.trees_and_statistics import uses_columns
     from roleml.library.algorithms import make_algorithm
 
@@ -78,6 +79,8 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
         described = replace(experiment.description, changes_test=plan.changes_test)
         if not uses_columns(short):
             model = try_model(plan, described, None if short.get("roles") else plan.data, output)
+            if not short.get("roles"):  # else the clients may have other models
+                check_stack(plan, model, has_actors=bool(experiment.devices or experiment.separate_actors))
             partial = make_algorithm(described.method.algorithm).partial is True
             warnings = [*warnings, *label_warnings(plan, described, model)]
     return Validated(experiment.as_validated(described), plan, model, partial, found, warnings)

@@ -18,6 +18,7 @@ from roleml.experiments.short_form.description import ModelDescription
 from roleml.experiments.short_form.methods import takes_optimizer
 from roleml.experiments.short_form.models import trial_in
 from roleml.experiments.short_form.scaling import own_training
+from roleml.experiments.short_form.stack import suggested_stack
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
 from roleml.library.data.baseline import baseline_of, rare_classes
@@ -43,6 +44,9 @@ __all__ = ["Line", "Overview", "as_table", "rounds_of"]
 
 
 Line = tuple[str, str]
+
+#: The summary suggests a faster way after a run of at least this time.
+SLOW_S = 5.0
 
 
 class Overview:
@@ -311,6 +315,8 @@ class Overview:
             "cost",
             f"{size(outcome.bytes_sent if nbytes is None else nbytes)} sent, {outcome.seconds:.1f} s",
         )
+        if outcome.why_separate:
+            yield "actors", f"one for each client, which is slower, since {outcome.why_separate}"
         new = [text for text in outcome.warnings if text not in self._told]
         yield from (("warning", text) for text in new[:5])
 
@@ -333,8 +339,19 @@ class Overview:
             more = {"start_from": saved, **({"output": f"{folder}-more"} if self._output else {})}
         if not options.epsilon:  # more rounds would exceed the budget
             yield "continue", _with_options(command, more)
+        if outcome.seconds >= SLOW_S and (stack := self._suggested_stack()):
+            yield "faster", f"{_with_options(command, {'stack': stack})}; the result differs by rounding"
         others = RUNS if Path(folder).parent == RUNS else f"{shlex.quote(folder)} OTHER_RUN"
         yield "compare", f"roleml compare {others}"
+
+    def _suggested_stack(self) -> int | None:
+        experiment, selected = self.experiment, self._method.clients or 1.0
+        has_actors = experiment.devices or experiment.separate_actors
+        if experiment.batch > 1 or has_actors or value_at(experiment.short, "roles"):
+            return None
+        per_round = selected if isinstance(selected, int) else round(selected * self.plan.clients)
+        with importing_from([self.plan.folder]):
+            return suggested_stack(self.plan, self.model, min(per_round, self.plan.clients))
 
     def _prediction(self, folder: Path, shown: str, in_python: bool) -> str | None:
         """Return the call or the command with which the saved model predicts."""

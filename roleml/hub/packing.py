@@ -112,6 +112,10 @@ def _submission(
         experiment = Experiment(file.absolute(), config, marks).changed(settings=settings)
     if experiment.track:
         logger.warning("'track' has no effect on a submitted run; roleml fetch gets its metrics")
+    if experiment.batch > 1:
+        logger.warning(
+            "%r has no effect on a submitted run; each device trains alone", "stack" if short else "batch"
+        )
     if experiment.seed == -1:  # all machines need the same one
         experiment = experiment.changed(seed=secrets.randbits(31))
     with importing_from(experiment.sources):

@@ -52,7 +52,7 @@ def study_of(options: Options, min_count: int) -> dict[str, Any]:
         )
     if options.get("task") == "multilabel" and len(targets) == 1:
         raise CommandError(f"a study does not find the labels in lists; {OWN_SCHEMA}")
-    unused = {*DIVISION, "updates", "epsilon", "delta", "seed", "workers"}
+    unused = {*DIVISION, "updates", "epsilon", "delta", "seed", "workers", "stack", "separate_actors"}
     study = {key: value for key, value in options.items() if key in STUDY.fields.keys() - unused}
     if len(targets) > 1:  # each one is described as an input
         study = {key: value for key, value in study.items() if key not in ("target", "task", "classes")}

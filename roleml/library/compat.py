@@ -25,8 +25,10 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     "changes_training": (("train",), True),
     "acts_at_server": (("state", "travelling", "check", "next_model"), True),
     "trains_as_usual": (("train",), False),
+    "trains_in_stacks": (("train", "adjusted", "set_params", "update_params"), False),
     "can_drop_gradients": (("drop_gradients",), False),
     "params_are_state_dict": (("get_params",), False),
+    "allows_views": (("get_params", "set_params", "update_params", "params_in_place"), False),
     "test_metrics": (("test",), ()),
     # datasets
     "has_plain_items": (("__getitem__",), False),
@@ -34,13 +36,18 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     "counts_its_dataset": (("get_data_size",), False),
     "only_sets_params": (("apply_update",), False),
     "reads_gradients": ((), True),
+    "trains_in_groups": ((), False),
+    # the roles beside them
+    "asks_only_pools": ((), False),
     # aggregators, mergers and steps for updates
+    "adds_any": (("add",), None),
     "accepts_mean": (("add",), False),
     "merges_with_weights": (("make_merger",), True),
     "needs_numbers": (("push", "_push", "merge"), False),
     "merges_only_models": ((), False),
     "is_plain_mean": (("push", "_push"), False),
     "is_only_mean_and_step": (("push", "merge"), False),
+    "converts_plainly": (("arrays", "as_first"), False),
     "call_of_merged": (("merged",), "needed"),
     # Conductors
     "deploys_as_configured": (("deploy",), False),

@@ -114,8 +114,6 @@ class ElasticPool:
 
     A job that waits for a queued one without `waiting` would wait forever. So a pool for the code of users
     has ``grow_after_s``: its limit doubles whenever no job has begun or used the processor for that long.
-
-    Jobs may train up to `batch` models as one computation. The pool itself does not use this number.
     """
 
     def __init__(
@@ -130,7 +128,6 @@ class ElasticPool:
         self._idle_s = idle_s
         self._limit = limit
         self._grow_after_s = grow_after_s
-        self.batch = 1
         self._lock = threading.Lock()
         self._idle: list[_Worker] = []
         self._count = itertools.count(1)

@@ -14,15 +14,12 @@ from typing import Any
 
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.errors import ConfigError
-from roleml.core.builders.role import RoleBuilder
 from roleml.core.context import check_name
-from roleml.core.role.base import Role
-from roleml.core.role.elements import ConstructStrategy, ElementImplementation
 from roleml.experiments.configs import DeployedConfigs
 from roleml.experiments.experiment import Experiment
-from roleml.shared.interfaces import Runnable
 from roleml.simulation.devices import device_of
 from roleml.simulation.feed import starting
+from roleml.simulation.groups.choice import is_passive_role
 from roleml.simulation.processes import SimulatedProcess
 
 __all__ = ["DormantActors", "choose_dormant"]
@@ -59,25 +56,7 @@ def _is_passive(config: Mapping[str, Any]) -> bool:
         return False
     if builder.checkpoint is not None or builder.log_file_path or builder.handshakes or builder.handwaves:
         return False
-    return builder.seed != -1 and all(map(_is_passive_role, builder.roles.values()))
-
-
-def _is_passive_role(builder: RoleBuilder) -> bool:
-    cls = builder.role_class
-    assert cls is not None
-    if issubclass(cls, Runnable) or cls.event_handlers or cls.member_handlers:
-        return False
-    for name, attribute in cls.elements.items():
-        impl = builder.impls.get(name, ElementImplementation()).with_defaults(getattr(cls, attribute))
-        at_start = impl.reads_source or impl.construct_strategy is ConstructStrategy.ONCE_EAGER
-        if at_start or (impl.impl is not None and (impl.destructor or impl.serializer_destination)):
-            return False
-    plugins = [type(getattr(cls, name)) for names in cls.plugin_attributes.values() for name in names]
-    return all(vars(each).get("made_on_demand") for each in plugins) and all(
-        base in Role.__mro__
-        or vars(base).get("made_on_demand", vars(base).keys().isdisjoint(("__new__", "__init__", "attach")))
-        for base in cls.__mro__
-    )
+    return builder.seed != -1 and all(map(is_passive_role, builder.roles.values()))
 
 
 class DormantActors:

@@ -6,7 +6,7 @@ No message and no subscription is needed for them. So nothing can be missed, and
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from typing import Any
 
@@ -42,6 +42,11 @@ class Feed(Sink):
         """Begin to pass on metrics and warnings. `actors` tells for each one whether its log is included."""
         self._logged, self._actors = logged, actors
         logging.getLogger("roleml").addHandler(self)
+
+    def add_like(self, actor: str, others: Iterable[str]) -> None:
+        """Treat the logs of further actors like that of a known one."""
+        if actor in self._actors:
+            self._actors = {**self._actors, **dict.fromkeys(others, self._actors[actor])}
 
     def include_info(self) -> None:
         """Pass on the logs from the level INFO."""

@@ -13,13 +13,14 @@ from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from roleml.core.actor import rng_state
-from roleml.core.actor.actor import Actor, unwritten
+from roleml.core.actor.actor import unwritten
 from roleml.core.actor.native import NativeRole
 from roleml.core.actor.reports import Report
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.errors import ConfigError
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import logged_warnings
+from roleml.core.role.base import Role
 from roleml.core.role.metrics import METRICS
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.experiments.outcome import total
@@ -27,12 +28,12 @@ from roleml.library.recorder.entries import Entry
 from roleml.messaging.embedded import broker_at
 from roleml.messaging.stats import Sent
 from roleml.runs.defaults import with_defaults
-from roleml.shared.executors import shared_pool
 from roleml.shared.interfaces import Runnable
 from roleml.simulation.availability import ALWAYS
 from roleml.simulation.devices import device_of
 from roleml.simulation.dormant import DormantActors
 from roleml.simulation.feed import Feed, Logged
+from roleml.simulation.groups.trainer import CLIENTS, GROUPS
 from roleml.simulation.idle import IdleModels
 from roleml.simulation.memory import own_bytes
 from roleml.simulation.processes import SimulatedProcess, use_one_thread_of_torch
@@ -69,7 +70,7 @@ class Host:
         self._timeline = Timeline()
         self._idle = IdleModels(experiment.idle_models_mb / experiment.workers)
         self._undo: Callable[[], object] = lambda: None
-        self._collects = gc.isenabled()
+        self._collects = False
         self.processes: dict[str, SimulatedProcess] = {}
         #: set this before :meth:`build`
         self.returned: Returned = lambda actor, role, error: None
@@ -93,14 +94,18 @@ class Host:
         """
         self._feed.keeps_metrics, self._feeds_logs = keep, logs
         if pass_on:
-            names = {each["name"]: not logs or each.get("log_remote", True) for each in self._configs}
+            names: dict[str, bool] = {}
+            for each in self._configs:
+                names |= dict.fromkeys(
+                    [each["name"], *each.get(CLIENTS, ())], not logs or each.get("log_remote", True)
+                )
             self._feed.open(self.logged, names | {name: names[first] for name, first in self._chosen.items()})
 
     def measure(self, config: Mapping[str, Any]) -> int:
         """Import what an actor's configuration names, and return the memory that this process then needs."""
         builder = ActorBuilder()
         with contextlib.suppress(ConfigError):  # the deployment will report it
-            builder.load_config(config)
+            builder.load_config(_typical(config))
             builder.check()
         return own_bytes()
 
@@ -110,9 +115,12 @@ class Host:
         Garbage is not collected until :meth:`begin`. The actors remain until the end, and searching thousands
         of them again and again takes as long as their deployment.
         """
+        self._collects = gc.isenabled()
         gc.disable()
         experiment = self._experiment
-        for config in {tuple(each.get("roles") or ()): each for each in self._configs}.values():
+        for config in {
+            tuple(each.get("roles") or ()): each for each in map(_typical, self._configs)
+        }.values():
             named = {key: config[key] for key in config.keys() - {"contacts", "relationships"}}
             with_defaults({"profiles": [named]})  # imports NumPy and torch if they are used, to seed them
         for config in self._configs:
@@ -122,10 +130,12 @@ class Host:
             device = device_of(name, experiment.devices, experiment.seed)
             if name == CONDUCTOR and experiment.conducted:  # after its crash, the run would never end
                 device = replace(device, running=ALWAYS)
-            with _named(name):
+            with _named(next(iter(config.get(CLIENTS, [name])))):
                 process = SimulatedProcess(
                     config, self._broker, device, self._timeline, self._idle, self._feed
                 )
+            if process.group and experiment.batch > 1:
+                process.group.use_stacks(experiment.batch)
             process.when_returned(partial(self._returned, name))
             self.processes[name] = process
         if self._chosen:
@@ -148,11 +158,23 @@ class Host:
     def _made(self) -> dict[str, SimulatedProcess]:
         return self.processes | self._dormant.woken
 
-    def _of_each(self, describe: Callable[[Actor], T]) -> dict[str, T]:
-        """Describe all actors. For a dormant one, the first of its kind is described."""
-        waiting = self._dormant.waiting.copy()
-        made = {name: describe(process.actor) for name, process in self._made.items()}
+    def _of_each(self, describe: Callable[[Mapping[str, Role]], T]) -> dict[str, T]:
+        """Describe the roles of all actors and clients. For a dormant one, the first of its kind is asked."""
+        waiting, made = self._dormant.waiting.copy(), dict[str, T]()
+        for name, process in self._made.items():
+            made |= (
+                process.group.describe(describe) if process.group else {name: describe(process.actor.roles)}
+            )
         return {name: made[first] for name, first in waiting.items()} | made
+
+    def adopt(
+        self, group: str, configs: Mapping[str, Mapping[str, Any]], states: Mapping[str, bytes]
+    ) -> None:
+        """Let a group take over the clients of a lost one: see `GroupTrainer.adopt`."""
+        trainer = self.processes[group].group
+        assert trainer is not None
+        self._feed.add_like(group, configs)
+        trainer.adopt(configs, states)
 
     def start(self, names: Collection[str]) -> None:
         """Start those of these actors that are here, in order."""
@@ -171,7 +193,6 @@ class Host:
         self._collect()
         self._undo = _compute_in_one_thread()
         self._limit.begin(max(1, cores() // self._experiment.workers))
-        shared_pool().batch = self._experiment.batch
         self._timeline.begin(begin_s)
         for process in self.processes.values():
             process.begin()
@@ -217,7 +238,6 @@ class Host:
 
     def _restore(self) -> None:
         self._limit.end()
-        shared_pool().batch = 1
         gc.unfreeze()
         self._collect()
         self._undo()
@@ -237,7 +257,7 @@ class Host:
     def sources(self) -> list[RoleInstanceID]:
         """Return the roles that can log metrics."""
         logging = self._of_each(
-            lambda actor: [name for name, it in actor.roles.items() if METRICS in type(it).events]
+            lambda roles: [name for name, it in roles.items() if METRICS in type(it).events]
         )
         return [RoleInstanceID(name, role) for name, roles in logging.items() for role in roles]
 
@@ -247,7 +267,8 @@ class Host:
 
     def reports(self, names: Collection[str] | None = None) -> dict[str, Report]:
         """Return the report of each actor that is not dormant, or of those that have one of these names."""
-        return {name: each.report() for name, each in self._made.items() if names is None or name in names}
+        wanted = (each for name, each in self._made.items() if names is None or name in names)
+        return {name: report for each in wanted for name, report in each.reports().items()}
 
     def paced(self) -> dict[str, set[str]]:
         """Return the channels whose handlers have run, for the actors whose devices slow them."""
@@ -260,15 +281,19 @@ class Host:
     def roles(self) -> dict[str, dict[str, bool]]:
         """Return the roles of each actor, without native ones, and whether each one is `Runnable`."""
         return self._of_each(
-            lambda actor: {
-                role: isinstance(it, Runnable)
-                for role, it in actor.roles.items()
-                if not isinstance(it, NativeRole)
+            lambda roles: {
+                role: isinstance(it, Runnable) for role, it in roles.items() if not isinstance(it, NativeRole)
             }
         )
 
     def _returned(self, name: str, role: str, error: BaseException | None) -> None:
         self.returned(name, role, error)
+
+
+def _typical(config: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a configuration as a user would write it. For a group, it is that of its first client."""
+    clients = config.get(CLIENTS)
+    return clients[next(iter(clients))] if clients else {key: config[key] for key in config if key != GROUPS}
 
 
 @contextlib.contextmanager

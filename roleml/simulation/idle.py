@@ -17,14 +17,13 @@ import os
 import sys
 import threading
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 from weakref import WeakKeyDictionary
 
-from roleml.core.actor.actor import BaseActor
 from roleml.core.actor.elements import ElementInstance, Get
 from roleml.core.role.base import Role
 from roleml.library.data.reading import SHARED_DATA
@@ -35,7 +34,7 @@ from roleml.messaging.server import Request
 from roleml.shared.interfaces import Runnable
 from roleml.shared.types import is_instance
 
-__all__ = ["IdleModels"]
+__all__ = ["HasRoles", "IdleModels"]
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -47,6 +46,13 @@ AT_ONCE = 8
 REPLACED = 1 / 16
 #: The number of freed bytes after which the C library returns unused memory to the system.
 TRIM_BYTES = 32e6
+
+
+class HasRoles(Protocol):
+    """An actor, or a client of a group trainer."""
+
+    @property
+    def roles(self) -> Mapping[str, Role]: ...
 
 
 class _Idle(NamedTuple):
@@ -99,7 +105,7 @@ class IdleModels:
         self._classes: dict[type, bool] = {}
         self._sizes: WeakKeyDictionary[ElementInstance[Any], int] = WeakKeyDictionary()
 
-    def pace(self, actor: BaseActor, request: Request, work: Callable[[], Any]) -> Any:
+    def pace(self, actor: HasRoles, request: Request, work: Callable[[], Any]) -> Any:
         """Run a handler of an actor. Its role counts as idle when none of its handlers runs.
 
         A `Runnable` role is never idle: its `run()` may use the model at any time, without a handler.

@@ -8,7 +8,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Any
 
@@ -27,7 +27,9 @@ from roleml.messaging.transport import Transport, wrapped_transports
 from roleml.shared.executors import shared_pool
 from roleml.simulation.devices import Device
 from roleml.simulation.feed import Feed
-from roleml.simulation.idle import IdleModels
+from roleml.simulation.groups.client import Surroundings
+from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE, GroupTrainer
+from roleml.simulation.idle import HasRoles, IdleModels
 from roleml.simulation.network import SimulatedTransport
 from roleml.simulation.pacing import Pacer
 from roleml.simulation.pickles import PickleWarnings
@@ -71,10 +73,13 @@ class SimulatedProcess:
         self._sent = Sent(0, 0)  # sent by earlier processes
         self._listener: Listener = lambda role, error: None
         self._transport: SimulatedTransport | None = None
+        self._pacer: Pacer | None = None
         self._logged: list[Entry] = []
         self._last_report: Report = {}
         #: the channels whose handlers have run, in any process, if the device slows them
         self.paced: set[str] = set()
+        #: the role that stands for clients, if this is the actor of a group
+        self.group: GroupTrainer | None = None
         self.actor = self._build(config)
 
     @property
@@ -91,6 +96,11 @@ class SimulatedProcess:
     def report(self) -> Report:
         """Return the report of the actor. While it is down, this is the one from before its crash."""
         return self.actor.report() if self._running else self._last_report
+
+    def reports(self) -> dict[str, Report]:
+        """Return the report of the actor by its name, or those of the clients that it stands for."""
+        report = self.report()
+        return {self._config["name"]: report} if self.group is None else self.group.reports(report)
 
     def when_returned(self, listener: Listener) -> None:
         """See `BaseActor.when_returned`. After a final crash, all roles count as returned."""
@@ -112,6 +122,8 @@ class SimulatedProcess:
         with self._lock:
             self._stopped = True
         self.actor.stop(timeout_s)
+        if self.group is not None:
+            self.group.close(timeout_s)
 
     def _at(self, time_s: float, action: Callable[[float], None]) -> None:
         """Run an action at this time, in a thread that may block, unless the simulation has ended."""
@@ -151,19 +163,39 @@ class SimulatedProcess:
         self._at(end_s, self._crash)
 
     def _build(self, config: Mapping[str, Any]) -> Actor:
+        if self._device.slows_handlers:
+            self._pacer = Pacer(self._device, self._timeline, self.paced)
         builder = _Builder(self._broker) if self._like is None else _LateBuilder(self._broker, self._like)
-        builder.load_config(config)
+        builder.group_trainers = config.get(GROUPS, {})
+        own = {key: each for key, each in config.items() if key not in (CLIENTS, GROUPS)}
+        if GROUPS in config:  # its members are parsed already, and may be a million
+            builder.relationships |= own.pop("relationships")
+        builder.load_config(own)
         with wrapped_transports(self._wrap):
             actor = builder.build()
-        pace: Pace = partial(in_one_thread, partial(self._idle.pace, actor))
-        if self._device.slows_handlers:
-            pace = partial(_both, Pacer(self._device, self._timeline, self.paced), pace)
-        actor.pace_with(partial(self._feed.pace, pace))
+        if CLIENTS in config:
+            self._add_group(actor, config[CLIENTS])
+        else:
+            actor.pace_with(partial(self._pace, actor))
         actor.when_returned(partial(self._returned, actor))
-        actor.when_emitted(self._emitted)
+        actor.when_emitted(lambda role, *event: self._emitted(RoleInstanceID(config["name"], role), *event))
         if builder.allow_pickle is None:  # only the embedded broker allows them by default
             when_pickled(actor, PickleWarnings())
         return actor
+
+    def _add_group(self, actor: Actor, clients: Mapping[str, Mapping[str, Any]]) -> None:
+        self.group = GroupTrainer(clients, Surroundings(self._pace, self._emitted))
+        with ExitStack() as unless_failed:
+            unless_failed.callback(actor.stop)
+            actor.add_role(ROLE, self.group)
+            self.group.prepare()
+            unless_failed.pop_all()
+
+    def _pace(self, host: HasRoles, request: Request, work: Callable[[], Any]) -> Any:
+        pace: Pace = partial(in_one_thread, partial(self._idle.pace, host))
+        if self._pacer is not None:
+            pace = partial(_both, self._pacer, pace)
+        return self._feed.pace(pace, request, work)
 
     def _wrap(self, transport: Transport) -> Transport:
         if not (self._device.delays_messages or self._device.crashes):
@@ -171,11 +203,11 @@ class SimulatedProcess:
         self._transport = SimulatedTransport(transport, self._device, self._timeline)
         return self._transport
 
-    def _emitted(self, role: str, channel: str, message: Message) -> None:
+    def _emitted(self, source: RoleInstanceID, channel: str, message: Message) -> None:
         if channel != METRICS:
             return
         try:
-            entry = Entry.of_event(RoleInstanceID(self._config["name"], role), as_message(message).args)
+            entry = Entry.of_event(source, as_message(message).args)
         except (KeyError, TypeError, ValueError):  # a role's own event with the same name
             return
         self._feed.add(entry)
@@ -221,9 +253,13 @@ class _Builder(ActorBuilder):
     def __init__(self, url: str) -> None:
         super().__init__()
         self._url = url
+        self.group_trainers: Mapping[str, RoleInstanceID] = {}
 
     def broker_url(self) -> str:
         return self._url
+
+    def _build_context(self, profile: ActorProfile) -> Context:
+        return super()._build_context(profile)._replace(group_trainers=self.group_trainers)
 
 
 class _LateBuilder(_Builder):

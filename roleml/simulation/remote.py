@@ -14,9 +14,11 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
 
 import roleml
 from roleml.experiments.experiment import Experiment
@@ -30,8 +32,11 @@ from roleml.shared.units import some_of
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import take
 from roleml.simulation.feed import Logged
+from roleml.simulation.groups.choice import Configs
+from roleml.simulation.groups.states import States, checkpoint_of
+from roleml.simulation.groups.trainer import CLIENTS
 from roleml.simulation.host import Host, Returned, Stopped
-from roleml.simulation.worker import Setup, carry_out_calls
+from roleml.simulation.worker import Setup, carry_out_calls, hosted_names
 from roleml.simulation.workers import LAST_S, Answer, BaseWorker, WorkerEndedError
 
 __all__ = ["RemoteWorker", "joined_workers", "work"]
@@ -45,17 +50,19 @@ LOOK_S = 1.0
 
 
 @contextmanager
-def joined_workers(experiment: Experiment, broker: str, count: int) -> Iterator[list[tuple[str, Line]]]:
+def joined_workers(
+    experiment: Experiment, broker: str, count: int, *, has_groups: bool = False
+) -> Iterator[list[tuple[str, Line]]]:
     """Wait for this number of workers, and provide the name and the line of each.
 
     Raises:
-        CommandError: the broker is embedded, there is no key, or the actors keep checkpoints.
+        CommandError: the broker is embedded, there is no key, or separate actors keep checkpoints.
         MsgConnectionError: the broker cannot be reached, or another simulation has workers there.
     """
     key = _key_for(broker)
     profiles = () if experiment.conducted else experiment.config["profiles"]
-    if any(each.get("checkpoint") is not None for each in (experiment.actor, *profiles)):
-        raise CommandError("remote workers cannot keep checkpoints; remove one of the two")
+    if not has_groups and any(each.get("checkpoint") is not None for each in (experiment.actor, *profiles)):
+        raise CommandError("remote workers cannot keep checkpoints of separate actors; remove one of the two")
     with_defaults(experiment.config)  # imports the modules that it names
     code = {path: _digest(content) for path, content in own_modules(experiment.sources).items()}
     places, arrivals = threading.Semaphore(count), queue.SimpleQueue[tuple[str, Line]]()
@@ -91,6 +98,13 @@ class RemoteWorker(BaseWorker):
         super().__init__(name, setup, returned, on_lost, logged)
         self._connect(line, setup._replace(broker=""))  # it has its own URL, and needs no password
 
+    def __str__(self) -> str:
+        return f"{self._title} with {some_of(self.names)}"
+
+    def disconnect(self) -> None:
+        """Treat the worker as lost, even if it is still at the broker."""
+        self._control.close()
+
     def stop(self, stopped: Answer, *, failed: bool) -> Stopped | None:
         value: Stopped | None = None
         try:
@@ -102,7 +116,7 @@ class RemoteWorker(BaseWorker):
         return value
 
     def _reason(self) -> str:
-        return f"{self._title} with {some_of(self.names)} has left the broker; its last output may tell why"
+        return f"{self} has left the broker; its last output may tell why"
 
 
 # on another machine
@@ -125,9 +139,10 @@ def work(broker: str, folder: Path, say: Callable[[str], object]) -> None:
             time.sleep(LOOK_S)
         try:
             experiment, configs, _ = line.receive()
-            say(f"hosting {some_of([each['name'] for each in configs])}")
+            say(f"hosting {some_of(hosted_names(configs))}")
             here = [{**each, "src": source, "workdir": os.getcwd()} for each in configs]
-            _serve(_RemoteHost(experiment, here, broker), line)
+            with TemporaryDirectory(prefix="roleml-", ignore_cleanup_errors=True) as checkpoints:
+                _serve(_RemoteHost(experiment, here, broker, Path(checkpoints)), line)
         except (EOFError, BrokenPipeError) as error:
             raise MsgConnectionError("the simulation has left the broker before its end") from error
         line.close(LAST_S)
@@ -171,6 +186,35 @@ def _serve(host: Host, line: Line) -> None:
 
 
 class _RemoteHost(Host):
+    """A host whose groups send their clients' states. `folder` has the working copies of checkpoints."""
+
+    def __init__(
+        self, experiment: Experiment, configs: Sequence[Mapping[str, Any]], broker: str, folder: Path
+    ) -> None:
+        self._folder = folder
+        own = [
+            {**each, CLIENTS: self._saving_here(each[CLIENTS])} if CLIENTS in each else each
+            for each in configs
+        ]
+        super().__init__(experiment, own, broker)
+
+    def _saving_here(self, clients: Configs) -> Configs:
+        here = {"checkpoint": str(self._folder)}
+        return {name: {**each, **here} if each.get("checkpoint") else each for name, each in clients.items()}
+
+    def put_checkpoints(self, files: Mapping[str, bytes]) -> None:
+        """Take the checkpoints of clients that have not been made yet."""
+        for name, content in files.items():
+            checkpoint_of(self._folder, name).write_bytes(content)
+
+    def build(self) -> None:
+        super().build()
+        for group in filter(None, (process.group for process in self.processes.values())):
+            group.states = States(self._folder if self._experiment.actor.get("checkpoint") else None)
+
+    def adopt(self, group: str, configs: Configs, states: Mapping[str, bytes]) -> None:
+        super().adopt(group, self._saving_here(configs), states)
+
     def begin(self, begin_s: float) -> None:
         super().begin(time.monotonic())  # each machine has its own clock
 

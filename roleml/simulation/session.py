@@ -113,6 +113,8 @@ def _execute(
             roles = sum(map(len, hosted.values())) - 1  # without the Conductor
             runners = [name for name, own in hosted.items() if any(own.values())]
             hosts.begin()
+            if hosts.why_separate:
+                logger.info("each client is a separate actor, since %s", hosts.why_separate)
             outcome = hosts.watch(
                 lambda: conduct(
                     experiment, conductor, roles, hosts.sent, ask=hosts.reports_of, actors=runners
@@ -122,7 +124,7 @@ def _execute(
             outcome = hosts.watch(lambda: run_until_returned(hosts, hosts.begin, hosts.sent))
         entries = sorted(hosts.metrics(), key=lambda entry: entry.time)
         rows = [entry.to_row() for entry in entries]
-    return replace(outcome, metrics=rows, warnings=hosts.warnings())
+    return replace(outcome, metrics=rows, warnings=hosts.warnings(), why_separate=hosts.why_separate)
 
 
 class _Restored(AbstractContextManager[None]):

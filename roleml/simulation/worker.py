@@ -19,9 +19,10 @@ from roleml.messaging.lines import Line
 from roleml.messaging.link import Link, LinkedTransport, ObjectSocket
 from roleml.messaging.transport import SCHEMES
 from roleml.shared.importing import importing_from
+from roleml.simulation.groups.trainer import CLIENTS
 from roleml.simulation.host import Host
 
-__all__ = ["LOGGED", "RETURNED", "Setup", "carry_out_calls", "serve"]
+__all__ = ["LOGGED", "RETURNED", "Setup", "carry_out_calls", "hosted_names", "serve"]
 
 #: The numbers of a worker's messages that do not answer a call.
 RETURNED, LOGGED = 0, -1
@@ -34,6 +35,11 @@ class Setup(NamedTuple):
     configs: Sequence[Mapping[str, Any]]
     """The actors that it hosts."""
     broker: str
+
+
+def hosted_names(configs: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Return the names of these actors, with those of its clients in place of a group."""
+    return [name for each in configs for name in each.get(CLIENTS, [each["name"]])]
 
 
 def serve(control_fd: int, link_fd: int) -> None:

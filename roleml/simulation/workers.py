@@ -37,8 +37,9 @@ from roleml.shared.errors import RoleMLError
 from roleml.shared.units import some_of
 from roleml.shared.waiting import take
 from roleml.simulation.feed import Logged
+from roleml.simulation.groups.trainer import CLIENTS
 from roleml.simulation.host import Returned, Stopped
-from roleml.simulation.worker import LOGGED, RETURNED, Setup
+from roleml.simulation.worker import LOGGED, RETURNED, Setup, hosted_names
 
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
@@ -67,21 +68,23 @@ def spread(configs: Mapping[str, Mapping[str, Any]], workers: int) -> list[list[
     `configs` are the actors' configurations by name.
 
     Actors with the same roles, such as clients, are distributed over the workers. The Conductor and actors
-    with unique roles, such as a server, stay in the main process.
+    with unique roles, such as a server, stay in the main process. With group trainers, each worker gets one.
 
     Raises:
         ConfigError: a role cannot be created in another process.
     """
     if workers < 2:
         return []
+    groups = [name for name, config in configs.items() if CLIENTS in config]
     kinds = {name: frozenset(config.get("roles") or ()) for name, config in configs.items()}
     alike = Counter(kinds.values())
-    moving = [name for name, kind in kinds.items() if alike[kind] > 1 and name != CONDUCTOR]
+    moving = groups or [name for name, kind in kinds.items() if alike[kind] > 1 and name != CONDUCTOR]
     if not moving:
         logger.warning("one process does all work: no actors have the same roles, so none can share it")
     problems = Problems()
-    for name in moving:
-        for path, reason in _immovable(configs[name].get("roles"), ("roles",)):
+    hosted = (configs[name].get(CLIENTS) or {name: configs[name]} for name in moving)
+    for name, config in itertools.chain.from_iterable(each.items() for each in hosted):
+        for path, reason in _immovable(config.get("roles"), ("roles",)):
             problems.add((name, *path), f"{reason}. Or use one worker")
         problems.raise_if_any()  # the next one is probably the same
     return [moving[number::workers] for number in range(min(workers, len(moving)))]
@@ -149,7 +152,7 @@ class BaseWorker(ABC):
     ) -> None:
         self._logged = logged
         self._title = title
-        self.names = [config["name"] for config in setup.configs]
+        self.names = hosted_names(setup.configs)
         self._returned = returned
         self._on_lost = on_lost
         self._stopping = False

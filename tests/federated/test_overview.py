@@ -45,7 +45,13 @@ def lines(text: str, label: str) -> list[str]:
 def outcome(result: Any = None, folder: str = "runs/r", warnings: Any = ()) -> Any:
     run = SimpleNamespace(folder=Path(folder).absolute())
     return SimpleNamespace(
-        result=result, run=run, warnings=warnings, bytes_sent=0, total_bytes=None, seconds=1.0
+        result=result,
+        run=run,
+        warnings=warnings,
+        bytes_sent=0,
+        total_bytes=None,
+        seconds=1.0,
+        why_separate="",
     )
 
 

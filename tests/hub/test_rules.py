@@ -104,6 +104,12 @@ def noisy(**noise: Any) -> dict[str, Any]:
     )
 
 
+def test_a_submission_warns_that_it_has_no_stacks(sites, caplog):
+    (sites.folder / "study.yaml").write_text(yaml.safe_dump(network_run(stack=4)))
+    read_submission(sites.folder / "study.yaml")
+    assert "'stack' has no effect on a submitted run" in caplog.text
+
+
 def judged(sites: Sites, study: Any, rules: Any, judge: Any = refusal) -> Any:
     (sites.folder / "study.yaml").write_text(yaml.safe_dump(study))
     submission = read_submission(sites.folder / "study.yaml")

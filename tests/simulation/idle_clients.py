@@ -31,21 +31,6 @@ class Model(SimpleTorchXYModel):
         return result
 
 
-class Reading(nn.Linear):
-    """A layer that reads a value, which is impossible while several models are trained at once."""
-
-    def forward(self, x: torch.Tensor) -> torch.Tensor:
-        return super().forward(x / x.max().item())
-
-
-class Alone(SimpleTorchXYModel):
-    """A model that must be trained alone."""
-
-    def build_model(self) -> Any:
-        module = Reading(64, 10)
-        return module, torch.optim.SGD(module.parameters(), lr=0.1), nn.CrossEntropyLoss()
-
-
 class Plain:
     """A linear model without a template. It counts its steps, which change the learning rate."""
 

@@ -229,7 +229,7 @@ def test_the_weights_and_metrics_are_those_of_clients_that_are_made_at_once(
             "server": {"client": "client.*/trainer"},
             "conductor": {"coordinator": "server"},
         },
-        "experiment": {"commands": ["call coordinator run"]},
+        "experiment": {"commands": ["call coordinator run"], "separate_actors": True},
     }
     experiment = Experiment(tmp_path / "config.yaml", config).quieter()
     told, record = set[str](), Clients.record

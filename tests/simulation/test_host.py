@@ -19,7 +19,6 @@ from roleml.core.actor import rng_state
 from roleml.core.builders.errors import ConfigError
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
-from roleml.shared.executors import shared_pool
 from roleml.simulation import Experiment
 from roleml.simulation.feed import Feed, starting
 from roleml.simulation.host import Host, total
@@ -67,9 +66,7 @@ def host_of(*profiles: dict[str, Any], **section: Any) -> Host:
 @pytest.fixture
 def host() -> Iterator[Host]:
     roles = {"talker": {"class": Talker}, "runner": {"class": Runner}}
-    host = host_of(
-        {"name": "a", "roles": roles, "seed": 1}, {"name": "b", "roles": roles, "seed": 1}, batch=3
-    )
+    host = host_of({"name": "a", "roles": roles, "seed": 1}, {"name": "b", "roles": roles, "seed": 1})
     yield host
     host.stop(30)
 
@@ -78,10 +75,10 @@ def test_garbage_is_collected_from_the_beginning_on_and_all_is_restored(host: Ho
     host.build()
     assert not gc.isenabled()
     host.begin(0.0)
-    assert (gc.isenabled(), shared_pool().batch) == (True, 3)
+    assert gc.isenabled()
     frozen = gc.get_freeze_count()
     host.stop(30)
-    assert (gc.isenabled(), shared_pool().batch) == (True, 1)
+    assert gc.isenabled()
     assert gc.get_freeze_count() < frozen / 2
 
 

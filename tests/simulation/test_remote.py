@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import signal
+import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -27,10 +29,55 @@ from tests.simulation.test_workers import CLIENTS, FEDERATED, ROLES
 KEY = "a secret for the tests"
 Start = Callable[..., Program]
 
+CODE = f"""{ROLES}
+
+trainings = iter(range(1, 1000))
+
+
+def count_training():
+    if os.environ.get("DIES_AT") == str(next(trainings)):
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
+class Learner(Model):
+    done = 0
+
+    def train(self, data, **_):
+        count_training()
+        self.done += 1
+        return super().train([*data, self.done])
+
+    def state_dict(self):
+        return dict(vars(self))
+
+    def load_state_dict(self, state_dict):
+        vars(self).update(state_dict)
+
+
+def loss(outputs, labels):
+    count_training()
+    return sys.modules["torch"].nn.functional.cross_entropy(outputs, labels)
+
+
+def network():
+    from torch import nn
+
+    return nn.Sequential(nn.Linear(1, 8), nn.Dropout(), nn.BatchNorm1d(8), nn.Linear(8, 2))
+"""
+
+LEARNERS = (
+    FEDERATED.replace("MODULE.Model", "MODULE.Learner")
+    .replace("count: 5", "count: 9")
+    .replace("2-6", "2-10")
+    .replace("FLCoordinator", "FLCoordinator\n      options: {rounds: 3, clients: 1.0}")
+    .replace("conductor: MODULE.Commands, commands: [train]", "commands: [call coordinator run]")
+)
+
 
 @pytest.fixture(autouse=True)
 def _key(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(KEY_VARIABLE, KEY)
+    monkeypatch.delitem(sys.modules, "far_roles", raising=False)  # that of another test's folder
 
 
 @pytest.fixture
@@ -38,16 +85,17 @@ def start(double_url: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator
     """Start a worker in its own copy of the application."""
     with ExitStack() as programs:
 
-        def start(code: str = ROLES) -> Program:
+        def start(code: str = CODE, **environment: str) -> Program:
             folder = tmp_path_factory.mktemp("machine")
             (folder / "far_roles.py").write_text(code)
-            return programs.enter_context(Program(folder, "roleml", "worker", "--broker", double_url))
+            command = ("roleml", "worker", "--broker", double_url)
+            return programs.enter_context(Program(folder, *command, TMPDIR=str(folder), **environment))
 
         yield start
 
 
 def load(folder: Path, config: str) -> Experiment:
-    (folder / "far_roles.py").write_text(ROLES)
+    (folder / "far_roles.py").write_text(CODE)
     (folder / "config.yaml").write_text(config.replace("MODULE", "far_roles"))
     return Experiment.load(folder / "config.yaml").quieter()
 
@@ -57,7 +105,7 @@ def test_a_worker_with_the_same_code_gives_the_weights_and_metrics_of_one_machin
     start: Start, double_url: str, tmp_path: Path
 ) -> None:
     experiment = load(tmp_path, FEDERATED).changed(commands=["call coordinator run num_rounds=2 count=5"])
-    alone, outdated = run(experiment), start(ROLES + "# changed")
+    alone, outdated = run(experiment), start(CODE + "# changed")
     with ThreadPoolExecutor(1) as pool:
         later = pool.submit(lambda: (outdated.end(), start()))
         shared = run(experiment.changed(remote_workers=1), broker=double_url, record=tmp_path / "run")
@@ -66,7 +114,7 @@ def test_a_worker_with_the_same_code_gives_the_weights_and_metrics_of_one_machin
     assert "far_roles.py is missing, or differs" in outdated.text
     assert "hosting client1, client3, client5\n" in worker.text
     assert len(alone.result["digest"]) == 16_000
-    assert shared.result == alone.result
+    assert (shared.result, len(shared.metrics)) == (alone.result, len(alone.metrics))
     assert len((tmp_path / "run" / "record.jsonl").read_text().splitlines()) == len(alone.metrics)
 
 
@@ -76,6 +124,58 @@ def test_a_dead_worker_ends_the_run(start: Start, double_url: str, tmp_path: Pat
     experiment = load(tmp_path, CLIENTS).changed(remote_workers=1, commands=[f"die {int(signal.SIGKILL)}"])
     with pytest.raises(WorkerEndedError, match=r"worker-\S+ with one1, one3 has left the broker"):
         run(experiment, broker=double_url)
+
+
+@pytest.mark.slow
+def test_checkpoints_outlast_lost_workers_and_resume_with_any_number_of_them(
+    start: Start, double_url: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    def continued(rounds: int, **options: Any) -> Any:
+        saving = {"checkpoint": str(tmp_path / "saved"), "resume": True}
+        changed = experiment.changed(settings={"rounds": rounds}, actor=saving)
+        return run(changed.changed(remote_workers=2 if options else 0), **options).result
+
+    # each has three clients: the first dies in round 2, and the second in round 4, with some of the first's
+    workers = start(DIES_AT="2"), start(DIES_AT="11")
+    experiment = load(tmp_path, LEARNERS)
+    continued(1)
+    assert continued(4, broker=double_url) == run(experiment.changed(settings={"rounds": 4})).result
+    assert [each.end() for each in workers] == [-signal.SIGKILL] * 2
+    assert caplog.text.count("has left the broker; the others take over its clients") == 2
+    assert {each.stem for each in (tmp_path / "saved").glob("client*")} == {
+        f"client{i + 1}" for i in range(9)
+    }
+    assert continued(5) == run(experiment.changed(settings={"rounds": 5})).result
+
+
+@pytest.mark.slow
+def test_clients_without_a_model_of_their_own_outlast_their_worker(
+    start: Start, double_url: str, tmp_path: Path
+) -> None:
+    def outcome_of(**options: Any) -> tuple[Any, list[Any]]:
+        outcome = run(experiment.changed(remote_workers=1 if options else 0), **options)
+        rounds = [row for row in outcome.metrics if "bytes" in row]
+        return outcome.result, [(row["val_loss"], row["bytes"], row["participants"]) for row in rounds]
+
+    worker = start(DIES_AT="33")  # it has five clients with four batches each, so this is in round 2
+    load(tmp_path, CLIENTS)
+    rows = (f"{i / 100},{'ab'[i % 7 > 2]}\n" for i in range(200))
+    (tmp_path / "rows.csv").write_text("x,y\n" + "".join(rows))
+    options = {"model": "far_roles.network", "loss": "far_roles.loss", "data": "rows.csv", "target": "y"}
+    options |= {"clients": 10, "rounds": 3, "batch_size": 4}  # type: ignore[dict-item]
+    experiment = Experiment(tmp_path / "config.yaml", {"federated": options}).quieter()
+    assert outcome_of() == outcome_of(broker=double_url)
+    assert worker.end() == -signal.SIGKILL
+
+
+@pytest.mark.slow
+def test_a_lost_worker_ends_the_run_if_the_state_of_its_clients_is_lost_too(
+    start: Start, double_url: str, tmp_path: Path
+) -> None:
+    start(DIES_AT="7")
+    reason = r"has left the broker; .* client\d has a model of its own, and the run has no checkpoints"
+    with pytest.raises(WorkerEndedError, match=reason):
+        run(load(tmp_path, LEARNERS).changed(remote_workers=1), broker=double_url)
 
 
 def test_a_line_keeps_the_order_and_ends_with_the_other_station() -> None:

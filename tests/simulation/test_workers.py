@@ -15,6 +15,7 @@ import pytest
 from roleml.core.builders.errors import ConfigError
 from roleml.core.role.exceptions import HandlerError
 from roleml.simulation import Experiment, RunEndedError, WorkerEndedError, hosts, memory, run
+from roleml.simulation.groups.choice import choose_groups
 from roleml.simulation.workers import spread
 from tests.actors import wait_until
 from tests.programs import Program
@@ -261,6 +262,16 @@ def test_actors_with_unique_roles_are_not_moved_to_workers(
     assert spread(configs, 8) == [[f"client{number}"] for number in range(1, 6)]
     assert spread({"a": {"name": "a", "roles": {"x": "m.X"}}}, 2) == []
     assert "no actors have the same roles" in caplog.text
+
+
+def test_groups_have_about_the_same_number_of_samples(tmp_path: Path) -> None:
+    sizes = {"a": 600, "b": 100, "c": 300, "d": 100, "e": 100}
+    rows = (f"{site},{i},{i % 2}\n" for site, size in sizes.items() for i in range(size))
+    (tmp_path / "sites.csv").write_text("site,x,y\n" + "".join(rows))
+    options = {"model": "mlp", "data": "sites.csv", "target": "y", "by": "site", "workers": 2}
+    experiment = Experiment(tmp_path / "config.yaml", {"federated": options})
+    groups = choose_groups(experiment, experiment.configs(print), "embedded://").members
+    assert list(groups.values()) == [["client1"], ["client2", "client3", "client4", "client5"]]
 
 
 class Here:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from roleml.core.context import RoleInstanceID
+from roleml.core.context import Context, RoleInstanceID
+from roleml.core.role.exceptions import CallerError
 
-__all__ = ["Callers"]
+__all__ = ["Callers", "require_allowed"]
 
 
 class Callers:
@@ -27,6 +28,20 @@ class Callers:
         return any(
             actor.fullmatch(caller.actor_name) and role in ("", caller.instance_name)
             for actor, role in self._patterns
+        )
+
+
+def require_allowed(
+    ctx: Context, callers: Callers, caller: RoleInstanceID, target: RoleInstanceID, channel: str
+) -> None:
+    """Raise CallerError unless the caller is one of `callers`, a role of the same actor, or its manager."""
+    me, name = target
+    if caller in callers or caller.actor_name == me:
+        return
+    if not ctx.relationships.instance_belongs_to_relationship(caller, "manager"):
+        raise CallerError(
+            f"{caller} may not call {target}.{channel}: if it should, add {caller.actor_name!r} to the "
+            f"key 'callers' of role {name!r} in the configuration of actor {me}"
         )
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
-from roleml.core.actor.callers import Callers
+from roleml.core.actor.callers import Callers, require_allowed
 from roleml.core.actor.checkpoints import Checkpoints
 from roleml.core.actor.error_translation import at_caller, log_failure, of_handler
 from roleml.core.actor.handler_stats import HandlerStats
@@ -36,10 +36,11 @@ from roleml.messaging.server import Job, NotTakenError, Request
 from roleml.shared.executors import Instant, Started
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["PARAMETERS", "Calls", "Invocation"]
+__all__ = ["PARAMETERS", "Calls", "Invocation", "find_handler", "run_handler"]
 
 #: the request for the parameters of a channel
 PARAMETERS = "parameters"
+_SEPARATE = "ask it through a ClientPool, or remove 'asks_only_pools' from the calling role"
 
 logger = logging.getLogger("roleml.managers.task")
 message_logger = logging.getLogger("roleml.managers.service")
@@ -135,7 +136,6 @@ class Calls:
         self._statuses = statuses
         self._stats = stats
         self._checkpoints = checkpoints
-        self._keeps_checkpoints = checkpoints.enabled
         self._roles: dict[str, _Served] = {}
         #: calling role and channel, as the role names them -> their standard forms
         self._origins: dict[tuple[str, str], tuple[RoleInstanceID, str]] = {}
@@ -205,6 +205,8 @@ class Calls:
     ) -> tuple[RoleInstanceID, RoleInstanceID, str, Message]:
         """Return the source, the target, the channel and the message of a call in their standard forms."""
         instance = target if isinstance(target, RoleInstanceID) else self.resolve(target)
+        if instance[0] in self._ctx.group_trainers:
+            raise at_caller(CallerError(f"{instance} is not an actor in this simulation; {_SEPARATE}"))
         origin = self._origins.get((name, channel_name)) if type(channel_name) is str else None
         if origin is None:
             origin = self._origins[name, channel_name] = (
@@ -320,7 +322,7 @@ class Calls:
         served, handler = self._find(name, channel, kind)
         source, target = _as_caller(request.source), served.address
         if served.callers is not None:
-            self._check_caller(served.callers, source, target, channel)
+            require_allowed(self._ctx, served.callers, source, target, channel)
         try:
             message = as_message(request.content)
         except TypeError as e:
@@ -331,18 +333,6 @@ class Calls:
                 "serving %s for %s: %s.%s with args %s", kind, source, target, channel, message.args
             )
         return partial(self._run, request, ticket, handler, source, message)
-
-    def _check_caller(
-        self, callers: Callers, caller: RoleInstanceID, target: RoleInstanceID, channel: str
-    ) -> None:
-        me, name = target
-        if caller in callers or caller.actor_name == me:
-            return
-        if not self._ctx.relationships.instance_belongs_to_relationship(caller, "manager"):
-            raise CallerError(
-                f"{caller} may not call {target}.{channel}: if it should, add {caller.actor_name!r} to the "
-                f"key 'callers' of role {name!r} in the configuration of actor {me}"
-            )
 
     def _find(self, name: str, channel: str, kind: str) -> tuple[_Served, MessageHandler]:
         """Return the role of that name, and the handler of the channel."""
@@ -358,12 +348,7 @@ class Calls:
                 f"actor {self._ctx.profile.name} hosts no role named {name!r}"
                 f"{did_you_mean(name, self._roles)}"
             )
-        role = served.role
-        channels = type(role).services if kind == "service" else type(role).tasks
-        attribute_name = channels.get(channel)
-        if attribute_name is None:
-            raise ChannelNotFoundError(_no_channel(role, channel, kind, channels))
-        return served, getattr(role, attribute_name)
+        return served, find_handler(served.role, channel, kind)
 
     def _admit(self, control: StatusControl) -> ExecutionTicket:
         try:
@@ -380,32 +365,56 @@ class Calls:
         message: Message,
         started: Started,
     ) -> Any:
-        name, channel, key = request.target[1], request.channel, request.key
-        save = self._keeps_checkpoints and getattr(handler, MARK).checkpoint
-        with ticket, self._stats.handling(name, channel) as began_s:
-            cancellation = current_cancellation.get()
-            try:
-                if cancellation is not None and cancellation.cancelled:  # while it was queued
-                    check_cancelled()
-                started()
-                if save or key:
-                    is_task = request.kind is Kind.TASK
-                    task = TaskName(source, name, channel, key or request.id) if is_task else None
-                    work = partial(_unless_cancelled, handler, source, message)
-                    value = self._checkpoints.serve(name, work, save=save, task=task, task_id=request.id)
-                else:
-                    value = handler(source, *message)
-                self._stats.done(name, channel, began_s)
-                return value  # noqa: TRY300  # only errors of the handler itself are caught here
-            except (Exception, SystemExit) as e:  # a handler that exits ends neither its actor nor its caller
-                where = f"{RoleInstanceID(*request.target)}.{channel}"
-                if cancellation is not None and cancellation.cancelled:
-                    logger.info("%s has ended: %s", where, cancellation)
-                else:
-                    self._stats.failed(name, where, e)
-                    logger.debug("%s failed; the caller gets the error", where, exc_info=e)
-                    log_failure(e, where)
-                raise of_handler(e, where) from e
+        with ticket:
+            return run_handler(self._stats, self._checkpoints, request, handler, source, message, started)
+
+
+def find_handler(role: Role, channel: str, kind: str) -> MessageHandler:
+    """Return the handler of a `service` or a `task`. Raises ChannelNotFoundError."""
+    channels = type(role).services if kind == "service" else type(role).tasks
+    attribute_name = channels.get(channel)
+    if attribute_name is None:
+        raise ChannelNotFoundError(_no_channel(role, channel, kind, channels))
+    handler: MessageHandler = getattr(role, attribute_name)
+    return handler
+
+
+def run_handler(
+    stats: HandlerStats,
+    checkpoints: Checkpoints,
+    request: Request,
+    handler: MessageHandler,
+    source: RoleInstanceID,
+    message: Message,
+    started: Started = lambda: None,
+) -> Any:
+    """Run the handler of an admitted request, and count it. Raises its error as the caller gets it."""
+    name, channel, key = request.target[1], request.channel, request.key
+    save = checkpoints.path is not None and getattr(handler, MARK).checkpoint
+    with stats.handling(name, channel) as began_s:
+        cancellation = current_cancellation.get()
+        try:
+            if cancellation is not None and cancellation.cancelled:  # while it was queued
+                check_cancelled()
+            started()
+            if save or key:
+                is_task = request.kind is Kind.TASK
+                task = TaskName(source, name, channel, key or request.id) if is_task else None
+                work = partial(_unless_cancelled, handler, source, message)
+                value = checkpoints.serve(name, work, save=save, task=task, task_id=request.id)
+            else:
+                value = handler(source, *message)
+            stats.done(name, channel, began_s)
+            return value  # noqa: TRY300  # only errors of the handler itself are caught here
+        except (Exception, SystemExit) as e:  # a handler that exits ends neither its actor nor its caller
+            where = f"{RoleInstanceID(*request.target)}.{channel}"
+            if cancellation is not None and cancellation.cancelled:
+                logger.info("%s has ended: %s", where, cancellation)
+            else:
+                stats.failed(name, where, e)
+                logger.debug("%s failed; the caller gets the error", where, exc_info=e)
+                log_failure(e, where)
+            raise of_handler(e, where) from e
 
 
 @lru_cache(4096)

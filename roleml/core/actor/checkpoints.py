@@ -214,6 +214,10 @@ class Checkpoints:
                 del content["roles"][name]
                 self._write(self.path, content)
 
+    def has_done(self, task: TaskName) -> bool:
+        """Tell whether `serve` would return an earlier value for a task."""
+        return self._once.has_done(task)
+
     def serve(
         self,
         name: str,

@@ -128,6 +128,16 @@ class ElementInstance(Generic[T]):
         with self._turns.take():
             self._destruct(self._holder.replace(None))
 
+    def release(self) -> None:
+        """Forget the last object of a factory, unless a destructor or a serializer still needs it."""
+        if self._constructs_always and self._options.destructor is None and not self.serializable:
+            self._holder.replace(None)
+
+    def swap(self, obj: T | None) -> None:
+        """Use an object that another element has made. After None, the next object is made as the first."""
+        self._holder.replace(None if obj is None else Held(obj, initialised=True))
+        self._made = int(obj is not None)
+
     @property
     def resident(self) -> T | None:
         """The object, if it exists and is not stored elsewhere."""

@@ -115,6 +115,11 @@ class Idempotency:
                 if self._running.get(task) is running:  # no: it was cancelled and then called again
                     del self._running[task]
 
+    def has_done(self, task: TaskName) -> bool:
+        """Tell whether a task has a stored result."""
+        with self._lock:
+            return task.place in self._answers and self._answers[task.place][0] == task.key
+
     def _keep(self, task: TaskName, value: Any, save: Callable[[], Any]) -> None:
         frame = self._encoded(task, value) if self._keeps_answers else None
         if frame is None:

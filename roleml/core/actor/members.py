@@ -194,7 +194,8 @@ class Members:
             return {
                 member
                 for member in members
-                if member.actor_name != self._ctx.profile.name
+                if member.actor_name not in self._ctx.group_trainers
+                and member.actor_name != self._ctx.profile.name
                 and not ((state := self._members.get(member)) and state.known.is_set() and state.in_service)
             }
 
@@ -294,11 +295,12 @@ class Members:
         *,
         tells_all: bool = True,
     ) -> None:
-        is_dormant = self._mailbox.transport.is_dormant
+        is_dormant, grouped = self._mailbox.transport.is_dormant, self._ctx.group_trainers
+        actors = (each for each in instances if each.actor_name not in grouped)  # the others never change
         with self._lock:
             new = [
                 member
-                for member in dict.fromkeys(instances)
+                for member in dict.fromkeys(actors)
                 if not handler.ended and member not in handler.members
             ]
             remote = [member for member in new if member.actor_name != self._ctx.profile.name]

@@ -30,7 +30,7 @@ from roleml.shared.build import build_id
 from roleml.shared.certificates import first_end
 from roleml.shared.interfaces import Runnable
 
-__all__ = ["REPORT", "Inquiry", "Report", "Reports"]
+__all__ = ["REPORT", "Inquiry", "Report", "Reports", "describe_failure", "describe_role"]
 
 #: The number of pending requests that a report lists, the oldest ones first.
 MOST_WAITING = 50
@@ -110,35 +110,41 @@ class Reports:
             "arriving": [each._asdict() for each in received.arriving],
             "rejected": dict(received.rejected),
             "redelivered": received.redelivered,
-            "last_failure": self._last_failure(now),
+            "last_failure": describe_failure(self.stats, now),
         }
 
     def _role(self, name: str) -> dict[str, Any] | None:
         control, role = self.statuses.ctrls.get(name), self.roles.get(name)
         if control is None or role is None:  # it has just ended
             return None
-        done, failures = self.stats.of(name)
-        cls = type(role)
         return {
-            "class": f"{cls.__module__}.{cls.__qualname__}",
-            "status": control.status.name,
-            "executing": control.executing,
-            "handled": done,
-            "failures": failures,
-            "durations": self.stats.durations(name),
-            "services": sorted(cls.services),
-            "tasks": sorted(cls.tasks),
+            **describe_role(name, role, self.stats, str(control.status.name), control.executing),
             "events": self.sources.emitted(name),
             **({"run": self.runnables.describe(name, role)} if isinstance(role, Runnable) else {}),
         }
 
-    def _last_failure(self, now: float) -> dict[str, Any] | None:
-        last = self.stats.last_failure
-        if last is None:
-            return None
-        return {
-            "where": last.where, "type": last.error_type, "text": last.text, "ago_s": now - last.at_s
-        }  # fmt: skip
+
+def describe_role(name: str, role: Role, stats: HandlerStats, status: str, executing: int) -> dict[str, Any]:
+    """Return the entry of a role in a report, without its events."""
+    done, failures = stats.of(name)
+    cls = type(role)
+    return {
+        "class": f"{cls.__module__}.{cls.__qualname__}",
+        "status": status,
+        "executing": executing,
+        "handled": done,
+        "failures": failures,
+        "durations": stats.durations(name),
+        "services": sorted(cls.services),
+        "tasks": sorted(cls.tasks),
+    }
+
+
+def describe_failure(stats: HandlerStats, now: float) -> dict[str, Any] | None:
+    """Return the entry `last_failure` of a report."""
+    if (last := stats.last_failure) is None:
+        return None
+    return {"where": last.where, "type": last.error_type, "text": last.text, "ago_s": now - last.at_s}
 
 
 class Inquiry:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
 from roleml.core.builders.value_types import without_empty
@@ -73,6 +73,8 @@ class Description:
     changes_test: bool = False
     #: the line of the architecture for the summary of a run
     architecture: str = ""
+    #: the number of training samples of each simulated client, by its actor, if the data have been read
+    samples: Mapping[str, int] = field(default_factory=dict, repr=False, compare=False)
 
     @staticmethod
     def of_handwritten(config: Any) -> Description:

@@ -103,7 +103,8 @@ def compile_plan(plan: Plan, config: Mapping[str, Any]) -> Compiled:
             wished = value_at(result, "fleet", "at_least") or 1
             result["fleet"] = {**result["fleet"], "at_least": max(least, wished)}
         if "roles" in changes:
-            description = replace(Description.of_handwritten(result), architecture=description.architecture)
+            kept: Config = {"architecture": description.architecture, "samples": description.samples}
+            description = replace(Description.of_handwritten(result), **kept)
         metric = description.method.metric
         if value_at(changes, "roles", actor, "coordinator", "options", "mode") is None:
             Goal(metric if isinstance(metric, str) else None)  # refuses to guess
@@ -215,8 +216,15 @@ def _compile_training(plan: Plan) -> tuple[Config, Description]:
     )
     layout = layout_of(architecture, setup)
     data, line = None if model is None else plan.reading, architecture.describe(setup)
-    description = Description(saved, data, rounds, architecture=line)
+    description = Description(saved, data, rounds, architecture=line, samples=_samples(plan, clients))
     return with_baselines(layout, setup) if options.baselines else layout, description
+
+
+def _samples(plan: Plan, clients: ClientNames) -> dict[str, int]:
+    """Return the number of training samples of each client's actor, if they are known."""
+    if plan.data is None or len(plan.data.parts.clients) != len(actors := clients.actors or ()):
+        return {}
+    return {actor: len(plan.data.parts.indices("train", at)) for at, actor in enumerate(actors)}
 
 
 def _trainer(plan: Plan, model: Config | None) -> Config:

@@ -116,6 +116,15 @@ class Training(DataOptions):
 
     device: Annotated[str | None, "the torch device, such as cuda or auto"] = None
     workers: Annotated[int, Field(Integer(1), "the number of processes that share the clients")] = 1
+    stack: Annotated[
+        int,
+        Field(
+            Integer(1),
+            "the number of clients whose small torch models train as one computation; the result differs by "
+            "rounding",
+        ),
+    ] = 1
+    separate_actors: Annotated[bool, "make each simulated client an actor, which is slower"] = False
     track: Annotated[str | None, "a tracker for the run: mlflow, tensorboard or wandb"] = None
     checkpoint: Annotated[str | None, "a folder for the state after each round, to resume the run"] = None
     resume: Annotated[bool, "continue from 'checkpoint'"] = False
@@ -234,7 +243,8 @@ def run_section(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the section `experiment` that the options of a short form stand for."""
     given = without_empty(options)
     section = {"commands": ["call coordinator run"]}
-    section |= {key: given[key] for key in ("seed", "workers", "track") if key in given}
+    section |= {key: given[key] for key in ("seed", "workers", "separate_actors", "track") if key in given}
+    section |= {"batch": given["stack"]} if "stack" in given else {}
     if "checkpoint" not in given:
         return section
     actor = {"checkpoint": os.path.abspath(given["checkpoint"]), "resume": given.get("resume") or None}

@@ -37,6 +37,7 @@ _FOREST = {
 _OF_NETWORKS = {
     *"epochs loss optimizer fit evaluate script script_args per_round start_from device normalize".split(),
     "scale_target",
+    "stack",
     *(each.name for each in fields(BatchOptions)),
 }
 #: parameters of XGBoost's estimators that are options of the server

@@ -6,7 +6,7 @@ from typing import Any
 
 from roleml.library.algorithms.base import Algorithm, LocalTraining, Params
 
-__all__ = ["FedProx", "near"]
+__all__ = ["FedProx", "mu_of", "near"]
 
 
 class FedProx(Algorithm):
@@ -24,6 +24,14 @@ class FedProx(Algorithm):
         start = local.params()
         local.train(loss_term=lambda weights: near(weights, start, self.mu))
         return local.model.get_params(), None
+
+
+def mu_of(algorithm: Algorithm) -> float | None:
+    """Return the `mu` with which an algorithm's clients train like those of FedProx, or else None."""
+    train = type(algorithm).train
+    if isinstance(algorithm, FedProx) and train is FedProx.train:
+        return algorithm.mu
+    return 0.0 if train is Algorithm.train else None
 
 
 def near(weights: Params, start: Params, strength: float) -> Any:

@@ -16,10 +16,17 @@ from roleml.library.algorithms.fednova import FedNova
 from roleml.library.algorithms.fedprox import FedProx
 from roleml.library.algorithms.scaffold import Scaffold
 from roleml.library.compat import names_in
-from roleml.shared.importing import load
+from roleml.shared.importing import as_definition, load
 from roleml.shared.suggestions import nearest
 
-__all__ = ["ALGORITHMS", "make_algorithm", "name_of", "saved_state"]
+__all__ = [
+    "ALGORITHMS",
+    "has_own_travelling",
+    "make_algorithm",
+    "name_of",
+    "saved_state",
+    "unsaved_attributes",
+]
 
 logger = logging.getLogger("roleml.algorithms")
 
@@ -59,23 +66,44 @@ def make_algorithm(spec: Any = None) -> Algorithm:
     return algorithm
 
 
+def has_own_travelling(spec: Any) -> bool:
+    """Tell whether the algorithm of a `spec` may send other entries in each round, without making it."""
+    named = (spec.get("type") if isinstance(spec, Mapping) else spec) or "fedavg"
+    if isinstance(named, str) and named in ALGORITHMS:
+        return False
+    try:
+        found = as_definition(named)
+    except (ImportError, AttributeError, ValueError):  # making the algorithm reports it
+        return False
+    method = getattr(type(found) if isinstance(found, Algorithm) else found, "travelling", None)
+    return method not in (Algorithm.travelling, FedBN.travelling)
+
+
 def saved_state(algorithm: Algorithm) -> dict[str, Any]:
     """Return the state for a checkpoint. Warn if the algorithm has changed attributes that it would lose."""
-    cls, initial = type(algorithm), algorithm._initial_attributes
-    lacking = [name for name in ("state_dict", "load_state_dict") if _inherits(cls, name)]
-    if lacking and initial is not None:
-        changed = [
-            name
-            for name, (value, length) in _attributes(algorithm).items()
-            if name not in initial or initial[name][0] is not value or initial[name][1] != length
-        ]
-        if changed:
-            warn_once(
-                logger,
-                f"checkpoints lose {', '.join(map(repr, changed))} of the algorithm {name_of(cls)}, so a "
-                f"resumed run may have other results; write {' and '.join(lacking)}",
-            )
+    if changed := unsaved_attributes(algorithm):
+        warn_once(
+            logger,
+            f"checkpoints lose {', '.join(map(repr, changed))} of the algorithm {name_of(type(algorithm))}, "
+            f"so a resumed run may have other results; write {' and '.join(_lacking(type(algorithm)))}",
+        )
     return algorithm.state_dict()
+
+
+def unsaved_attributes(algorithm: Algorithm) -> list[str]:
+    """Return the attributes that have changed, if the algorithm has no methods to save and load them."""
+    initial = algorithm._initial_attributes
+    if initial is None or not _lacking(type(algorithm)):
+        return []
+    return [
+        name
+        for name, (value, length) in _attributes(algorithm).items()
+        if name not in initial or initial[name][0] is not value or initial[name][1] != length
+    ]
+
+
+def _lacking(cls: type[Algorithm]) -> list[str]:
+    return [name for name in ("state_dict", "load_state_dict") if _inherits(cls, name)]
 
 
 def _attributes(algorithm: Algorithm) -> dict[str, tuple[Any, int | None]]:

@@ -31,6 +31,8 @@ class Coordinator(BaseCoordinator):
     clients are the members of the relationship `client`.
     """
 
+    asks_only_pools = True
+
     _seeded_like = LIKE_THE_SERVER  # so that the first weights do not depend on the architecture
 
     def __init__(

@@ -56,6 +56,8 @@ def _ask_aggregators(aggregation: Aggregation, params: Any, this: Round, **reque
 class EdgeAggregator(Role):
     """An aggregator of the relationship `client`, or of others in the relationship `aggregator`."""
 
+    asks_only_pools = True
+
     def __init__(
         self, every: int | None = None, updates: Sequence[Any] = (), merger: Any = None, at_least: int = 1
     ) -> None:
@@ -171,6 +173,8 @@ class EdgeAggregator(Role):
 
 class Root(Coordinator):
     """The top of a hierarchy. It merges the relationship `aggregator`, and calls the clients only to test."""
+
+    asks_only_pools = True
 
     def __init__(
         self, every: int = 1, upper_updates: Sequence[Any] = (), optimizer: Any = None, **options: Any

@@ -16,6 +16,8 @@ __all__ = ["Local", "LocalObserver"]
 class LocalObserver(Observer):
     """An observer that lets each client continue with its own model."""
 
+    asks_only_pools = True
+
     scores_own_models = True
 
     def train_round(self, this: Round) -> None:

@@ -15,6 +15,8 @@ __all__ = ["Pooled", "PooledCoordinator"]
 class PooledCoordinator(Coordinator):
     """A coordinator whose only trainer is the member of the relationship `pool`. The clients only test."""
 
+    asks_only_pools = True
+
     def train_round(self, this: Round) -> None:
         (params,) = self.train_groups(this, [(self.model().get_params(), self.ctx.members("pool"))])
         self.model().set_params(params)

@@ -248,12 +248,18 @@ class Deployment:
         self._role.call_task(native, "assign-role", args=assignment).result()
 
 
-def members_of(relationship: str, members: Iterable[str] | str, actor: str) -> list[RoleInstanceID]:
+def members_of(
+    relationship: str, members: Iterable[str | RoleInstanceID] | str, actor: str
+) -> list[RoleInstanceID]:
     """Return the members of a relationship of an actor, as a run configuration names them."""
-    return [
-        RoleInstanceID(each.actor_name or actor, each.instance_name)
-        for each in parse_instances(members, relationship)
-    ]
+    found = []
+    for member in [members] if isinstance(members, str) else members:
+        if isinstance(member, RoleInstanceID):
+            found.append(member)
+        else:
+            parsed = parse_instances(member, relationship)
+            found += (RoleInstanceID(each.actor_name or actor, each.instance_name) for each in parsed)
+    return found
 
 
 def _native(actor: str) -> RoleInstanceID:

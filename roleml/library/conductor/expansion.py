@@ -8,11 +8,12 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Seq
 from functools import cache, partial
 from typing import Any, cast
 
+from roleml.core.context import RoleInstanceID
 from roleml.library.conductor.helpers import (
+    addresses_in,
     apply_templates,
     detect_templates,
     match_actors,
-    one_by_one,
 )
 from roleml.library.conductor.types import RunSpec, RunSpecTemplate
 from roleml.shared.suggestions import nearest
@@ -20,6 +21,8 @@ from roleml.shared.suggestions import nearest
 __all__ = ["RolesByActor", "expand", "outline"]
 
 logger = logging.getLogger("roleml.conductor")
+
+_ARGUMENTS = ("impl", "constructor_args")
 
 
 def expand(
@@ -40,14 +43,26 @@ def expand(
     message for each pattern that matches no actor; by default, it writes to the log.
     """
     spec = outline(template, conductor, warn)
-    return cast("RunSpec", {**spec, "roles": dict(spec["roles"])})
+    profiles = [
+        {"name": name, **({} if address is None else {"address": address})}
+        for name, address in spec["profiles"].items()
+    ]
+    relationships = {
+        actor: {name: list(map(str, members)) for name, members in each.items()}
+        for actor, each in spec["relationships"].items()
+    }
+    whole = {"profiles": profiles, "roles": dict(spec["roles"]), "relationships": relationships}
+    return cast("RunSpec", {**spec, **whole})
 
 
 def outline(template: Mapping[str, Any], conductor: str, warn: Callable[[str], object]) -> dict[str, Any]:
-    """Work like `expand`, but return the roles as `RolesByActor`, which need little memory."""
+    """Work like `expand`, with less memory.
+
+    The roles are `RolesByActor`, the profiles are addresses by name, and members may be `RoleInstanceID`s.
+    """
     actors = _Actors(template, conductor, warn)
     spec: dict[str, Any] = {
-        "profiles": actors.profiles,
+        "profiles": actors.addresses,
         "roles": RolesByActor(template.get("roles") or {}, actors),
         "connections": _connections(template, actors),
         "relationships": _relationships(template, actors),
@@ -66,18 +81,14 @@ class _Actors:
     def __init__(self, template: Mapping[str, Any], conductor: str, warn: Callable[[str], object]) -> None:
         self._warn = warn
         groups = [
-            [profile for profile in one_by_one(template.get(key)) if profile["name"] != conductor]
+            {name: address for name, address in addresses_in(template.get(key)) if name != conductor}
             for key in ("profiles", "profiles_separate", "profiles_individual")
         ]
-        batch, separate, individual = ([profile["name"] for profile in group] for group in groups)
+        batch, separate, individual = groups
         self.batch = [*batch, conductor]
         self.served = [*batch, *separate, conductor]
         self.all = [*batch, *separate, *individual, conductor]
-        self.profiles = [
-            {key: profile[key] for key in ("name", "address") if profile.get(key) is not None}
-            for group in groups
-            for profile in group
-        ]
+        self.addresses = batch | separate | individual
 
     def match(self, among: Sequence[str], pattern: str, where: str) -> list[str]:
         found = match_actors(among, pattern)
@@ -96,8 +107,11 @@ class RolesByActor(Mapping[str, dict[str, Any]]):
         self._rules: list[tuple[Mapping[str, Any], list[tuple[Any, ...]]]] = []
         #: for each rule of an actor: its number, followed by the values of its templates
         self._values: dict[str, tuple[tuple[Any, ...], ...]] = {}
+        #: for each rule: the positions of those values that are not arguments of elements
+        self._telling: list[list[int]] = []
         for number, (pattern, specs) in enumerate(rules.items()):
             producers = detect_templates(specs)
+            self._telling.append([i for i, path in enumerate(producers, 1) if path[1:4:2] != _ARGUMENTS])
             self._rules.append((specs, list(producers)))
             for actor in actors.match(actors.batch, pattern, "roles"):
                 values = number, *(produce() for produce in producers.values())
@@ -120,11 +134,10 @@ class RolesByActor(Mapping[str, dict[str, Any]]):
     def kind_of(self, actor: str) -> Hashable:
         """Return equal values for actors whose roles differ only in the arguments of their elements."""
         kind: list[Hashable] = []
-        for number, *values in self._values.get(actor, ()):
-            kind.append(number)
-            for path, value in zip(self._rules[number][1], values, strict=True):
-                if path[1:4:2] != ("impl", "constructor_args"):
-                    kind.append(repr(value))
+        for values in self._values.get(actor, ()):
+            kind.append(values[0])
+            if positions := self._telling[values[0]]:
+                kind += (repr(values[i]) for i in positions)
         return tuple(kind)
 
 
@@ -140,9 +153,9 @@ def _connections(template: Mapping[str, Any], actors: _Actors) -> dict[str, list
     return connections
 
 
-def _relationships(template: Mapping[str, Any], actors: _Actors) -> dict[str, dict[str, list[str]]]:
+def _relationships(template: Mapping[str, Any], actors: _Actors) -> dict[str, dict[str, list[Any]]]:
     given = template.get("relationships") or {}
-    relationships = {
+    relationships: dict[str, dict[str, list[Any]]] = {
         actor: {name: _listed(members) for name, members in each.items()} for actor, each in given.items()
     }
     for pattern, rules in (template.get("relationship_rules") or {}).items():
@@ -152,8 +165,12 @@ def _relationships(template: Mapping[str, Any], actors: _Actors) -> dict[str, di
                 members = relationships.setdefault(actor, {}).setdefault(name, [])
                 for target in _listed(targets):
                     other, slash, role = target.rpartition("/")
-                    found = match(other if slash else target)
-                    _extend(members, (f"{each}/{role if slash else name}" for each in found))
+                    found = (
+                        RoleInstanceID(each, role if slash else name)
+                        for each in match(other if slash else target)
+                    )
+                    known = set(map(str, members))
+                    members += (each for each in found if not known or str(each) not in known)
     return relationships
 
 

@@ -7,12 +7,14 @@ import itertools
 import random
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import repeat
 from typing import Any
 
 from roleml.shared.limits import LIMITS, check_limit
 
 __all__ = [
     "Template",
+    "addresses_in",
     "apply_templates",
     "detect_templates",
     "escaped",
@@ -47,6 +49,17 @@ def one_by_one(profiles: Iterable[Mapping[str, Any]] | None) -> list[dict[str, A
         else:
             found.append(rest)
     return found
+
+
+def addresses_in(profiles: Iterable[Mapping[str, Any]] | None) -> Iterator[tuple[str, Any]]:
+    """Yield the name and the address of each actor of `one_by_one`, without a profile for each."""
+    for profile in profiles or ():
+        name, count = profile["name"], profile.get("count")
+        is_many = isinstance(count, int) and count <= LIMITS["clients"].most
+        yield from zip(
+            (f"{name}{i + 1}" for i in range(count or 0)) if is_many else [name],
+            repeat(profile.get("address")),
+        )
 
 
 def repeated(names: Iterable[str]) -> Iterator[tuple[int, str]]:

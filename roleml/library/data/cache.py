@@ -45,10 +45,15 @@ class Cache(Generic[T]):
         self._lock = threading.RLock()
         self._entries: dict[Hashable, _Entry[T]] = {}
 
-    def get(self, sources: Any, options: Any, make: Callable[[], T], *, anew: bool = False) -> T:
-        """Return the result for these arguments. The first caller makes it, and the others wait."""
+    def get(
+        self, sources: Any, options: Any, make: Callable[[], T], *, anew: bool = False, known_as: Any = None
+    ) -> T:
+        """Return the result for these arguments. The first caller makes it, and the others wait.
+
+        `known_as` identifies the sources, if that is quicker than to compare their parts.
+        """
         arguments = (os.getcwd(), sources, options)
-        key = _key(arguments)
+        key = _key(arguments if known_as is None else (os.getcwd(), known_as, options))
         with self._lock:
             entry = self._entries.pop(key, None)
             if anew or entry is None or not entry.is_current():

@@ -348,7 +348,10 @@ def _read(source: Any, given: dict[str, Any], *, anew: bool) -> Data:
         if not (is_path and os.path.exists(source)):  # a function is called for each client
             reading.append(options.clients)
         sources = [source, options.test, options.validation]
-        samples = _sources.get(sources, reading, lambda: open_source(source, options), anew=anew)
+        known_as = token and [token, *sources[1:]]  # the source may be a list with a part for each client
+        samples = _sources.get(
+            sources, reading, lambda: open_source(source, options), anew=anew, known_as=known_as
+        )
         dividing = {key: value for key, value in vars(options).items() if key not in _BATCHING}
         data = _divided.get(samples, dividing, lambda: Data(name, samples, options))
     data = copy.copy(data)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -12,7 +13,7 @@ from roleml.library.compat import declared
 from roleml.library.data.bases import Dataset
 from roleml.library.models.arrays import is_tensor
 
-__all__ = ["SimpleDataset", "XYDataset"]
+__all__ = ["SimpleDataset", "XYDataset", "reader_of"]
 
 Array = npt.NDArray[Any]
 
@@ -59,11 +60,25 @@ class XYDataset:
 
         Return None if `x` or `y` is not an array or tensor of numbers, or if a subclass changes the samples.
         """
-        plain = declared(self, "has_plain_items")
-        if not plain or not all(isinstance(each, np.ndarray) or is_tensor(each) for each in (self.x, self.y)):
-            return None
-        x, y = np.asarray(self.x), np.asarray(self.y)
-        return None if x.dtype.hasobject or y.dtype.hasobject else (x[indices], y[indices])
+        return _rows(_arrays_of(self), indices)
+
+
+def reader_of(dataset: XYDataset) -> Callable[[Sequence[int]], tuple[Array, Array] | None]:
+    """Return `dataset.take` for the batches of one pass. It examines the dataset only once."""
+    is_own = getattr(dataset.take, "__func__", None) is not XYDataset.take
+    return dataset.take if is_own else partial(_rows, _arrays_of(dataset))
+
+
+def _arrays_of(dataset: XYDataset) -> tuple[Array, Array] | None:
+    are_arrays = all(isinstance(each, np.ndarray) or is_tensor(each) for each in (dataset.x, dataset.y))
+    if not (are_arrays and declared(dataset, "has_plain_items")):
+        return None
+    x, y = np.asarray(dataset.x), np.asarray(dataset.y)
+    return None if x.dtype.hasobject or y.dtype.hasobject else (x, y)
+
+
+def _rows(arrays: tuple[Array, Array] | None, indices: Sequence[int]) -> tuple[Array, Array] | None:
+    return None if arrays is None else (arrays[0][indices], arrays[1][indices])
 
 
 def _by_position(values: Any) -> Any:

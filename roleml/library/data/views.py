@@ -20,7 +20,7 @@ from roleml.library.data.bases import (
     IndexSampler,
 )
 from roleml.library.data.samplers import BUILTIN_SAMPLERS
-from roleml.library.data.templates import XYDataset
+from roleml.library.data.templates import XYDataset, reader_of
 from roleml.shared.errors import noted
 from roleml.shared.importing import load
 
@@ -118,11 +118,30 @@ class DatasetPointView(DatasetView):
         return _Pass(self[index] for index in self.index_sampler)
 
 
+class _Reader:
+    """The way in which one pass reads whole batches: see `Samples.arrays`."""
+
+    def __init__(self, view: DatasetView) -> None:
+        self._view = view
+        self._dataset: Any = None
+        self._take: Callable[[list[int]], tuple[Any, Any] | None] | None = None
+
+    def arrays(self, indices: list[int]) -> tuple[Any, Any] | None:
+        view = self._view
+        if view.modifier is not identity:
+            return None
+        if view.dataset is not self._dataset:
+            self._dataset, self._take = view.dataset, None
+            if isinstance(view.dataset, XYDataset) and declared(view, "has_plain_items"):
+                self._take = reader_of(view.dataset)
+        return None if self._take is None else self._take(indices)
+
+
 class Samples(Iterator[Any]):
     """The modified samples of one batch, which are read one by one as a combiner asks for them."""
 
-    def __init__(self, view: DatasetView, indices: list[int]) -> None:
-        self._view = view
+    def __init__(self, view: DatasetView, indices: list[int], reader: _Reader | None = None) -> None:
+        self._reader = reader or _Reader(view)
         self._indices = indices
         self._each = (view[index] for index in indices)
 
@@ -137,10 +156,7 @@ class Samples(Iterator[Any]):
 
         Return None if the dataset is not an `XYDataset` of arrays or tensors, or if there is a modifier.
         """
-        view = self._view
-        if view.modifier is not identity or not declared(view, "has_plain_items"):
-            return None
-        return view.dataset.take(self._indices) if isinstance(view.dataset, XYDataset) else None
+        return self._reader.arrays(self._indices)
 
 
 class DatasetBatchView(DatasetView):
@@ -185,7 +201,8 @@ class DatasetBatchView(DatasetView):
         return _Pass(self._batches())
 
     def _batches(self) -> Iterator[Any]:
-        return (self.combiner(Samples(self, batch)) for batch in self._index_batches())
+        reader = _Reader(self)
+        return (self.combiner(Samples(self, batch, reader)) for batch in self._index_batches())
 
     def _index_batches(self) -> Iterator[list[int]]:
         indices = iter(self.index_sampler)

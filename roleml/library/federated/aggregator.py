@@ -11,7 +11,7 @@ from roleml.core.actor.group.util.collections import TaskResultCollector
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, Service, Task
-from roleml.core.role.elements import Factory
+from roleml.core.role.elements import ElementImplementation, Factory
 from roleml.core.role.exceptions import ChannelNotFoundError, RoleInteractionError
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import ErrorHandlingStrategy, TaskInvocation
@@ -70,6 +70,8 @@ class CollectiveAggregator(Role):
     override it or `new_merger`, and for the options that only it has.
     """
 
+    asks_only_pools = True
+
     #: the maximum weight of a source
     max_weight = math.inf
 
@@ -115,6 +117,19 @@ class CollectiveAggregator(Role):
     merger: Factory[Any] = Factory(object, default_constructor=DictKeyValueMerger)
 
     aggregation_completed = Event()
+
+    @staticmethod
+    def why_single_clients(options: Mapping[str, Any], elements: Mapping[str, ElementImplementation]) -> str:
+        """Return why these options or this merger need calls to single clients, or an empty string."""
+        if names := sorted(options.keys() & {"collect_channel", "weight_source_channel"}):
+            return f"has the option {names[0]!r}"
+        merger = elements.get("merger", ElementImplementation())
+        cls = merger.constructor or merger.cls
+        if isinstance(cls, type) and (
+            not issubclass(cls, RoundMerger) or declared(cls, "is_only_mean_and_step")
+        ):
+            return ""
+        return "has a merger that may ask a client about its model"
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state of the optimiser. An interrupted round starts again from the beginning."""
@@ -237,12 +252,39 @@ class CollectiveAggregator(Role):
         merger.push(caller, update)
 
     @Service(expand=True)
+    def terms_of_sums(self, _: RoleInstanceID, tensors: bool) -> dict[str, Any] | None:
+        """Return the `max_weight` for `add-sum`, as `weighting` does. None if this role needs single models.
+
+        `tensors` is True if all entries of the models are torch tensors.
+        """
+        merger, weighted = self._merger, declared(self, "merges_with_weights")
+        is_mean = isinstance(merger, WeightedArrayDictAverager if weighted else ArrayDictAverager)
+        if not (is_mean and declared(merger, "is_plain_mean") and declared(self, "accepts_mean")):
+            return None
+        accepted = declared(merger.new_sum, "adds_any")
+        is_own = getattr(merger, "weights", self._weights) is not self._weights
+        if is_own or not (accepted == "arrays" or (accepted == "tensors" and tensors)):
+            return None
+        return {"max_weight": self.max_weight if weighted else None}
+
+    @Service(expand=True)
+    def add_sum(
+        self, _: RoleInstanceID, weights: Mapping[RoleInstanceID, float], parts: Mapping[str, Any]
+    ) -> None:
+        """Merge the models of some sources, given their weights and the `parts` of their `ArrayDictSum`."""
+        self._merger.push_sum(parts, list(weights.values()))
+        self._weights.update(weights)
+        self._sources += weights
+
+    @Service(expand=True)
     def merge(self, _: RoleInstanceID) -> Any:
         """Return the model merged from those added since `begin`."""
         if isinstance(self._merger, RoundMerger):
             RoundMerger.entries.put(self._merger, self.__entries_of(self._sources))
             RoundMerger.model.put(self._merger, None)
         merged, self._merger = self._merger.merge(), None
+        if release := getattr(self.merger, "release", None):  # a subclass may have any callable there
+            release()  # with the sum, which is twice as large as the model
         self.aggregation_completed.emit(args={"sources": self._sources})
         return merged
 
@@ -346,6 +388,8 @@ class WeightedCollectiveAggregator(CollectiveAggregator):
     The constructor of `merger` gets the weights. A coordinator takes them from the answers of the clients;
     the task `aggregate` requests them first.
     """
+
+    asks_only_pools = True
 
     merges_with_weights = True
 

@@ -93,12 +93,17 @@ class Neighbours(ServerRoles):
         try:
             answer = super().call(target, channel, args, **payloads)
         except ChannelNotFoundError:
-            if channel not in ("optimizes", "merges-any-form"):
+            if channel not in ("optimizes", "merges-any-form", "terms-of-sums"):
                 raise
             return False
         if channel == "begin" and isinstance(answer, str):
             self._only_aggregate = answer
         return answer
+
+    @property
+    def only_aggregates(self) -> bool:
+        """True if the aggregator does not merge models one by one."""
+        return self._only_aggregate is not None
 
     def begin(self, options: Mapping[str, Any]) -> None:
         if self._only_aggregate is None:
@@ -275,13 +280,14 @@ class ClientVersions:
 
     def _ask(self, clients: Collection[RoleInstanceID]) -> None:
         known = (self._current, self._earlier, self._without_train2)
-        new = [client for client in clients if not any(client in each for each in known)]
+        actors = (client for client in clients if client[0] not in self._role.ctx.group_trainers)
+        new = [client for client in actors if not any(client in each for each in known)]
         answers = dict(zip(new, self._role.base.parameters(self._role.name, new, "train2"), strict=True))
         self._current.update(client for client in new if not isinstance(answers[client], Exception))
         # an actor that does not know the question raises the same error as a role that lacks the task
         refused = [client for client in new if isinstance(answers[client], ChannelNotFoundError)]
-        actors = {client.actor_name for client in refused}
-        reports = self._role.base.reports_of(actors, REPORT_TIMEOUT_S) if actors else {}
+        names = {client.actor_name for client in refused}
+        reports = self._role.base.reports_of(names, REPORT_TIMEOUT_S) if names else {}
         for client in refused:
             if not isinstance(
                 report := reports.get(client.actor_name), Exception

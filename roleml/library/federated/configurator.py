@@ -19,6 +19,8 @@ Configurations = dict[RoleInstanceID, dict[str, Any]]
 class ClientConfigurator(Role):
     """A configurator with the same options for all clients. They may change each round: see `Schedule`."""
 
+    asks_only_pools = True
+
     def __init__(
         self, num_epochs: ScheduledNumber = 1, lr: Any = None, hyperparams: Mapping[str, Any] | None = None
     ) -> None:
@@ -53,6 +55,8 @@ class ClientConfigurator(Role):
 
 class WarmUpClientConfigurator(Role):
     """A configurator that sets another number of local epochs in the first rounds of each client."""
+
+    asks_only_pools = True
 
     def __init__(
         self, selected_rounds_threshold: int = 2, num_epochs_before: int = 2, num_epochs_after: int = 1

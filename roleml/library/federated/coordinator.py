@@ -11,9 +11,12 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import RoleHost
 from roleml.core.role.channels import Task
 from roleml.core.role.exceptions import CallerError
+from roleml.library.algorithms.registry import has_own_travelling
+from roleml.library.compat import declared
 from roleml.library.federated.compat import Neighbours, guess_mode
 from roleml.library.federated.sampling import select_clients
 from roleml.library.federated.schedules import Schedule, ScheduledNumber
+from roleml.library.models.parameters import views_of
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.coordinating import BaseCoordinator
 from roleml.library.rounds.deadline import RoundDeadline
@@ -42,6 +45,11 @@ class FLCoordinator(BaseCoordinator):
 
     Clients that go offline are left out until they are back. An update that does not fit the server's model
     is not merged. `BaseCoordinator` tests the models, and saves checkpoints with all roles of the server.
+    """
+
+    asks_only_pools = True
+    """True if this very class reaches clients only through a `ClientPool`, and ignores their events.
+    In a simulation, a group trainer may then stand for them.
     """
 
     __is_initialised = False
@@ -138,6 +146,15 @@ class FLCoordinator(BaseCoordinator):
         #: the calls of the current or last round
         self._answers = self._clients.calls(TRAIN)
 
+    @staticmethod
+    def why_single_clients(options: Mapping[str, Any], elements: Mapping[str, Any]) -> str:
+        """Return why these options need clients that are actors, or an empty string."""
+        if has_own_travelling(options.get("algorithm")):  # clients that share a model do not keep its weights
+            return "has an algorithm that may send only a part of the model in later rounds"
+        usual = {"enough": 1.0, "deadline_s": None, "late_weight": 0.0}
+        given = (name for name, value in usual.items() if repr(options.get(name, value)) != repr(value))
+        return next((f"has the option {name!r}, for which single clients may be late" for name in given), "")
+
     def attach(self, name: str, base: RoleHost) -> None:
         if not self.__is_initialised:  # a subclass may omit super().__init__()
             own = dict(vars(self))
@@ -190,14 +207,23 @@ class FLCoordinator(BaseCoordinator):
     def _round(self, this: Round, key: str) -> None:
         """Let clients train the model, and make the next model from their updates."""
         total = self._merging.sum_for(this, aggregator=self.__roles)
+        if self.__keeps_nothing() and (own := views_of(self.model())) is not None:
+            this.params = self._merging.entries.sent(own)  # the model stays as it is until the round ends
+            this.sent = self._merging.sent(own)
         with self.__quorum(total, key).waiting() as quorum:
             while not quorum.reached:
                 clients = select_clients(self.__roles, quorum, waits=self._waits)
                 options = self.__roles.options_for(clients, this)
                 for answer in quorum.ask(clients, total.requests(options)):
                     total.add(answer)
+                    del answer  # with its update, before the next one is decoded
         known = self._merging.expect(self._clients.all(), self.__left_out())
         self.model().set_params(total.next_model(known))
+
+    def __keeps_nothing(self) -> bool:
+        """Tell whether no part of the server keeps or changes a round's parameters, so they need no copy."""
+        acts = declared(self._merging.algorithm, "acts_at_server") or self._merging.updates
+        return not (acts or self.late_weight or self.__roles.optimizes or self.__roles.only_aggregates)
 
     def __key(self, progress: Progress) -> str:
         """Return the key of a round's tasks, with which a restarted server gets the stored answers."""

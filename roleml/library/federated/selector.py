@@ -22,6 +22,8 @@ class ClientSelector(Role):
     which the members joined.
     """
 
+    asks_only_pools = True
+
     RELATIONSHIP_NAME = "client"
 
     #: the last view of the relationship, and its members in order

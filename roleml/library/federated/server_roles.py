@@ -64,6 +64,14 @@ class ServerRoles:
         """Give the aggregator the mean of all models of a round."""
         self.call(AGGREGATOR, "add-mean", {"sources": list(clients)}, update=update)
 
+    def terms_of_sums(self, tensors: bool) -> Mapping[str, Any] | None:
+        """Return how a sum must weight its models, or None if the aggregator needs single ones."""
+        return self.call(AGGREGATOR, "terms-of-sums", {"tensors": tensors}) or None
+
+    def add_sum(self, weights: Mapping[RoleInstanceID, float], parts: Mapping[str, Any]) -> None:
+        """Give the aggregator the exact sum of some models."""
+        self.call(AGGREGATOR, "add-sum", weights=weights, parts=parts)
+
     def merge(self) -> Any:
         """Return the model merged from those added since `begin`."""
         return self.call(AGGREGATOR, "merge")

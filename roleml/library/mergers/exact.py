@@ -15,7 +15,8 @@ float32 terms (weighted with integers), and 2**30 for float64 terms. Otherwise, 
 the largest term. A different order then changes the rounded result only if the sum is that close to the
 middle between two floats.
 
-The memory is 16 bytes per element, regardless of the number of terms.
+The memory is at most 16 bytes per element, regardless of the number of terms. Most additions of float32 terms
+are exact, and a block of elements without a rounding error needs only the 8 bytes of `high`.
 """
 
 from __future__ import annotations
@@ -37,9 +38,9 @@ class ArraySum:
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         self.shape = shape
-        size = math.prod(shape)
-        self._high = np.zeros(size)
-        self._low = np.zeros(size)
+        self._high = np.zeros(math.prod(shape))
+        #: by their first index, the blocks of `low` that have had a rounding error
+        self._low: dict[int, npt.NDArray[np.float64]] = {}
 
     def add(self, term: npt.NDArray[Any], weight: float = 1.0) -> None:
         """Add `weight * term`. The product is rounded to float64 first.
@@ -50,32 +51,40 @@ class ArraySum:
         # infinities and NaN from a diverged model are accepted here, and handled in `value`
         with np.errstate(invalid="ignore", over="ignore"):
             for start in range(0, len(flat), BLOCK):
-                part = slice(start, start + BLOCK)
-                high, low = self._high[part], self._low[part]
-                value = flat[part].astype(np.float64)
+                high = self._high[start : start + BLOCK]
+                value = flat[start : start + BLOCK].astype(np.float64)
                 if weight != 1.0:
                     value *= weight
                 total = high + value
                 moved = total - high
-                # low += (high - (total - moved)) + (value - moved), without new arrays
+                # value = (high - (total - moved)) + (value - moved), without new arrays
                 value -= moved
                 high -= np.subtract(total, moved, out=moved)
-                high += value
-                low += high
+                value += high
                 high[:] = total
+                if start in self._low:
+                    self._low[start] += value
+                elif (value != 0).any():
+                    self._low[start] = value
 
     def parts(self) -> list[npt.NDArray[np.float64]]:
         """Return two new arrays whose sum is this one, without rounding. Another sum can add them."""
-        low = np.where(np.isfinite(self._high), self._low, 0.0)
+        low = np.zeros(len(self._high))
+        for start in self._low:
+            low[start : start + BLOCK] = self._error(start)
         return [self._high.reshape(self.shape).copy(), low.reshape(self.shape)]
 
-    def value(self, divisor: float = 1.0) -> npt.NDArray[np.float64]:
-        """Return the sum divided by `divisor`, as a new array."""
+    def value(self, divisor: float = 1.0, dtype: npt.DTypeLike = np.float64) -> npt.NDArray[Any]:
+        """Return the sum divided by `divisor`, as a new array. The float64 result is rounded to `dtype`."""
+        result = np.empty(len(self._high), dtype)
         with np.errstate(invalid="ignore", over="ignore"):
-            total = self._high + self._low
-            # if the sum is infinite, the recorded error is NaN and has no meaning
-            if not np.isfinite(total).all():
-                total = np.where(np.isfinite(self._high), total, self._high)
-            if divisor != 1.0:
-                total /= divisor
-        return total.reshape(self.shape)
+            for start in range(0, len(result), BLOCK):
+                total = self._high[start : start + BLOCK]
+                if start in self._low:
+                    total = total + self._error(start)
+                result[start : start + BLOCK] = total / divisor
+        return result.reshape(self.shape)
+
+    def _error(self, start: int) -> npt.NDArray[np.float64]:
+        """Return a block of `low`. If a sum is infinite, the recorded error is NaN and has no meaning."""
+        return np.where(np.isfinite(self._high[start : start + BLOCK]), self._low[start], 0.0)

@@ -7,12 +7,13 @@ weights. See `exact` for the method and its limits.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, TypeVar
 
 import numpy as np
 import numpy.typing as npt
 
+from roleml.library.compat import declared
 from roleml.library.mergers.base import WeightedMerger
 from roleml.library.mergers.exact import ArraySum
 from roleml.library.models.arrays import as_array, as_like, is_tensor
@@ -31,11 +32,17 @@ class ArrayDictSum:
     does not match is rejected before any of it is added. The memory does not depend on the number of dicts.
     """
 
+    converts_plainly = True
+    """True if `value` may convert the sums one by one, which takes less memory."""
+
     def __init__(self) -> None:
         self._sums: dict[str, ArraySum] = {}
         #: for each name something of the type of the first value, without its content
         self._like: dict[str, Any] = {}
         self._empty = True
+
+    adds_any = "arrays"
+    """The values that `add` takes as they are. Others may then add them, and pass the sum to `add_parts`."""
 
     def add(self, values: Arrays, weight: float = 1.0) -> None:
         """
@@ -66,7 +73,16 @@ class ArrayDictSum:
 
     def value(self, divisor: float = 1.0) -> dict[str, npt.NDArray[Any]]:
         """Return new arrays or tensors, as in the first dict. Integers and booleans become float64."""
-        return self.as_first(self.arrays(divisor))
+        if not declared(self, "converts_plainly"):
+            return self.as_first(self.arrays(divisor))
+        return {name: self._converted(name, divisor) for name in self._sums}
+
+    def _converted(self, name: str, divisor: float) -> Any:
+        """Return one entry of `value`. For float32, it needs no array in full precision."""
+        like = self._like[name]
+        is_single = str(like.dtype).removeprefix("torch.") == "float32"
+        array = self._sums[name].value(divisor, np.float32 if is_single else np.float64)
+        return array if is_single and not is_tensor(like) else self.as_first({name: array})[name]
 
     def arrays(self, divisor: float = 1.0) -> dict[str, npt.NDArray[np.float64]]:
         """Return the sums in full precision, whatever the first dict contains."""
@@ -115,6 +131,11 @@ class ArrayDictAverager(ValueMerger[Arrays, dict[str, npt.NDArray[Any]]]):
     def push(self, value: Arrays) -> None:
         self._sum.add(value)
         self._count += 1
+
+    def push_sum(self, parts: Mapping[str, Any], weights: Sequence[float]) -> None:
+        """Push several dicts, given the `parts` of their sum, in which each has the weight 1."""
+        self._sum.add_parts(parts)
+        self._count += len(weights)
 
     def merge(self) -> dict[str, npt.NDArray[Any]]:
         return self._sum.value(self._count or 1)
@@ -168,6 +189,11 @@ class WeightedArrayDictAverager(WeightedMerger[Key, Arrays, dict[str, npt.NDArra
         weight = weight_of(self.weights, key)
         self._sum.add(value, weight)
         self._arrived.append(weight)
+
+    def push_sum(self, parts: Mapping[str, Any], weights: Sequence[float]) -> None:
+        """Push several dicts, given the `parts` of their sum, and their weights in it."""
+        self._sum.add_parts(parts)
+        self._arrived += weights
 
     def merge(self) -> dict[str, npt.NDArray[Any]]:
         return self._sum.value(total_weight(self._arrived)) if self._arrived else {}

@@ -34,6 +34,8 @@ Key = TypeVar("Key")
 class StateDictSum(ArrayDictSum):
     """An `ArrayDictSum` of dense tensors."""
 
+    adds_any = "tensors"
+
     def add(self, values: Mapping[str, Any], weight: float = 1.0) -> None:
         """Work like `ArrayDictSum.add`, but raise TypeError for anything but a dense tensor."""
         require_dict(values)

@@ -10,9 +10,10 @@ from typing import Any
 
 import numpy as np
 
+from roleml.library.compat import declared
 from roleml.library.models.arrays import as_array, as_like, is_float, is_numeric, is_tensor, leaves, named
 
-__all__ = ["fitted", "has_nan", "is_unchanged", "moved", "not_finite", "size_of"]
+__all__ = ["fitted", "has_nan", "is_unchanged", "moved", "not_finite", "size_of", "views_of"]
 
 
 def fitted(update: Any, model: Any, name: str = "", *, unchecked: Collection[str] = ()) -> Any:
@@ -114,6 +115,14 @@ def size_of(value: Any) -> int:
     if isinstance(value, list | tuple):
         return sum(size_of(each) for each in value)
     return value.nbytes if isinstance(value, np.ndarray | np.generic) or is_tensor(value) else 0
+
+
+def views_of(model: Any) -> dict[str, Any] | None:
+    """Return `get_params()` as views that change with the model. None unless it is a dict of tensors."""
+    if not declared(model, "allows_views"):
+        return None
+    own = model.params_in_place()
+    return {name: each.detach() for name, each in own.items()} if all(map(is_tensor, own.values())) else None
 
 
 def _type(value: Any) -> str:

@@ -164,7 +164,7 @@ class Aggregation(ServerStep):
             raise ValueError("a client is in two groups; give each client one model to train")
         while members := {total: clients for total, clients in members.items() if len(clients) >= least}:
             sum_of = {client: total for total, clients in members.items() for client in clients}
-            requests = (total.requests(clients, **options) for total, clients in members.items())
+            requests = (total.summable(total.requests(own, **options)) for total, own in members.items())
             messages = {client: message for each in requests for client, message in each.items()}
             for answer in self.pool.ask("train2", messages, key=key, waits=waits):
                 sum_of[answer.client].add(answer)

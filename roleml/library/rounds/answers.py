@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import math
 import queue
-import threading
 import time
 from collections.abc import Iterator, Mapping
+from functools import partial
 from types import TracebackType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeAlias
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
@@ -16,10 +16,10 @@ from roleml.core.role.channels import MemberChange
 from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Message, TaskInvocation
-from roleml.library.models.parameters import size_of
+from roleml.library.rounds.groups import GroupCall, Outcome, by_group
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.deadline import Deadline
-from roleml.shared.executors import Instant, shared_pool, waiting
+from roleml.shared.executors import Instant, waiting
 
 __all__ = ["Answer", "Answers", "messages_for"]
 
@@ -28,10 +28,6 @@ ASK_AGAIN_S = 1.0
 #: A client that holds Python's lock misses its heartbeats, and is lost like a dead one. This takes longer
 #: than the first time. A client that is lost so late in its task has the second time to return.
 MAYBE_BUSY_S, RETURN_S = 10.0, 60.0
-#: the longest time for which answers are gathered while the tasks of this process take turns
-GATHER_S = 0.25
-#: the memory for gathered answers, each of which is about as large as the payloads of its call
-GATHER_BYTES = 8_000_000
 
 
 def messages_for(
@@ -68,8 +64,11 @@ class Answer(NamedTuple):
         return self.value
 
 
+_News: TypeAlias = "TaskInvocation | Outcome | GroupCall | MemberChange"
+
+
 class _Call(NamedTuple):
-    task: TaskInvocation
+    task: TaskInvocation | Outcome
     message: Message
     since_s: float
 
@@ -93,10 +92,8 @@ class Answers:
         self._return_by_s: dict[RoleInstanceID, float] = {}
         #: the open calls of lost clients that are no longer waited for
         self._absent: dict[RoleInstanceID, _Call] = {}
-        self._arrived: queue.SimpleQueue[tuple[RoleInstanceID, TaskInvocation | MemberChange, float]]
+        self._arrived: queue.SimpleQueue[tuple[RoleInstanceID, _News, float]]
         self._arrived = queue.SimpleQueue()
-        #: the number of news that `_gather` waits for, and the event that tells of them
-        self._gathering: tuple[int, threading.Event] | None = None
 
     def __enter__(self) -> Answers:
         return self
@@ -125,25 +122,27 @@ class Answers:
         now = time.monotonic()
         back = {client: self._absent.pop(client) for client in messages if client in self._absent}
         self._calls |= back
-        tasks = self._role.call_task_group(
-            [client for client in messages if client not in back],
-            self._channel,
-            message_map=messages,
-            on_result=Instant(self._put),
-            key=self._key,
-            wait=False,
-        )
-        self._calls |= {client: _Call(task, messages[client], now) for client, task in tasks.items()}
+        new = {client: message for client, message in messages.items() if client not in back}
+        tasks: Mapping[RoleInstanceID, TaskInvocation | Outcome]
+        for group, own in by_group(self._role, new).items():
+            if group is None:
+                on_result = Instant(self._put)
+                tasks = self._role.call_task_group(
+                    own, self._channel, message_map=own, on_result=on_result, key=self._key, wait=False
+                )
+            else:
+                tasks = GroupCall(self._role, group, partial(self._put, group)).begin(
+                    self._channel, own, self._key
+                )
+            self._calls |= {client: _Call(task, own[client], now) for client, task in tasks.items()}
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Record a change that was reported to a member handler. May be called from any thread."""
         if not self._waits and change != "joined":
             self._put(client, change)
 
-    def _put(self, client: RoleInstanceID, news: TaskInvocation | MemberChange) -> None:
+    def _put(self, client: RoleInstanceID, news: _News) -> None:
         self._arrived.put((client, news, time.monotonic()))
-        if (gathering := self._gathering) and self._arrived.qsize() >= gathering[0]:
-            gathering[1].set()
 
     def lose(self, client: RoleInstanceID) -> None:
         """Stop waiting for a client, and cancel its task. May be called from any thread."""
@@ -152,12 +151,9 @@ class Answers:
     def until(self, deadline: Deadline, needed: int | None = None) -> Iterator[Answer]:
         """Yield answers as they arrive, until all are there or the deadline has passed.
 
-        A caller that reads at least `needed` answers may get several of them together, a little later.
+        `needed` has no effect. Released programs may pass it.
         """
-        spare = 0 if needed is None else max(0, len(self._calls) - needed)
         while self._calls:
-            if needed is not None and shared_pool().takes_turns and self._arrived.empty():
-                self._gather(len(self._calls) - spare, min(deadline.next_wait_s(), GATHER_S))
             wait_s = min(deadline.next_wait_s(), ASK_AGAIN_S if self._lost or self._return_by_s else math.inf)
             try:
                 with waiting():
@@ -177,18 +173,17 @@ class Answers:
             check_cancelled()  # if the waiting task is cancelled, so are the tasks that it has called
             if isinstance(news, str):
                 yield from self._take_change(client, news, at_s)
+            elif isinstance(news, GroupCall):
+                self._take_reply(news, at_s)
             else:
                 yield from self._take_outcome(client, news, at_s)
+            del news  # an answer may be large, and the next one far away
 
-    def _gather(self, number: int, timeout_s: float) -> None:
-        """Wait for several answers. Merging one would compete with the next client for Python's lock."""
-        nbytes = size_of(next(iter(self._calls.values())).message.payloads)
-        number = min(number, GATHER_BYTES // max(nbytes, 1))
-        self._gathering = number, (gathered := threading.Event())
-        if self._arrived.qsize() < number:
-            with waiting():
-                gathered.wait(timeout_s)
-        self._gathering = None
+    def _take_reply(self, call: GroupCall, at_s: float) -> None:
+        for outcome in call.read():
+            self._arrived.put((outcome.client, outcome, at_s))
+        if moved := call.take_moved():
+            self.ask({client: self._calls[client].message for client in moved if client in self._calls})
 
     def _take_change(self, client: RoleInstanceID, change: MemberChange, at_s: float) -> Iterator[Answer]:
         call = self._calls.get(client)
@@ -209,7 +204,9 @@ class Answers:
         error = HandlerError(f"{client} was lost")
         return Answer(client, call.message, None, error, True, at_s - call.since_s)
 
-    def _take_outcome(self, client: RoleInstanceID, task: TaskInvocation, at_s: float) -> Iterator[Answer]:
+    def _take_outcome(
+        self, client: RoleInstanceID, task: TaskInvocation | Outcome, at_s: float
+    ) -> Iterator[Answer]:
         calls = self._absent if client in self._absent else self._calls
         call = calls.get(client)
         if call is None or call.task is not task:  # the end of an earlier call of the same client

@@ -5,8 +5,9 @@ from __future__ import annotations
 import copy
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, cast
@@ -34,7 +35,12 @@ from roleml.library.rounds.seeding import seeded_training
 from roleml.library.updates.sender import Sender
 from roleml.shared.importing import as_class
 
-__all__ = ["LocalTrainer", "Request", "load_params", "names_of"]
+__all__ = ["LocalTrainer", "Request", "load_params", "names_of", "plan_of", "trained_ahead"]
+
+trained_ahead: ContextVar[Callable[[LocalTrainer, Any, str], dict[str, Any] | None] | None] = ContextVar(
+    "roleml_trained_ahead", default=None
+)
+"""With stacks, a function that replaces the hook `run` in one task, unless it returns None."""
 
 
 @dataclass(frozen=True)
@@ -122,7 +128,17 @@ class LocalTrainer:
         self.memory().updates = self.updates.pipeline
         # the steps compare with the server's model, and a model may change the arrays that it gets
         self.load(model, copy.deepcopy(sent) if self.updates.pipeline else sent, request.caller)
-        local = LocalTraining(self._role.id, model, lambda prefix: self.run(model, data, request, prefix))
+        # then only the weights are read after the epochs, and their copy may take the gradients' place
+        ends_early = not declared(algorithm, "changes_training") and declared(model, "params_are_state_dict")
+
+        def run(prefix: str) -> dict[str, Any]:
+            metrics = finish(self, model, prefix) if (finish := trained_ahead.get()) else None
+            metrics = self.run(model, data, request, prefix) if metrics is None else metrics
+            if ends_early:
+                self.finish(model)
+            return metrics
+
+        local = LocalTraining(self._role.id, model, run)
         with _fixed_statistics(model) if self.private else nullcontext():
             returned: object = algorithm.train(local, request.state)
         if not isinstance(returned, tuple | list) or len(returned) != 2:
@@ -131,7 +147,8 @@ class LocalTrainer:
                 f"in 'return local.weights(), None'; it returned {type(returned).__name__}"
             )
         trained, state = returned
-        self.finish(model)
+        if not ends_early:
+            self.finish(model)
         self._require_hidden(state, algorithm.spec["type"])
         if isinstance(sent, Mapping) and isinstance(trained, Mapping):
             trained = _completed(trained, sent, model, algorithm)
@@ -165,20 +182,26 @@ class LocalTrainer:
     ) -> dict[str, Any]:
         """Train epoch by epoch. Return the metrics of the last one, with a prefix before their names."""
         metrics: dict[str, Any] = {}
-        plan = iter(planner.make_plan(num_epochs, **options))
-        for done in range(num_epochs):
-            hyperparams = next(plan, None)
-            if hyperparams is None:
-                raise RuntimeError(
-                    f"the plan of {type(planner).__qualname__} ended after {done} of {num_epochs} epochs"
-                )
-            self.epoch += 1
-            began_s = time.perf_counter()
-            with seeded_training(self._role, self.epoch, model, data), self.passes.over(data) as batches:
-                result = model.train(batches, **hyperparams)
-            metrics = {f"{prefix}{name}": value for name, value in result.items()}
-            self.report({} if self.private or self.updates.summed else metrics, time.perf_counter() - began_s)
-            planner.report(result)
+        for hyperparams in plan_of(planner, num_epochs, options):
+            metrics = self.run_epoch(model, data, planner, hyperparams, prefix)
+        return metrics
+
+    def run_epoch(
+        self, model: Any, data: Any, planner: TrainingPlanner, hyperparams: Mapping[str, Any], prefix: str
+    ) -> dict[str, Any]:
+        """Train the next epoch, and return its metrics like `run_epochs`."""
+        self.epoch += 1
+        began_s = time.perf_counter()
+        with seeded_training(self._role, self.epoch, model, data), self.passes.over(data) as batches:
+            result = model.train(batches, **hyperparams)
+        metrics = self.completed(result, prefix, time.perf_counter() - began_s)
+        planner.report(result)
+        return metrics
+
+    def completed(self, result: Mapping[str, Any], prefix: str, seconds: float) -> dict[str, Any]:
+        """Report the current epoch, and return its metrics with a prefix before their names."""
+        metrics = {f"{prefix}{name}": value for name, value in result.items()}
+        self.report({} if self.private or self.updates.summed else metrics, seconds)
         return metrics
 
     def use(self, spec: Mapping[str, Any] | None) -> Algorithm:
@@ -281,6 +304,17 @@ class _StandIn:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._role, name)
+
+
+def plan_of(planner: TrainingPlanner, num_epochs: int, options: Any) -> Iterator[dict[str, Any]]:
+    """Yield the hyperparameters of each epoch. Raises RuntimeError if the planner has too few."""
+    plan = iter(planner.make_plan(num_epochs, **options))
+    for done in range(num_epochs):
+        if (hyperparams := next(plan, None)) is None:
+            raise RuntimeError(
+                f"the plan of {type(planner).__qualname__} ended after {done} of {num_epochs} epochs"
+            )
+        yield hyperparams
 
 
 def names_of(model: Any) -> frozenset[Any]:

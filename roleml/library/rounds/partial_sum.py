@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 from typing import Any
@@ -11,11 +12,14 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.exceptions import HandlerError, RoleInteractionError
 from roleml.core.role.types import Message
-from roleml.library.models.arrays import named
+from roleml.library.algorithms import Algorithm
+from roleml.library.models.arrays import is_numeric, is_tensor, named
 from roleml.library.models.entries import digest_of, integers_in
 from roleml.library.models.parameters import fitted, has_nan, is_unchanged, moved, size_of
 from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.answers import Answer, messages_for
+from roleml.library.rounds.group_sums import Summable, Summed
+from roleml.library.rounds.groups import Placement
 from roleml.library.rounds.metrics import as_number, failed_loss, sample_count
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.server_step import ServerStep
@@ -23,6 +27,9 @@ from roleml.library.updates.pipeline import size_of_update
 from roleml.shared.errors import option_error
 
 __all__ = ["PartialSum"]
+
+#: the size of one number in an exact sum
+_EXACT_BYTES = 16
 
 
 class PartialSum:
@@ -74,6 +81,34 @@ class PartialSum:
         this.asked.update(own)
         this.nbytes += len(own) * size_of(payloads)
         return messages_for({client: {**options, **own[client], **common} for client in own}, payloads)
+
+    def summable(self, requests: Mapping[RoleInstanceID, Message]) -> Mapping[RoleInstanceID, Message]:
+        """Return `requests` to which the workers of a simulation answer with sums, where those are smaller.
+
+        The caller must `add` each of their answers, and cannot read its update.
+        """
+        placement, sent = Placement.of(self._role), self.round.sent
+        needs_single = self._updates or self._step.late_answers or not isinstance(sent, Mapping)
+        if not placement.away or needs_single or type(self._algorithm).check is not Algorithm.check:
+            return requests
+        merged = self._entries.split(sent)[0]
+        if not merged or not all(map(is_numeric, merged.values())):
+            return requests
+        exact = _EXACT_BYTES * sum(math.prod(getattr(each, "shape", ())) for each in merged.values())
+        sizes, nbytes = Counter(placement.get(client[0]) for client in requests), size_of(merged)
+        groups = {group for group in placement.away if sizes[group] * nbytes >= exact}
+        terms = self._aggregator.terms_of_sums(all(map(is_tensor, merged.values()))) if groups else None
+        if terms is None:
+            return requests
+        terms = {**terms, "kinds": self._entries.kinds}
+        different = {id(each.payloads): each.payloads for each in requests.values()}
+        marked = {identity: Summable(payloads, terms) for identity, payloads in different.items()}
+        return {
+            client: Message(each.args, marked[id(each.payloads)])
+            if placement.get(client[0]) in groups
+            else each
+            for client, each in requests.items()
+        }
 
     def add(self, answer: Answer, *, late_weight: float | None = None) -> bool:
         """Check an answer and add it, or else record and log why not. Return True if it was added.
@@ -259,6 +294,8 @@ class PartialSum:
     def _take(self, answer: Answer, late_weight: float | None) -> dict[str, Any] | None:
         """Merge an update. Return the rest of the answer, or None if the client has no samples."""
         this = self.round
+        if isinstance(answer.value, Mapping) and isinstance(answer.value.get("update"), Summed):
+            return self._take_summed(answer.client, dict(answer.value))
         update, rest = self._checked(answer)
         if update is not None:
             merged, others = (update, {}) if self._is_own(rest) else self._split(update, answer, late_weight)
@@ -268,6 +305,22 @@ class PartialSum:
                 this.votes.add(others)
                 this.forms = integers_in(merged, this.forms)
         return rest if update is not None and rest["weight"] else None
+
+    def _take_summed(self, client: RoleInstanceID, rest: dict[str, Any]) -> dict[str, Any]:
+        """Record an answer that a group trainer has checked. With the first one, merge the group's sum."""
+        this, summed = self.round, rest.pop("update")
+        if summed.pending:
+            self._aggregator.add_sum(summed.weights, summed.pending[0]["parts"])
+            total = summed.pending.pop()
+            for name, value, count in total["votes"]:
+                this.votes.add({name: value}, count)
+            this.forms = integers_in(total["forms"], this.forms)
+        rest["data_size"] = sample_count(rest)
+        nbytes = summed.nbytes + size_of(rest)
+        this.nbytes += nbytes
+        this.update_nbytes += nbytes
+        self._check_training(rest)
+        return {**rest, "weight": summed.weights[client]}
 
     def _fail(self, client: RoleInstanceID, reason: str | Exception) -> None:
         """Log a failure. Of the clients that raise the same error in a round, two get a warning."""

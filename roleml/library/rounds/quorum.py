@@ -58,12 +58,15 @@ class Quorum:
         this = self.total.round
         for client in self.answers.absent & requests.keys():  # it still has its first request
             this.nbytes -= size_of(requests[client].payloads)
+        expected = len(this.answers) + len(self.answers.missing) + len(requests)
+        takes_all = expected <= this.enough and not self._deadline.limited
         if requests:
-            self.answers.ask(requests)
-        for answer in self.answers.until(Deadline(self._deadline.seconds), this.enough - len(this.answers)):
+            self.answers.ask(self.total.summable(requests) if takes_all else requests)
+        for answer in self.answers.until(Deadline(self._deadline.seconds)):
             yield answer
             if answer.client in this.answers:
                 self._deadline.record(answer.seconds)
+            del answer  # with its update, before the next one is decoded
             if len(this.answers) >= this.enough:
                 break
         more = bool(selected) and this.asked.issuperset(selected)

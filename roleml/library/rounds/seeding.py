@@ -10,7 +10,6 @@ from typing import Any
 
 from roleml.core.actor import rng_state
 from roleml.core.role.base import Role
-from roleml.shared.executors import shared_pool
 
 __all__ = ["LIKE_THE_SERVER", "seeded_training"]
 
@@ -28,7 +27,7 @@ def seeded_training(role: Role, step: int, model: Any, data: Any) -> Iterator[No
     Only one thread can use these generators at a time. So the first step of each kind of model runs alone,
     and later ones run side by side unless it has drawn a number.
     """
-    kind = _kind(model, data) if role.ctx.seeded and shared_pool().batch == 1 else None
+    kind = _kind(model, data) if role.ctx.seeded else None
     if kind is None or not _draws.get(kind, True):
         yield
         return

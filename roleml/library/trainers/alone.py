@@ -23,7 +23,7 @@ __all__ = ["LoneTrainer"]
 class LoneTrainer(EpochTrainer):
     """A trainer that runs all rounds by itself, and chooses the best of them on its `dataset_validation`."""
 
-    made_on_demand = True
+    made_on_demand = trains_in_groups = True
     _seeded_like = LIKE_THE_SERVER
     honours = ("min_count", "columns")
     """Its scores have no noise, and are in no sum."""

@@ -36,6 +36,8 @@ class EpochTrainer(SummingTrainer):
     answers_in_sums = made_on_demand = True
     honours: ClassVar[tuple[str, ...]] = ("min_count", "columns", "requires", "epsilon")
     """The rules of a site that this very class keeps. A subclass has to declare them again."""
+    trains_in_groups = True
+    """True if this very class only answers tasks and emits events. A simulation needs no actor for it."""
     reads_gradients = False
     """False if this very class does not use the model's gradients after a round, so they may be freed."""
     counts_its_dataset = True
@@ -146,6 +148,10 @@ class EpochTrainer(SummingTrainer):
         training, and the `update` is None.
         """
         return self._take_part(Request(caller, num_epochs, algorithm, updates, update, state, options))
+
+    def local_training(self) -> LocalTrainer:
+        """Return the object that does the work of `train` and `train2`."""
+        return self.__local
 
     def _take_part(self, request: Request) -> dict[str, Any]:
         with self.lock:

@@ -29,7 +29,7 @@ class RecordTrainer(EpochTrainer):
     `dataset` has the records as `dataset`, and a `batch_size`, like the batches of `data` or a `DataLoader`.
     """
 
-    answers_in_sums = made_on_demand = True
+    answers_in_sums = made_on_demand = trains_in_groups = True
     honours = EpochTrainer.honours
     reads_gradients = False
 

@@ -19,7 +19,7 @@ __all__ = ["MISSING", "differences", "differing", "identity", "labels", "relevan
 MISSING: Any = object()
 
 #: Keys that do not change a result: those of an experiment, of an actor, and of any object.
-_OF_EXPERIMENT = ("workers", "remote_workers", "batch", "idle_models_mb", "track")
+_OF_EXPERIMENT = ("workers", "remote_workers", "batch", "separate_actors", "idle_models_mb", "track")
 _OF_ACTOR = "broker src checkpoint resume debug tracing address contacts allow_pickle pickle_key_file".split()
 _OF_ANY = ("num_threads", "serializer_destination")
 #: An argument `device` may also be a sensor or a phone, whose data change the result.

@@ -31,7 +31,7 @@ class Server:
     def __init__(self) -> None:
         self.now = 100.0
         self.tasks: dict[Any, list[Future[Any]]] = {A: [], B: [], C: []}
-        self.ctx = SimpleNamespace(members=lambda _: frozenset(self.tasks))
+        self.ctx = SimpleNamespace(members=lambda _: frozenset(self.tasks), group_trainers={})
         self.name, self.base = "server", SimpleNamespace(unconfirmed=lambda *_: set())
 
     def call_task_group(self, clients: Any, _: str, *, on_result: Any, **options: Any) -> Any:

@@ -134,7 +134,9 @@ def test_impossible_counts_of_a_client_are_refused(name: str, right: Any, wrong:
 def beside(parameters: Any, answer: Any = None) -> tuple[Neighbours, Mock]:
     """Return roles whose channels all have these parameters, and give this answer."""
     role = Mock(
-        base=SimpleNamespace(parameters=Mock(return_value=[parameters])), call=Mock(return_value=answer)
+        ctx=Mock(group_trainers={}),
+        base=SimpleNamespace(parameters=Mock(return_value=[parameters])),
+        call=Mock(return_value=answer),
     )
     neighbours = Neighbours(role)
     neighbours.ask()

@@ -260,28 +260,12 @@ class Endless:
             raise
 
 
-def test_answers_are_gathered_only_until_there_are_enough(
-    federation: Start, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def slow(*_: Any, **__: Any) -> None:
-        with waiting():
-            ended.wait(DEADLINE_S)
-
-    ended = threading.Event()
-    monkeypatch.setattr("roleml.library.rounds.answers.GATHER_S", 3600)
-    monkeypatch.setattr(shared_pool(), "limit", 1)
-    app = federation(Client(slow), Client(), Client(), enough=2)
-    app.run()
-    ended.set()
-    assert app.next_round()["late"] == [client(0)]
-
-
-def test_large_answers_are_merged_before_all_have_arrived(
+def test_answers_are_merged_before_all_have_arrived(
     federation: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def after_the_first(*_: Any, **__: Any) -> None:
         with waiting():
-            in_time.append(merged.wait(20))  # gathering ends by itself after 30 s, for a report
+            in_time.append(merged.wait(DEADLINE_S))
 
     def take(*arguments: Any, **options: Any) -> bool:
         merged.set()
@@ -289,9 +273,6 @@ def test_large_answers_are_merged_before_all_have_arrived(
 
     merged, in_time, usual = threading.Event(), list[bool](), PartialSum.add
     monkeypatch.setattr(PartialSum, "add", take)
-    monkeypatch.setattr("roleml.library.rounds.answers.GATHER_S", 3600)
-    monkeypatch.setattr("roleml.library.rounds.answers.GATHER_BYTES", 1000)
-    monkeypatch.setattr("roleml.library.rounds.answers.size_of", lambda _: 600)
     monkeypatch.setattr(shared_pool(), "limit", 1)
     federation(Client(after_the_first), Client()).run()
     assert in_time == [True]

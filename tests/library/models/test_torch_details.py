@@ -17,7 +17,6 @@ import roleml.essentials as rml
 from roleml.core.logs import logged_warnings
 from roleml.library.models.entries import in_form
 from roleml.library.models.parameters import fitted
-from roleml.library.models.torch import batching
 from roleml.library.models.torch.batches import MeanLoss, as_batch, clear_gradients, count_correct, loss_of
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.models.torch.kinds import module_kinds, origins
@@ -265,15 +264,6 @@ def test_a_single_sample_of_another_size_is_not_joined_with_the_batch_before() -
     before = (torch.ones(2, 1, 3), torch.ones(2))
     loss, labels = loss_of(net, nn.MSELoss(), torch.full((1, 1, 4), 3.0), torch.zeros(1), before)
     assert (loss.item(), len(labels)) == (pytest.approx(9 / 1.0001), 1)
-
-
-def test_models_up_to_the_limit_are_trained_together(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(batching, "MOST_PARAMETERS", 2)
-    assert [batching.pays(each) for each in (linear(1, 2), nn.LazyLinear(9), linear(1, 2, 3))] == [
-        True,
-        True,
-        False,
-    ]
 
 
 def test_equal_extra_states_are_not_tied_weights() -> None:

@@ -22,7 +22,6 @@ from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.trainers.records import RecordTrainer
 from roleml.library.updates.pipeline import Pipeline
 from roleml.messaging.cancellation import Cancellation
-from roleml.shared.executors import shared_pool
 from tests.library.trainers.test_requests import PRIVATE, Start, start
 
 __all__ = ["start"]
@@ -33,7 +32,6 @@ ROWS = TensorDataset(torch.arange(8.0)[:, None] / 8, torch.zeros(8))
 @pytest.fixture(autouse=True)
 def _own_chance(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(seeding, "_draws", {})
-    monkeypatch.setattr(shared_pool(), "batch", 1)
     with torch.random.fork_rng(devices=[]):
         yield
 

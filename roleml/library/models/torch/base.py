@@ -6,7 +6,7 @@ import inspect
 import logging
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from functools import partial
 from typing import Any
@@ -28,7 +28,7 @@ from roleml.library.models.torch.parts import Part, copied, parts_in, restore, s
 from roleml.library.models.torch.step_hooks import StepHooks
 from roleml.shared.suggestions import nearest
 
-__all__ = ["SimpleTorchModel"]
+__all__ = ["SimpleTorchModel", "warn_of_misspelt"]
 
 logger = logging.getLogger("roleml.models")
 
@@ -48,6 +48,8 @@ class SimpleTorchModel(FreeableModel, ABC):
 
     params_are_state_dict = True
     """True if `get_params` returns the entries of the module's state dict, under their own names."""
+    allows_views = True
+    """True if the result of `params_in_place` may replace that of `get_params`, also for `set_params`."""
 
     def __init__(
         self,
@@ -245,9 +247,7 @@ class SimpleTorchModel(FreeableModel, ABC):
     def adjusted(self, **options: Any) -> Iterator[None]:
         """Change options of the optimiser, such as `lr`, within the context. Unknown options are ignored."""
         groups = self.optimizer.param_groups
-        for name in options.keys() - groups[0].keys():
-            if meant := nearest(name, sorted(groups[0])):
-                warn_once(logger, f"the optimiser has no option {name!r}; did you mean {meant!r}?")
+        warn_of_misspelt(options.keys() - groups[0].keys(), groups[0])
         before = [{name: group[name] for name in options if name in group} for group in groups]
         for group, own in zip(groups, before, strict=True):
             group.update({name: options[name] for name in own})
@@ -256,6 +256,13 @@ class SimpleTorchModel(FreeableModel, ABC):
         finally:
             for group, own in zip(groups, before, strict=True):
                 group.update(own)
+
+
+def warn_of_misspelt(unknown: Iterable[str], known: Iterable[str]) -> None:
+    """Warn of the names that are close to options of an optimiser."""
+    for name in unknown:
+        if meant := nearest(name, sorted(known)):
+            warn_once(logger, f"the optimiser has no option {name!r}; did you mean {meant!r}?")
 
 
 def _signature(cls: type[SimpleTorchModel]) -> inspect.Signature:

@@ -51,6 +51,11 @@ class SimpleTorchXYTrainableModel(SimpleTorchModel):
     trains_as_usual = True
     """True if `train` only steps the optimiser on the loss of each batch, from new gradients."""
 
+    @property
+    def trains_in_stacks(self) -> bool:
+        """True if a simulation with `batch` may do the work of `default_xy_train`, and not call `train`."""
+        return True
+
     def train(self, data: Iterable[Batch], **options: Any) -> dict[str, float]:
         with self.adjusted(**options):
             return default_xy_train(self.module, self.optimizer, self.criterion, data, self.device)

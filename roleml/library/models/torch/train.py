@@ -11,9 +11,8 @@ from torch.optim import Optimizer
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.mistakes import explaining
 from roleml.library.models.torch.batches import MeanLoss, as_batch, clear_gradients, computes_ahead, loss_of
-from roleml.library.models.torch.batching import batching, pays
 from roleml.library.models.torch.loss_terms import backward
-from roleml.shared.executors import shared_pool
+from roleml.library.models.torch.stepping import step_of
 
 __all__ = ["default_xy_train"]
 
@@ -35,8 +34,7 @@ def default_xy_train(
     `outputs_of`.
     """
     with explaining(data):
-        train = batching.train if shared_pool().batch > 1 and pays(module) else _train
-        return train(module, optimizer, criterion, data, device)
+        return _train(module, optimizer, criterion, data, device)
 
 
 def _train(
@@ -49,6 +47,7 @@ def _train(
     module.train()
     mean, before, ahead = MeanLoss(criterion), None, computes_ahead(device)
     unread: list[tuple[torch.Tensor, torch.Tensor]] = []
+    step = step_of(optimizer, device)
     for x, y in data:
         check_cancelled()
         if not len(y):
@@ -57,7 +56,7 @@ def _train(
         clear_gradients(optimizer)
         loss, labels = loss_of(module, criterion, *batch, before)
         backward(loss, optimizer)
-        optimizer.step()
+        step()
         unread.append((loss.detach() if ahead else loss, labels))
         if not ahead or len(unread) == STEPS_AHEAD:  # reading a loss waits for the GPU
             _read(unread, mean)

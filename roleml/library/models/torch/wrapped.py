@@ -152,6 +152,10 @@ class ModuleModel(SimpleTorchXYModel):
         if self._fit is None:  # such a function may add the gradients of the next round
             super().drop_gradients()
 
+    @property
+    def trains_in_stacks(self) -> bool:
+        return self._fit is None and not self.__found.get("arranges")
+
     def train(self, data: Iterable[Any], **options: Any) -> dict[str, float]:
         if self._fit is None and self.__found.get("arranges"):
             with self.adjusted(**options):

@@ -1,0 +1,164 @@
+"""The check that lets simulated clients share a torch model: has a task changed more than the weights?"""
+
+from __future__ import annotations
+
+import io
+import pickle
+import zlib
+from collections.abc import Collection, Mapping
+from types import FunctionType, ModuleType
+from typing import Any
+
+import numpy as np
+import torch
+from torch import nn
+from torch.optim import Optimizer
+
+from roleml.library.compat import declared
+from roleml.library.models.torch.base import SimpleTorchModel
+
+__all__ = ["SharedModel", "set_modes"]
+
+#: From this size on, an idle model frees the memory of its weights.
+LARGE_BYTES = 32_000_000
+#: The hooks of a tensor. Torch has no public way to ask for them.
+_HOOKS = ("_backward_hooks", "_post_accumulate_grad_hooks")
+
+
+class SharedModel:
+    """A new model, with a fingerprint of all that it holds except for the weights that tasks replace.
+
+    The fingerprint covers the attributes of the model, its layers, its loss and its optimiser, and all that
+    they refer to. The modes of the layers (training or evaluation) are not in it: each client has its own.
+    """
+
+    def __init__(self, model: SimpleTorchModel, names: Collection[str]) -> None:
+        self.model = model
+        state = model.module.state_dict(keep_vars=True)
+        self._weights = {id(each): each for name in names if torch.is_tensor(each := state.get(name))}
+        self._layers = {id(layer): layer for layer in model.module.modules()}
+        self._first_modes = self._modes()
+        self.fingerprint = self._take_fingerprint()
+
+    @staticmethod
+    def of(model: Any, names: Collection[str]) -> SharedModel | None:
+        """Return None for a model that cannot be checked, or whose answers would be its own tensors."""
+        if not isinstance(model, SimpleTorchModel) or not model.copy_on_get_params:
+            return None
+        if not declared(model, "allows_views") or not all(map(_loads_plainly, model.module.modules())):
+            return None  # it may keep some of its weights, or mix them with the new ones
+        shared = SharedModel(model, names)
+        return shared if shared.fingerprint is not None else None
+
+    def enter(self, modes: bytes | None) -> None:
+        """Give the layers the modes of a client, or those of a new model."""
+        for layer, mode in zip(self._layers.values(), modes or self._first_modes, strict=True):
+            if layer.training != mode:
+                layer.training = bool(mode)
+
+    def leave(self) -> tuple[bytes, bool]:
+        """Return the modes of the layers, and whether anything else but the weights has changed."""
+        return self._modes(), self._take_fingerprint() != self.fingerprint
+
+    def is_part_of(self, value: Any) -> bool:
+        """Tell whether a value may refer to a layer of this model, or to the memory of its weights."""
+        try:
+            _Search(self._weights, self._layers).dump(value)
+        except Exception:  # noqa: BLE001  # as for the fingerprint
+            return True
+        return False
+
+    def rest(self) -> None:
+        """Free the memory of large weights, which the next task replaces. New memory is free until then."""
+        weights = [each for each in self._weights.values() if each.is_cpu]
+        if sum(each.nbytes for each in weights) >= LARGE_BYTES:
+            for each in weights:
+                each.data = torch.empty_like(each)
+
+    def _modes(self) -> bytes:
+        return bytes(layer.training for layer in self._layers.values())
+
+    def _take_fingerprint(self) -> bytes | None:
+        file = io.BytesIO()
+        try:
+            _Fingerprint(file, self._weights, self._layers).dump(vars(self.model))
+        except Exception:  # noqa: BLE001  # pickling runs the code of any class, and the answer is then no
+            return None
+        return file.getvalue()
+
+
+def set_modes(model: SimpleTorchModel, modes: bytes) -> None:
+    """Give the layers of a client's own model the modes that `SharedModel.leave` has returned."""
+    for layer, mode in zip(model.module.modules(), modes, strict=False):
+        layer.training = bool(mode)
+
+
+class _Fingerprint(pickle.Pickler):
+    """A pickler whose output is only compared. It also writes the state that pickles leave out."""
+
+    def __init__(self, file: io.BytesIO, weights: Collection[int], layers: Collection[int]) -> None:
+        super().__init__(file)
+        self._weights, self._layers = weights, layers
+
+    def reducer_override(self, part: Any) -> Any:
+        if part is tuple:
+            return NotImplemented
+        if isinstance(part, type | ModuleType):
+            return tuple, (id(part),)
+        if isinstance(part, torch.Tensor):
+            values = None if id(part) in self._weights else _checksum(part)
+            hooks = [len(getattr(part, name, None) or ()) for name in _HOOKS]
+            return tuple, (
+                values,
+                part.requires_grad,
+                part.grad if part.is_leaf else None,
+                vars(part),
+                *hooks,
+            )
+        if isinstance(part, nn.Module | Optimizer):
+            # most attributes are empty tables of hooks
+            state = {name: each for name, each in vars(part).items() if not _is_empty(each)}
+            if id(part) in self._layers:
+                del state["training"]
+            if isinstance(part, Optimizer):  # loading a state changes the order
+                state["param_groups"] = [sorted(group.items()) for group in part.param_groups]
+            return tuple, (id(type(part)),), state
+        if isinstance(part, FunctionType):
+            cells = [cell.cell_contents for cell in part.__closure__ or ()]
+            return tuple, (id(part.__code__),), [cells, part.__defaults__, vars(part)]
+        return NotImplemented
+
+
+class _Search(_Fingerprint):
+    """A pickler that raises LookupError at one of these layers, or at a view of one of these weights."""
+
+    def __init__(self, weights: Mapping[int, torch.Tensor], layers: Collection[int]) -> None:
+        super().__init__(io.BytesIO(), weights, layers)
+        storages = (each.untyped_storage() for each in weights.values())
+        self._memory = [range(each.data_ptr(), each.data_ptr() + each.nbytes()) for each in storages]
+
+    def reducer_override(self, part: Any) -> Any:
+        if id(part) in self._layers:
+            raise LookupError
+        if isinstance(part, torch.Tensor) or (isinstance(part, np.ndarray) and not part.dtype.hasobject):
+            address = part.data_ptr() if isinstance(part, torch.Tensor) else part.ctypes.data
+            if any(address in each for each in self._memory):
+                raise LookupError
+            return tuple, ()
+        return super().reducer_override(part)
+
+
+def _loads_plainly(layer: nn.Module) -> bool:
+    """Tell whether only torch's own code loads a state dict into a layer."""
+    methods = layer.load_state_dict, layer._load_from_state_dict
+    is_own = any(not getattr(each, "__module__", "").startswith("torch.") for each in methods)
+    return not (is_own or getattr(layer, "_load_state_dict_pre_hooks", None))
+
+
+def _is_empty(value: Any) -> bool:
+    return isinstance(value, dict | set) and not value
+
+
+def _checksum(tensor: torch.Tensor) -> tuple[Any, ...]:
+    content = tensor.detach().cpu().contiguous().reshape(-1).view(torch.uint8).numpy()
+    return tuple(tensor.shape), str(tensor.dtype), zlib.crc32(content.data)

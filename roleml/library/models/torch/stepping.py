@@ -1,0 +1,62 @@
+"""The step of an optimiser, without the wrappers that take a quarter of a small model's training."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sized
+from typing import Any, cast
+
+import torch
+from torch.optim import SGD, Optimizer
+from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
+from torch.optim.sgd import sgd
+from torch.utils.hooks import RemovableHandle
+
+__all__ = ["step_of"]
+
+#: The options of SGD that define its step, and those that only choose an implementation.
+FORMULA = frozenset({"lr", "momentum", "dampening", "weight_decay", "nesterov", "maximize"})
+VARIANTS = frozenset({"foreach", "fused", "differentiable"})
+
+
+def step_of(optimizer: Optimizer, device: torch.device | str) -> Callable[[], object]:
+    """Return a function that does what `optimizer.step()` does, with the same bits. Use it for one epoch.
+
+    Only torch's own SGD on the CPU gets faster, and only while it has no hooks.
+    """
+    if not (type(optimizer) is SGD and str(device) == "cpu" and _is_usual(optimizer)):
+        return optimizer.step
+    own = _hooks(optimizer.register_step_pre_hook), _hooks(optimizer.register_step_post_hook)
+    hooks = (*_GLOBAL_HOOKS, *own)
+    return lambda: optimizer.step() if any(hooks) or "step" in vars(optimizer) else _step(optimizer)
+
+
+def _is_usual(optimizer: SGD) -> bool:
+    """Tell whether the method `step` is torch's own, and has no options that `_step` would ignore."""
+    return (
+        getattr(optimizer.step, "__globals__", {}).get("__name__") == Optimizer.__module__
+        and optimizer.defaults.keys() == FORMULA | VARIANTS
+        and not any(group[name] for group in optimizer.param_groups for name in VARIANTS)
+    )
+
+
+def _step(optimizer: SGD) -> None:
+    with torch.set_grad_enabled(False):
+        for group in optimizer.param_groups:
+            weights = [each for each in group["params"] if each.grad is not None]
+            states = [optimizer.state[each] for each in weights] if group["momentum"] else []
+            buffers = [state.get("momentum_buffer") for state in states]
+            options = {name: group[name] for name in FORMULA}
+            sgd(weights, [each.grad for each in weights], buffers, foreach=False, fused=False, **options)
+            for state, buffer in zip(states, buffers, strict=True):
+                state["momentum_buffer"] = buffer
+
+
+def _hooks(register: Callable[[Any], RemovableHandle]) -> Sized:
+    """Return the collection to which a function adds hooks. It changes with them."""
+    with register(lambda *_: None) as handle:
+        # if a version of torch does not tell them, there may be some
+        found = handle.hooks_dict_ref() if hasattr(handle, "hooks_dict_ref") else None
+    return [handle] if found is None else cast("Sized", found)
+
+
+_GLOBAL_HOOKS = _hooks(register_optimizer_step_pre_hook), _hooks(register_optimizer_step_post_hook)

@@ -1,0 +1,177 @@
+"""Calls of clients that a simulation's group trainer stands for: one task for all of them.
+
+The group trainer answers when all clients are done, or earlier if their answers take much memory. The caller
+then asks for the rest. If the group is lost with its machine, the caller asks those that have taken over.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import cached_property
+from typing import Any
+
+from roleml.core.actor.error_translation import at_caller
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.base import Role
+from roleml.core.role.exceptions import CallerError
+from roleml.core.role.types import Message, TaskInvocation
+from roleml.library.rounds.group_sums import Summable, Summed
+from roleml.library.rounds.lifeline import Lifeline
+from roleml.messaging.envelope import Failure
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.shared.executors import Instant
+
+__all__ = ["GroupCall", "Outcome", "Placement", "by_group"]
+
+
+class Placement(dict[str, RoleInstanceID]):
+    """The group trainer of each client, by the client's name. It is the `group_trainers` of a context."""
+
+    #: the group trainers that are in another process than their callers
+    away: Collection[RoleInstanceID] = ()
+
+    @cached_property
+    def lifelines(self) -> dict[RoleInstanceID, Lifeline]:
+        """For each group trainer on another machine."""
+        return {}
+
+    @staticmethod
+    def of(role: Role) -> Placement:
+        found = role.ctx.group_trainers
+        return found if isinstance(found, Placement) else Placement(found)
+
+
+def by_group(
+    role: Role, messages: Mapping[RoleInstanceID, Message]
+) -> dict[RoleInstanceID | None, dict[RoleInstanceID, Message]]:
+    """Sort messages by the group trainers of their clients. Clients that are actors have None."""
+    found: dict[RoleInstanceID | None, dict[RoleInstanceID, Message]] = {}
+    groups = role.ctx.group_trainers
+    for client, message in messages.items():
+        found.setdefault(groups.get(client[0]), {})[client] = message
+    return found
+
+
+class Outcome:
+    """One client's part of a `GroupCall`. It stands in for the invocation of that client's task."""
+
+    __slots__ = ("_call", "client", "error", "value")
+
+    def __init__(self, call: GroupCall, client: RoleInstanceID) -> None:
+        self._call, self.client = call, client
+        self.value: Any = None
+        self.error: Exception | None = None
+
+    def exception(self) -> Exception | None:
+        return self.error
+
+    def result(self) -> Any:
+        return self.value
+
+    def cancel(self) -> None:
+        self._call.give_up(self.client)
+
+
+class GroupCall:
+    """A call of one task at several clients of a group trainer. Use it in one thread only.
+
+    Args:
+        on_reply: called with this object in any thread, when it has a reply to `read`. It must not block.
+    """
+
+    def __init__(self, role: Role, group: RoleInstanceID, on_reply: Callable[[GroupCall], object]) -> None:
+        self._role, self.group, self._on_reply = role, group, on_reply
+        self._id = uuid.uuid4().hex
+        self._open: dict[RoleInstanceID, Outcome] = {}
+        #: None between a reply and the request for the next one
+        self._task: TaskInvocation | None = None
+        self._lifeline = Placement.of(role).lifelines.get(group)
+
+    def begin(
+        self, channel: str, messages: Mapping[RoleInstanceID, Message], key: str
+    ) -> dict[RoleInstanceID, Outcome]:
+        """Send the messages, and return the outcomes that `read` will fill. Equal payloads travel once."""
+        self._open = {client: Outcome(self, client) for client in messages}
+        different = {id(each.payloads): each.payloads for each in messages.values()}
+        numbers = {identity: number for number, identity in enumerate(different)}
+        calls = [(*client, dict(each.args), numbers[id(each.payloads)]) for client, each in messages.items()]
+        terms = {i: each.terms for i, each in enumerate(different.values()) if isinstance(each, Summable)}
+        payloads = {"calls": calls, "payloads": list(map(dict, different.values())), "terms": terms}
+        self._send("ask", {"channel": channel, "key": key}, payloads)
+        if self._lifeline is not None:
+            self._lifeline.follow(self)
+        return dict(self._open)
+
+    def wake(self) -> None:
+        self._on_reply(self)
+
+    def take_moved(self) -> list[RoleInstanceID]:
+        """Return the clients without an outcome, if other groups have them. The caller asks them there."""
+        if not (self._open and self._lifeline and self._lifeline.has_moved):
+            return []
+        moved, self._open = list(self._open), {}
+        if self._task is not None:
+            self._task.cancel()
+        return moved
+
+    def read(self) -> Iterator[Outcome]:
+        """Yield the outcomes in the last reply. The next `read`, which follows them, asks for the others."""
+        if not self._open:
+            return
+        task, self._task, lifeline = self._task, None, self._lifeline
+        if lifeline is not None and lifeline.has_moved is not None:
+            if task is not None:
+                task.cancel()
+            if not lifeline.has_moved:
+                yield from self._failed(at_caller(MsgConnectionError(f"{self.group} was lost")))
+        elif task is None:
+            self._send("continue", {}, {})
+        elif (error := task.exception()) is None:
+            yield from self._outcomes(task.result())
+        elif lifeline is None or isinstance(error, CallerError):
+            yield from self._failed(error)
+        else:
+            lifeline.on_failure(error)
+
+    def _outcomes(self, reply: Mapping[str, Any]) -> Iterator[Outcome]:
+        if self._lifeline is not None:
+            states = reply["states"]
+            if not self._lifeline.keep({name: states[name] for name, _ in self._open if name in states}):
+                return
+        summed = _summed(reply["sums"])
+        for actor, name, value, failure in reply["outcomes"]:
+            if (own := self._open.pop(RoleInstanceID(actor, name), None)) is not None:
+                own.value, own.error = value, failure and at_caller(Failure.of_parts(failure).to_error())
+                if own.client in summed:
+                    own.value = {**value, "update": summed[own.client]}
+                yield own
+        if self._open:
+            self.wake()
+
+    def _failed(self, error: Exception) -> Iterator[Outcome]:
+        failed, self._open = self._open, {}
+        for outcome in failed.values():
+            outcome.error = error
+            yield outcome
+
+    def give_up(self, client: RoleInstanceID) -> None:
+        """Stop waiting for a client. After the last one, cancel the group's task."""
+        if self._open.pop(client, None) is not None and not self._open:
+            (self._task or self._send("continue", {}, {})).cancel()
+
+    def _send(self, task: str, args: Mapping[str, Any], payloads: Mapping[str, Any]) -> TaskInvocation:
+        self._task = self._role.call_task(self.group, task, {"call": self._id, **args}, payloads, wait=False)
+        self._task.add_done_callback(Instant(lambda _: self.wake()))
+        return self._task
+
+
+def _summed(sums: list[Mapping[str, Any]]) -> dict[RoleInstanceID, Summed]:
+    """Return what stands for the update of each client in the sums of a reply."""
+    found = {}
+    for total in sums:
+        weights, pending = dict[RoleInstanceID, float](), [total]
+        for actor, name, weight, nbytes in total["clients"]:
+            weights[client := RoleInstanceID(actor, name)] = weight
+            found[client] = Summed(nbytes, weights, pending)
+    return found

@@ -1,0 +1,1 @@
+"""Group trainers: one role in each process of a simulation does the work of many clients."""

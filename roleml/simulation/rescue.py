@@ -1,0 +1,183 @@
+"""The clients of remote workers, as the main process knows them. If a worker is lost, they move to others.
+
+Each reply of a remote group has the states of its clients, which are stored here before their answers count.
+A client that moves continues from that state, and gets the tasks again whose answers are missing.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from roleml.core.actor import rng_state
+from roleml.core.actor.checkpoints import CheckpointError
+from roleml.core.context import RoleInstanceID
+from roleml.experiments.checkpoints import checkpoint_folder
+from roleml.experiments.experiment import Experiment
+from roleml.library.rounds.lifeline import Lifeline
+from roleml.shared.replacing import replacing
+from roleml.shared.system_errors import explain
+from roleml.shared.waiting import Milestone
+from roleml.simulation.groups.choice import Configs, Grouping
+from roleml.simulation.groups.division import divide
+from roleml.simulation.groups.states import checkpoint_of
+from roleml.simulation.groups.trainer import ROLE
+from roleml.simulation.host import Host
+from roleml.simulation.remote import RemoteWorker
+from roleml.simulation.workers import Answer, BaseWorker, WorkerEndedError
+
+__all__ = ["Rescue"]
+
+logger = logging.getLogger("roleml.simulation")
+
+#: Checkpoints travel to a worker in messages of this size, of which two are on their way at a time.
+MESSAGE_BYTES = 16_000_000
+
+
+class Rescue:
+    """The states of the clients in remote groups, and their moves.
+
+    Args:
+        every: the configurations of all clients.
+        end: gets the error if the run cannot continue.
+    """
+
+    def __init__(
+        self,
+        experiment: Experiment,
+        grouping: Grouping,
+        every: Configs,
+        here: Host,
+        end: Callable[[WorkerEndedError], object],
+    ) -> None:
+        self._experiment, self._every, self._end = experiment, every, end
+        self._folder = checkpoint_folder(experiment, None)
+        self._placement = grouping.trainers
+        self._members = dict(grouping.members)
+        #: the place of each group that has not moved
+        self._hosts: dict[str, Host | BaseWorker] = dict.fromkeys(grouping.members, here)
+        self._lifelines: dict[str, Lifeline] = {}
+        self._ends: dict[BaseWorker, tuple[Lifeline, Milestone]] = {}
+        #: by client: its last state if there are no checkpoints, and why it cannot move
+        self._states: dict[str, bytes] = {}
+        self._objections: dict[str, str] = {}
+        self._moving = threading.Lock()
+        #: Clients move only in this time. Before it, the loss of a worker ends the run.
+        self.is_running = False
+
+    def add(self, group: str, worker: BaseWorker) -> None:
+        """Record the worker of a group, before it is built. A remote one gets its clients' checkpoints."""
+        self._hosts[group] = worker
+        if isinstance(worker, RemoteWorker):
+            lifeline = self._lifelines[group] = Lifeline(self._store, partial(self._failed, group, worker))
+            self._placement.lifelines[RoleInstanceID(group, ROLE)] = lifeline
+            self._ends[worker] = lifeline, Milestone()
+            self._send_checkpoints(worker, self._members[group])
+
+    def lose(self, group: str, error: WorkerEndedError) -> None:
+        """Move the clients of a remote group in the background, or end the run. Later calls do nothing."""
+        if not self.is_running:
+            self._end(error)
+        elif self._lifelines[group].cut():
+            threading.Thread(
+                target=self._settle, args=(group, error), name="roleml-move", daemon=True
+            ).start()
+
+    def has_moved(self, worker: BaseWorker) -> bool:
+        """Tell whether other groups have the clients of a worker that has ended. Wait until that is known."""
+        if worker not in self._ends:
+            return False
+        lifeline, settled = self._ends[worker]
+        if self.is_running:
+            settled.wait()
+        return bool(lifeline.has_moved)
+
+    def _failed(self, group: str, worker: RemoteWorker, error: Exception) -> None:
+        """Give a worker up whose group cannot answer, for example because it is being stopped."""
+        if self.is_running:
+            self.lose(group, WorkerEndedError(f"{worker} has failed: {error}"))
+            worker.disconnect()
+        else:
+            self._lifelines[group].end(has_moved=False)
+
+    def _store(self, states: Mapping[str, Any]) -> None:
+        for name, (content, objection) in states.items():
+            if objection:
+                self._objections[name] = objection
+            if content is not None and self._folder is None:
+                self._states[name] = content
+            elif content is not None and self._folder is not None:
+                try:
+                    self._folder.mkdir(parents=True, exist_ok=True)
+                    with replacing(checkpoint_of(self._folder, name), only_writer=True) as draft:
+                        draft.write_bytes(content)
+                except OSError as error:
+                    text = f"the checkpoint of actor {name} cannot be written: {explain(error)}"
+                    raise CheckpointError(text) from error
+
+    def _settle(self, group: str, error: WorkerEndedError) -> None:
+        with self._moving:
+            worker, names = self._hosts.pop(group), self._members.pop(group)
+            assert isinstance(worker, BaseWorker)
+            reason = next(
+                (f"{name} {self._objections[name]}" for name in names if name in self._objections), ""
+            )
+            reason = reason or ("" if self._hosts else "no other worker remains")
+            try:
+                if not reason:
+                    logger.warning("%s; the others take over its clients", str(error).partition(";")[0])
+                    self._move(names)
+            except Exception as failure:  # noqa: BLE001  # of a user's code, which the run's error then names
+                reason = f"another worker cannot make them: {type(failure).__name__}: {failure}"
+        if reason:
+            self._end(WorkerEndedError(f"{error}. Its clients cannot continue elsewhere: {reason}"))
+        lifeline, settled = self._ends[worker]
+        lifeline.end(has_moved=not reason)
+        settled.reach()
+
+    def _move(self, names: Sequence[str]) -> None:
+        shares = divide(names, len(self._hosts), self._experiment.description.samples)
+        resume = {"resume": True} if self._folder else {}
+        for (group, host), share in zip(self._hosts.items(), shares, strict=True):
+            configs = {name: {**self._every[name], **resume} for name in share}
+            states = {name: self._states[name] for name in share if name in self._states}
+            if isinstance(host, Host):
+                with rng_state.preserved():  # a checkpoint has the generators of its process
+                    host.adopt(group, configs, states)
+            else:
+                with contextlib.suppress(WorkerEndedError):  # it is lost too, and they will move again
+                    if isinstance(host, RemoteWorker):
+                        self._send_checkpoints(host, share)
+                    host.ask("adopt", group, configs, states).get()
+            self._members[group] = [*self._members[group], *share]
+            self._placement.update(dict.fromkeys(share, RoleInstanceID(group, ROLE)))
+
+    def _send_checkpoints(self, worker: RemoteWorker, names: Iterable[str]) -> None:
+        """Give a worker the files of these clients. Raises CheckpointError if one cannot be read."""
+        if self._folder is None:
+            return
+        sent, files, nbytes = deque[Answer](), dict[str, bytes](), 0
+        for name in names:
+            if (path := checkpoint_of(self._folder, name)).exists():
+                files[name] = _read(path)
+                nbytes += len(files[name])
+            if nbytes >= MESSAGE_BYTES:
+                sent.append(worker.ask("put_checkpoints", files))
+                files, nbytes = {}, 0
+            if len(sent) > 1:
+                sent.popleft().get()
+        for answer in (*sent, worker.ask("put_checkpoints", files)):
+            answer.get()
+
+
+def _read(path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise CheckpointError(f"the checkpoint {path} cannot be read: {error}") from error
