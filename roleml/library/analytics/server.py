@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
@@ -93,6 +93,8 @@ class TableServer(Role):
         self._threshold = step.threshold if step else 1
         self._failures: Counter[RoleInstanceID] = Counter()
         self._reasons: dict[RoleInstanceID, str] = {}
+        #: the clients that could not be reached at their last failure; their absence may be reported later
+        self._lost: set[RoleInstanceID] = set()
         self._running = threading.Lock()
 
     def rely_on_devices(self, at_least: int, *, waits: bool) -> None:
@@ -151,10 +153,11 @@ class TableServer(Role):
             total = self.secure.add_up(self.each("answer", payloads), like={"row": row})
         except TooFewClientsError as error:
             reasons = {**dict.fromkeys(error.lost, "it is offline"), **error.failed}
-            raise self._without(reasons or dict.fromkeys(self.members, str(error))) from error
+            raise self._without(reasons or dict.fromkeys(self.members, str(error)), error.lost) from error
         self.nbytes += total.nbytes
         if missing := set(self.members) - set(total.clients):
-            raise self._without({client: total.failed.get(client, "it is offline") for client in missing})
+            reasons = {client: total.failed.get(client, "it is offline") for client in missing}
+            raise self._without(reasons, total.lost)
         return np.asarray(total.values["row"])
 
     def each(
@@ -170,6 +173,7 @@ class TableServer(Role):
         `read` converts an answer, or raises ValueError. With `some`, `at_least` answers are enough.
         """
         values, reasons = {}, dict.fromkeys(self.members, "it has not answered before the deadline")
+        lost = set()
         self.nbytes += len(self.members) * size_of(payloads)
         messages = dict.fromkeys(self.members, Message({}, payloads))
         some = some and (self.waits or not self.__waits_for_all)  # a restarted client fails once
@@ -181,11 +185,10 @@ class TableServer(Role):
                 del reasons[answer.client]
             except (ValueError, RoleInteractionError) as error:
                 reasons[answer.client] = str(error)
-                if answer.lost and len(self.members) <= self.__least:  # its presence may be reported later
-                    self._failures[answer.client] -= 1
-                    self.clients.wait(self.clients.arrivals, RETRY_S)
+                if answer.lost:
+                    lost.add(answer.client)
         if reasons and not (some and len(values) >= self._needed()):
-            raise self._without(reasons)
+            raise self._without(reasons, lost)
         for client, reason in reasons.items():
             self.changes += 1
             self.logger.warning("continuing without %s: %s", client, reason)
@@ -194,7 +197,10 @@ class TableServer(Role):
             self._min_count_of_sites = max([self._min_count_of_sites, *asked])
         return dict(sorted(values.items()))
 
-    def _without(self, reasons: Mapping[RoleInstanceID, str]) -> _Incomplete:
+    def _without(
+        self, reasons: Mapping[RoleInstanceID, str], lost: Collection[RoleInstanceID]
+    ) -> _Incomplete:
+        self._lost = self._lost.difference(reasons).union(lost)
         self._failures.update(reasons.keys())
         self._reasons.update(reasons)
         return _Incomplete()
@@ -216,8 +222,12 @@ class TableServer(Role):
             failed = {client for client in known - away if self._failures[client] >= ATTEMPTS}
             if len(members := known - away - failed) >= needed and not (away and self.__waits_for_all):
                 return sorted(members)
+            if len(known - (broken := failed - self._lost)) < needed:
+                why = f"; {min(broken)} failed: {self._why(min(broken))}" if broken else ""
+                raise RuntimeError(f"{self.id} needs {needed} clients and has {len(known - broken)}{why}")
             if len(known - failed) < needed:
-                why = f"; {min(failed)} failed: {self._why(min(failed))}" if failed else ""
-                raise RuntimeError(f"{self.id} needs {needed} clients and has {len(known - failed)}{why}")
+                self._failures.subtract(failed - broken)  # one more attempt for each
+                self.clients.wait(arrivals, RETRY_S)
+                continue
             deadline.report(self.logger, "waiting for %s to return", ", ".join(map(str, sorted(away))))
             self.clients.wait(arrivals)

@@ -72,6 +72,34 @@ def test_a_restarted_client_gets_the_earlier_trees(clinics: Any) -> None:
     assert study.server.model().to_json() == clinics(small(), THREE).run().to_json()
 
 
+@pytest.mark.parametrize(("at_least", "lost"), [(3, [2]), (2, [1, 2])])
+def test_needed_clients_are_waited_for_before_their_absence_is_reported(
+    clinics: Any, monkeypatch: Any, at_least: int, lost: list[int]
+) -> None:
+    study, unreached = clinics(small(at_least=at_least), THREE), threading.Semaphore(0)
+    pool, ask = study.server.clients, study.server.clients.ask
+
+    def counting(*args: Any, **options: Any) -> Any:
+        for answer in ask(*args, **options):
+            if answer.lost:
+                unreached.release()
+            yield answer
+
+    pool.wait_for(3)
+    monkeypatch.setattr(pool, "record", lambda *_: None)
+    monkeypatch.setattr(pool, "wait_for", lambda *_: None)
+    monkeypatch.setattr(pool, "ask", counting)
+    for number in lost:
+        study.clients[number].kill()
+    task = study.probe.call_task("coordinator", "run")
+    for _ in range(4 * len(lost)):
+        assert unreached.acquire(timeout=DEADLINE_S)
+    for number in lost:
+        study.start(number)
+    task.result(DEADLINE_S)
+    assert len(study.server.model().trees) == len(clinics(small(), THREE).run().trees)
+
+
 def test_bagging_with_a_deadline_waits_for_a_client_that_is_offline(clinics: Any) -> None:
     study, killed = clinics(small(algorithm="bagging", deadline_s=DEADLINE_S), THREE), threading.Event()
     study.at(2, "grow", lambda: (study.clients[2].kill(), killed.set()), after=1)
