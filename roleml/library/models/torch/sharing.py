@@ -16,17 +16,16 @@ from torch.optim import Optimizer
 
 from roleml.library.compat import declared
 from roleml.library.models.torch.base import SimpleTorchModel
+from roleml.library.models.torch.hooks import hooks_at, tensor_hooks
 
 __all__ = ["SharedModel", "set_modes"]
 
 #: From this size on, an idle model frees the memory of its weights.
 LARGE_BYTES = 32_000_000
-#: The hooks of a tensor. Torch has no public way to ask for them.
-_HOOKS = ("_backward_hooks", "_post_accumulate_grad_hooks")
 
 
 class SharedModel:
-    """A new model, with a fingerprint of all that it holds except for the weights that tasks replace.
+    """A torch model that is `Shared`.
 
     The fingerprint covers the attributes of the model, its layers, its loss and its optimiser, and all that
     they refer to. The modes of the layers (training or evaluation) are not in it: each client has its own.
@@ -51,13 +50,11 @@ class SharedModel:
         return shared if shared.fingerprint is not None else None
 
     def enter(self, modes: bytes | None) -> None:
-        """Give the layers the modes of a client, or those of a new model."""
         for layer, mode in zip(self._layers.values(), modes or self._first_modes, strict=True):
             if layer.training != mode:
                 layer.training = bool(mode)
 
     def leave(self) -> tuple[bytes, bool]:
-        """Return the modes of the layers, and whether anything else but the weights has changed."""
         return self._modes(), self._take_fingerprint() != self.fingerprint
 
     def is_part_of(self, value: Any) -> bool:
@@ -107,14 +104,8 @@ class _Fingerprint(pickle.Pickler):
             return tuple, (id(part),)
         if isinstance(part, torch.Tensor):
             values = None if id(part) in self._weights else _checksum(part)
-            hooks = [len(getattr(part, name, None) or ()) for name in _HOOKS]
-            return tuple, (
-                values,
-                part.requires_grad,
-                part.grad if part.is_leaf else None,
-                vars(part),
-                *hooks,
-            )
+            gradient, hooks = part.grad if part.is_leaf else None, map(len, tensor_hooks(part))
+            return tuple, (values, part.requires_grad, gradient, vars(part), *hooks)
         if isinstance(part, nn.Module | Optimizer):
             # most attributes are empty tables of hooks
             state = {name: each for name, each in vars(part).items() if not _is_empty(each)}
@@ -150,9 +141,10 @@ class _Search(_Fingerprint):
 
 def _loads_plainly(layer: nn.Module) -> bool:
     """Tell whether only torch's own code loads a state dict into a layer."""
-    methods = layer.load_state_dict, layer._load_from_state_dict
-    is_own = any(not getattr(each, "__module__", "").startswith("torch.") for each in methods)
-    return not (is_own or getattr(layer, "_load_state_dict_pre_hooks", None))
+    classes = (each for each in type(layer).__mro__ if not each.__module__.startswith("torch."))
+    methods = (name for owner in (layer, *classes) for name, each in vars(owner).items() if callable(each))
+    is_own = any("load" in name and name.endswith("state_dict") for name in methods)
+    return not (is_own or hooks_at(layer.register_load_state_dict_pre_hook))
 
 
 def _is_empty(value: Any) -> bool:

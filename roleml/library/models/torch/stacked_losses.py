@@ -13,10 +13,11 @@ from torch import nn
 from torch.func import functional_call, vmap
 
 from roleml.library.models.torch.batches import as_batch, fitted, loss_of
+from roleml.library.models.torch.hooks import layer_has_hooks
 from roleml.library.models.torch.kinds import BATCH_NORM
 from roleml.library.models.torch.stacked_steps import Tensors
 
-__all__ = ["Batch", "Losses", "WithLoss", "has_hooks"]
+__all__ = ["Batch", "Losses", "WithLoss"]
 
 #: samples and labels, as arrays or tensors
 Batch = tuple[Any, Any]
@@ -59,7 +60,7 @@ class Losses:
         self._is_cross_entropy = (
             type(criterion) is nn.CrossEntropyLoss
             and (criterion.weight, criterion.reduction) == (None, "mean")
-            and not has_hooks(criterion)
+            and not layer_has_hooks(criterion)
         )
         layers = list(_layers(module))
         #: for a plain sequence: each layer, with the names of its parameters
@@ -156,14 +157,9 @@ class Losses:
         return losses.view(len(y), -1).sum(1) / counts.clamp_(min=1)
 
 
-def has_hooks(part: object) -> bool:
-    """Tell whether functions are registered at a layer or an optimiser."""
-    return any(each for name, each in vars(part).items() if name.endswith("_hooks"))
-
-
 def _layers(module: nn.Module) -> Iterator[nn.Module | None]:
     """Yield the layers of a sequence in their order, with None for each one that is not plain."""
-    if has_hooks(module) or "forward" in vars(module):
+    if layer_has_hooks(module) or "forward" in vars(module):
         yield None
     elif type(module) is nn.Sequential:
         yield from chain.from_iterable(map(_layers, module))

@@ -30,8 +30,9 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.library.compat import declared
 from roleml.library.models.torch.base import warn_of_misspelt
 from roleml.library.models.torch.batches import MeanLoss, clear_gradients
+from roleml.library.models.torch.hooks import step_hooks, tensor_hooks
 from roleml.library.models.torch.parts import copied
-from roleml.library.models.torch.stacked_losses import Batch, Losses, WithLoss, has_hooks
+from roleml.library.models.torch.stacked_losses import Batch, Losses, WithLoss
 from roleml.library.models.torch.stacked_steps import OPTIMIZERS, STEP, Rule, Tensors, rule_of, step_count
 
 __all__ = ["NO_MODEL", "Epoch", "Stacker", "Weights", "is_large", "obstacle"]
@@ -74,8 +75,7 @@ def _evident_obstacle(model: Any) -> str | None:
         return "the optimiser has parameters outside of the module and the loss"
     if any(nn.parameter.is_lazy(each) or each.is_complex() for each in trained):
         return "the module has lazy layers or complex numbers"
-    hooks = ("_backward_hooks", "_post_accumulate_grad_hooks")  # torch has no public way to ask for them
-    if has_hooks(optimizer) or any(getattr(each, name, None) for each in trained for name in hooks):
+    if any(step_hooks(optimizer)) or any(any(tensor_hooks(each)) for each in trained):
         return "the optimiser or a parameter has hooks"
     return None
 
@@ -114,7 +114,8 @@ class Weights:
         if not module.training:
             module.train()
         clear_gradients(optimizer)
-        if has_hooks(optimizer):  # FedProx takes new weights without a step for a mistake; this one is empty
+        # FedProx takes new weights without a step for a mistake; this step is empty
+        if any(step_hooks(optimizer)):
             optimizer.step()
         parts = {"module": module, "criterion": model.criterion}
         own = {name: _tensor_at(parts, name) for name in self.values}

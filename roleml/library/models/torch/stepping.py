@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sized
-from typing import Any, cast
+from collections.abc import Callable
 
 import torch
 from torch.optim import SGD, Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
 from torch.optim.sgd import sgd
-from torch.utils.hooks import RemovableHandle
+
+from roleml.library.models.torch.hooks import hooks_at, step_hooks
 
 __all__ = ["step_of"]
 
@@ -25,8 +25,7 @@ def step_of(optimizer: Optimizer, device: torch.device | str) -> Callable[[], ob
     """
     if not (type(optimizer) is SGD and str(device) == "cpu" and _is_usual(optimizer)):
         return optimizer.step
-    own = _hooks(optimizer.register_step_pre_hook), _hooks(optimizer.register_step_post_hook)
-    hooks = (*_GLOBAL_HOOKS, *own)
+    hooks = (*_GLOBAL_HOOKS, *step_hooks(optimizer))
     return lambda: optimizer.step() if any(hooks) or "step" in vars(optimizer) else _step(optimizer)
 
 
@@ -51,12 +50,4 @@ def _step(optimizer: SGD) -> None:
                 state["momentum_buffer"] = buffer
 
 
-def _hooks(register: Callable[[Any], RemovableHandle]) -> Sized:
-    """Return the collection to which a function adds hooks. It changes with them."""
-    with register(lambda *_: None) as handle:
-        # if a version of torch does not tell them, there may be some
-        found = handle.hooks_dict_ref() if hasattr(handle, "hooks_dict_ref") else None
-    return [handle] if found is None else cast("Sized", found)
-
-
-_GLOBAL_HOOKS = _hooks(register_optimizer_step_pre_hook), _hooks(register_optimizer_step_post_hook)
+_GLOBAL_HOOKS = hooks_at(register_optimizer_step_pre_hook), hooks_at(register_optimizer_step_post_hook)
