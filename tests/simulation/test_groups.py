@@ -254,6 +254,41 @@ def test_a_client_keeps_the_model_to_which_its_algorithm_refers(kind, groups):
     assert grouped["models"] == (2 if kind == "nothing" else CLIENTS + 1)
 
 
+class Marking(Algorithm):
+    """An algorithm that keeps a count at the model, the model itself, or nothing."""
+
+    def __init__(self, kind):
+        super().__init__()
+        self.kind, self.model = kind, None
+
+    def train(self, local, state):
+        before = None if self.model is None else self.model.get_params()
+        weights, state = super().train(local, state)
+        if self.kind == "attribute":
+            local.model.count = getattr(local.model, "count", 0) + 1
+            weights = {name: each / local.model.count for name, each in weights.items()}
+        if self.kind == "model":
+            self.model = local.model
+        return before or weights, state
+
+
+def arrays(client=0):
+    return [(x.numpy(), y.numpy()) for x, y in batches(client)]
+
+
+@pytest.mark.parametrize("kind", ["nothing", "attribute", "model"])
+def test_clients_share_an_mlp_unless_their_algorithm_leaves_a_trace(kind, groups):
+    config = configuration(algorithm={"type": f"{HERE}.Marking", "options": {"kind": kind}})
+    server, client = config["roles"]["server"]["coordinator"], config["roles"]["client.*"]["trainer"]
+    model = {"class": "mlp", "constructor_args": {"n_features": 4, "n_classes": 2, "momentum": 0.9}}
+    server["impl"] = {"model": model, "dataset": f"{HERE}.arrays"}
+    client["impl"]["model"], client["impl"]["dataset"]["constructor"] = model, f"{HERE}.arrays"
+    client["options"] = {"algorithms": [f"{HERE}.Marking"]}
+    assert simulate(config).result["loss"] == simulate(config, separate_actors=True).result["loss"]
+    borrowers = [groups[0].client(f"client{i + 1}").borrowers["trainer"] for i in range(CLIENTS)]
+    assert {each.state() is not None for each in borrowers} == {kind == "nothing"}
+
+
 def test_only_clients_that_were_asked_are_made(groups, monkeypatch, tmp_path):
     monkeypatch.setattr(trainer, "FEW", 3)
     config = configuration(clients=40)

@@ -1,4 +1,4 @@
-"""Torch models that clients use in turn, as long as that cannot change a result.
+"""Models that clients use in turn, as long as that cannot change a result.
 
 A client borrows a model for one task, which replaces the weights. If the task changes anything else, such as
 an optimiser's momentum or a counter, the client keeps that model. It also does if its answer or its algorithm
@@ -7,7 +7,6 @@ still refers to the model. The next client then makes a new one.
 
 from __future__ import annotations
 
-import sys
 import threading
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
@@ -19,7 +18,7 @@ from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Message
 
 if TYPE_CHECKING:
-    from roleml.library.models.torch.sharing import SharedModel
+    from roleml.library.models.sharing import Shared
 
 __all__ = ["Borrower", "Lender"]
 
@@ -33,7 +32,7 @@ class Lender:
     def __init__(self, impl: ElementImplementation | None) -> None:
         self._impl = impl
         self._lock = threading.Lock()
-        self._free: list[SharedModel] = []
+        self._free: list[Shared] = []
         #: the names of the weights that tasks replace, and the fingerprint of a new model without them
         self._first: tuple[frozenset[str], bytes | None] | None = None
         self._compared = 0
@@ -48,9 +47,7 @@ class Lender:
         made_by = (impl.cls, impl.constructor) == (self._impl.cls, self._impl.constructor)
         return is_plain and made_by and _are_same(impl.constructor_args, self._impl.constructor_args)
 
-    def lend(
-        self, element: ElementInstance[Any], names: frozenset[str], *, is_new: bool
-    ) -> SharedModel | None:
+    def lend(self, element: ElementInstance[Any], names: frozenset[str], *, is_new: bool) -> Shared | None:
         """Put a model into an element, for a task that replaces these weights. None if it needs its own."""
         with self._lock:
             if not self._is_open or (self._first is not None and self._first[0] != names):
@@ -61,11 +58,9 @@ class Lender:
         if shared is not None:
             element.swap(shared.model)
             return shared
-        model = element()
-        if "torch" in sys.modules:
-            from roleml.library.models.torch.sharing import SharedModel
+        from roleml.library.models.sharing import shared_form  # needs NumPy
 
-            shared = SharedModel.of(model, names)
+        shared = shared_form(element(), names)
         with self._lock:
             own = names, None if shared is None else shared.fingerprint
             self._first = self._first or own
@@ -80,7 +75,7 @@ class Lender:
             fits = self._is_open and self._first is not None and self._first[0] == names
             return fits and not (is_new and self._compared < COMPARED)
 
-    def take_back(self, shared: SharedModel) -> None:
+    def take_back(self, shared: Shared) -> None:
         shared.rest()
         with self._lock:
             if self._is_open:
@@ -139,7 +134,7 @@ class Borrower:
 
     def _run_alone(self, names: frozenset[str], task: Callable[[bool], Any]) -> Any:
         """Run a task that uses no model, or that makes the client's own."""
-        if names and self._modes is not None:
+        if names and self._modes:
             from roleml.library.models.torch.sharing import set_modes
 
             set_modes(self._element(), self._modes)
