@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container, Hashable, Iterator, Mapping
+from itertools import filterfalse
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
@@ -36,8 +37,11 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
             spec.get(key) or {} for key in ("roles", "connections", "relationships", "relationship_links")
         )
         # An actor with many members finds them ready if it starts after them. That saves many messages.
-        rest = sorted(self._addresses, key=self._number_of_members)
-        self._names = dict.fromkeys((CONDUCTOR, *(spec.get("deployment_order") or ()), *rest))
+        self._first = dict.fromkeys((CONDUCTOR, *(spec.get("deployment_order") or ())))
+        rest = list(filterfalse(self._first.__contains__, self._addresses))
+        sizes = {name: size for name in self._relationships if (size := self._number_of_members(name))}
+        last = sorted(filter(sizes.__contains__, rest), key=sizes.__getitem__)
+        self._names = [*self._first, *filterfalse(sizes.__contains__, rest), *last]
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._names)
@@ -50,7 +54,7 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
 
     def of(self, name: str, unknown: Container[str] = ()) -> dict[str, Any]:
         """Return the configuration of an actor. The `unknown` actors are not among its contacts."""
-        if name not in self._names:
+        if name not in self:
             raise KeyError(name)
         contacts = self._addresses if name == CONDUCTOR else self._connections.get(name) or ()
         relationships, links = self.relationships_of(name)
@@ -73,7 +77,7 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
         }
 
     def __contains__(self, name: object) -> bool:
-        return name in self._names
+        return name in self._addresses or name in self._first
 
     def relationships_of(self, name: str) -> tuple[dict[str, list[RoleInstanceID]], dict[str, str] | None]:
         """Return the relationships of an actor, and their links."""

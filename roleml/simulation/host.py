@@ -165,7 +165,7 @@ class Host:
             made |= (
                 process.group.describe(describe) if process.group else {name: describe(process.actor.roles)}
             )
-        return {name: made[first] for name, first in waiting.items()} | made
+        return {name: made[first] for name, first in waiting.items()} | made if waiting else made
 
     def adopt(
         self, group: str, configs: Mapping[str, Mapping[str, Any]], states: Mapping[str, bytes]

@@ -349,6 +349,8 @@ class Hosts:
 
 
 def _merged(parts: Sequence[dict[str, T]]) -> dict[str, T]:
+    if len(parts) == 1:
+        return parts[0]
     return {name: value for part in reversed(parts) for name, value in part.items()}
 
 

@@ -112,6 +112,7 @@ def _execute(
             hosted = hosts.roles()
             roles = sum(map(len, hosted.values())) - 1  # without the Conductor
             runners = [name for name, own in hosted.items() if any(own.values())]
+            del hosted  # it has an entry for each client
             hosts.begin()
             if hosts.why_separate:
                 logger.info("each client is a separate actor, since %s", hosts.why_separate)

@@ -280,11 +280,14 @@ class BaseActorBuilder(ABC, Generic[ActorType]):
         return [component for component in messaging if component is not None], collective
 
     def _parse_instances(self, relationship: str, instances: Any, problems: Problems) -> list[RoleInstanceID]:
+        path = ("relationships", relationship)
         if isinstance(instances, str | RoleInstanceID):
-            entries: list[tuple[Any, KeyPath]] = [(instances, ("relationships", relationship))]
+            parsed = [self._parse_instance(instances, path, problems)]
         else:
-            entries = [(item, ("relationships", relationship, i)) for i, item in enumerate(instances)]
-        parsed = [self._parse_instance(item, path, problems) for item, path in entries]
+            parsed = [
+                item if type(item) is RoleInstanceID else self._parse_instance(item, (*path, i), problems)
+                for i, item in enumerate(instances)
+            ]
         return [instance for instance in parsed if instance is not None]
 
     def _parse_instance(

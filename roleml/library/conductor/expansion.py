@@ -6,6 +6,7 @@ import copy
 import logging
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
+from itertools import chain, repeat
 from typing import Any, cast
 
 from roleml.core.context import RoleInstanceID
@@ -103,42 +104,57 @@ class RolesByActor(Mapping[str, dict[str, Any]]):
     """The roles of each actor. Only the values of the templates are kept, and each look-up makes a copy."""
 
     def __init__(self, rules: Mapping[str, Mapping[str, Any]], actors: _Actors) -> None:
-        #: the roles of each rule, with the paths of their templates
-        self._rules: list[tuple[Mapping[str, Any], list[tuple[Any, ...]]]] = []
-        #: for each rule of an actor: its number, followed by the values of its templates
-        self._values: dict[str, tuple[tuple[Any, ...], ...]] = {}
-        #: for each rule: the positions of those values that are not arguments of elements
-        self._telling: list[list[int]] = []
-        for number, (pattern, specs) in enumerate(rules.items()):
-            producers = detect_templates(specs)
-            self._telling.append([i for i, path in enumerate(producers, 1) if path[1:4:2] != _ARGUMENTS])
-            self._rules.append((specs, list(producers)))
-            for actor in actors.match(actors.batch, pattern, "roles"):
-                values = number, *(produce() for produce in producers.values())
-                self._values[actor] = *self._values.get(actor, ()), values
+        self._rules = [_Rule(specs, actors.match(actors.batch, key, "roles")) for key, specs in rules.items()]
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._values)
+        return iter(dict.fromkeys(chain.from_iterable(rule.values for rule in self._rules)))
 
     def __len__(self) -> int:
-        return len(self._values)
+        return sum(1 for _ in self)
+
+    def __bool__(self) -> bool:
+        return any(rule.values for rule in self._rules)
 
     def __getitem__(self, actor: str) -> dict[str, Any]:
-        roles: dict[str, Any] = {}
-        for number, *values in self._values[actor]:
-            specs, paths = self._rules[number]
-            producers = {path: partial(copy.copy, value) for path, value in zip(paths, values, strict=True)}
-            roles.update(apply_templates(specs, producers))
-        return roles
+        if not (rules := [rule for rule in self._rules if actor in rule.values]):
+            raise KeyError(actor)
+        return {name: spec for rule in rules for name, spec in rule.roles_of(actor).items()}
 
     def kind_of(self, actor: str) -> Hashable:
         """Return equal values for actors whose roles differ only in the arguments of their elements."""
-        kind: list[Hashable] = []
-        for values in self._values.get(actor, ()):
-            kind.append(values[0])
-            if positions := self._telling[values[0]]:
-                kind += (repr(values[i]) for i in positions)
-        return tuple(kind)
+        return tuple([rule.kind_of(actor) for rule in self._rules])
+
+
+class _Rule:
+    """The roles for some actors, and the values that their templates have for each one."""
+
+    def __init__(self, specs: Mapping[str, Any], actors: Sequence[str]) -> None:
+        producers = detect_templates(specs)
+        self._specs, self._paths = specs, list(producers)
+        #: the positions of the values that are not arguments of elements
+        self._telling = [i for i, path in enumerate(producers) if path[1:4:2] != _ARGUMENTS]
+        rows = (
+            zip(*(iter(each, None) for each in producers.values()), strict=True) if producers else repeat(())
+        )
+        #: by actor; a single value has no tuple around it, which would double the memory
+        self.values = dict(
+            zip(actors, chain.from_iterable(rows) if len(producers) == 1 else rows, strict=False)
+        )
+
+    def roles_of(self, actor: str) -> dict[str, Any]:
+        values = zip(self._paths, self._row(actor), strict=True)
+        roles: dict[str, Any] = apply_templates(
+            self._specs, {path: partial(copy.copy, each) for path, each in values}
+        )
+        return roles
+
+    def kind_of(self, actor: str) -> Hashable:
+        if not self._telling or actor not in self.values:
+            return actor in self.values
+        return tuple(repr(self._row(actor)[i]) for i in self._telling)
+
+    def _row(self, actor: str) -> Sequence[Any]:
+        return [self.values[actor]] if len(self._paths) == 1 else self.values[actor]
 
 
 def _connections(template: Mapping[str, Any], actors: _Actors) -> dict[str, list[str]]:

@@ -86,7 +86,7 @@ def match_actors(actors: Iterable[str], pattern: str) -> list[str]:
         compiled = re.compile(pattern)
     except re.error as e:
         raise ValueError(f"{pattern!r} is not a valid regular expression: {e}") from e
-    return [actor for actor in actors if compiled.fullmatch(actor)]
+    return list(filter(compiled.fullmatch, actors))
 
 
 def detect_templates(
@@ -210,8 +210,8 @@ def _build_template_value_producer(text: str) -> Producer:
         if not values:
             raise ValueError(f"invalid template {text!r}: the first range is empty")
         return itertools.cycle(values).__next__
-    union = sorted(set().union(*ranges))
-    return (lambda: list(union)) if kind == "a" else itertools.cycle(union).__next__
+    union = ranges[0] if len(ranges) == 1 else sorted(set().union(*ranges))
+    return (lambda: list(union)) if kind == "a" else itertools.chain.from_iterable(repeat(union)).__next__
 
 
 def _range(text: str) -> range:

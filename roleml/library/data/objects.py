@@ -102,10 +102,10 @@ def _of_pairs(pieces: Sequence[Piece], found: Sequence[_Samples], options: ReadO
 
     def gathered(indices: Array, read: Callable[[int, Array], tuple[Array, ...]]) -> list[Array]:
         where = np.searchsorted(begins, indices, side="right") - 1
-        own = [read(at, indices[where == at] - begins[at]) for at in np.unique(where)]
+        if len(places := sorted(set(where.tolist()))) == 1:
+            return list(read(places[0], indices - begins[places[0]]))
+        own = [read(at, indices[where == at] - begins[at]) for at in places]
         _check_shapes(each[0].shape[1:] for each in own)
-        if len(own) == 1:
-            return list(own[0])
         order = np.argsort(np.argsort(where, kind="stable"))
         return [np.concatenate(each)[order] for each in zip(*own, strict=True)]
 
