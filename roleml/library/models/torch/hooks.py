@@ -38,8 +38,13 @@ def layer_has_hooks(layer: nn.Module) -> bool:
 
     Pass a copy, since the layer refuses `register_backward_hook` afterwards.
     """
-    before = layer.register_forward_pre_hook, layer.register_full_backward_pre_hook
+    registers: list[Callable[[Any], RemovableHandle]] = [
+        layer.register_forward_pre_hook,
+        layer.register_forward_hook,
+        layer.register_full_backward_pre_hook,
+        layer.register_full_backward_hook,
+    ]
     try:
-        return any(map(hooks_at, (*before, layer.register_forward_hook, layer.register_full_backward_hook)))
+        return any(map(hooks_at, registers))
     except RuntimeError:  # it has the older kind of backward hooks
         return True
