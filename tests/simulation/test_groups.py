@@ -7,6 +7,7 @@ import json
 import logging
 import random
 import threading
+import warnings
 import weakref
 from pathlib import Path
 from types import SimpleNamespace
@@ -255,30 +256,20 @@ def test_a_client_keeps_the_model_to_which_its_algorithm_refers(kind, groups):
 
 
 class Marking(Algorithm):
-    """An algorithm that keeps a count at the model, the model itself, or nothing."""
-
-    def __init__(self, kind):
-        super().__init__()
-        self.kind, self.model = kind, None
+    """An algorithm that lowers the learning rate within its model."""
 
     def train(self, local, state):
-        before = None if self.model is None else self.model.get_params()
-        weights, state = super().train(local, state)
-        if self.kind == "attribute":
-            local.model.count = getattr(local.model, "count", 0) + 1
-            weights = {name: each / local.model.count for name, each in weights.items()}
-        if self.kind == "model":
-            self.model = local.model
-        return before or weights, state
+        local.model._estimator.learning_rate_init *= 0.7
+        return super().train(local, state)
 
 
 def arrays(client=0):
     return [(x.numpy(), y.numpy()) for x, y in batches(client)]
 
 
-@pytest.mark.parametrize("kind", ["nothing", "attribute", "model"])
-def test_clients_share_an_mlp_unless_their_algorithm_leaves_a_trace(kind, groups):
-    config = configuration(algorithm={"type": f"{HERE}.Marking", "options": {"kind": kind}})
+@pytest.mark.parametrize("algorithm", ["fedavg", f"{HERE}.Marking"])
+def test_clients_share_an_mlp_unless_their_algorithm_is_an_own_one(algorithm, groups):
+    config = configuration(algorithm=algorithm)
     server, client = config["roles"]["server"]["coordinator"], config["roles"]["client.*"]["trainer"]
     model = {"class": "mlp", "constructor_args": {"n_features": 4, "n_classes": 2, "momentum": 0.9}}
     server["impl"] = {"model": model, "dataset": f"{HERE}.arrays"}
@@ -286,7 +277,22 @@ def test_clients_share_an_mlp_unless_their_algorithm_leaves_a_trace(kind, groups
     client["options"] = {"algorithms": [f"{HERE}.Marking"]}
     assert simulate(config).result["loss"] == simulate(config, separate_actors=True).result["loss"]
     borrowers = [groups[0].client(f"client{i + 1}").borrowers["trainer"] for i in range(CLIENTS)]
-    assert {each.state() is not None for each in borrowers} == {kind == "nothing"}
+    assert {each.state() is not None for each in borrowers} == {algorithm == "fedavg"}
+
+
+class Scripted(Model):
+    def build_model(self):
+        module, *rest = super().build_model()
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")  # newer versions of torch call TorchScript deprecated
+            module.unused = torch.jit.script(nn.Tanh())
+        return module, *rest
+
+
+def test_a_model_with_a_layer_that_refuses_hooks_trains(groups):
+    config = configuration(clients=2)
+    config["roles"]["client.*"]["trainer"]["impl"]["model"] = f"{HERE}.Scripted"
+    assert simulate(config).result["weights"] == simulate(configuration(clients=2)).result["weights"]
 
 
 def test_only_clients_that_were_asked_are_made(groups, monkeypatch, tmp_path):

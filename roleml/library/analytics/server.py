@@ -153,11 +153,10 @@ class TableServer(Role):
             total = self.secure.add_up(self.each("answer", payloads), like={"row": row})
         except TooFewClientsError as error:
             reasons = {**dict.fromkeys(error.lost, "it is offline"), **error.failed}
-            raise self._without(reasons or dict.fromkeys(self.members, str(error)), error.lost) from error
+            raise self._without(reasons or dict.fromkeys(self.members, str(error))) from error
         self.nbytes += total.nbytes
         if missing := set(self.members) - set(total.clients):
-            reasons = {client: total.failed.get(client, "it is offline") for client in missing}
-            raise self._without(reasons, total.lost)
+            raise self._without({client: total.failed.get(client, "it is offline") for client in missing})
         return np.asarray(total.values["row"])
 
     def each(
@@ -198,7 +197,7 @@ class TableServer(Role):
         return dict(sorted(values.items()))
 
     def _without(
-        self, reasons: Mapping[RoleInstanceID, str], lost: Collection[RoleInstanceID]
+        self, reasons: Mapping[RoleInstanceID, str], lost: Collection[RoleInstanceID] = ()
     ) -> _Incomplete:
         self._lost = self._lost.difference(reasons).union(lost)
         self._failures.update(reasons.keys())

@@ -122,7 +122,7 @@ class RolesByActor(Mapping[str, dict[str, Any]]):
 
     def kind_of(self, actor: str) -> Hashable:
         """Return equal values for actors whose roles differ only in the arguments of their elements."""
-        return tuple([rule.kind_of(actor) for rule in self._rules])
+        return tuple([rule.kind_of(actor) for rule in self._rules if actor in rule.values])
 
 
 class _Rule:
@@ -149,9 +149,7 @@ class _Rule:
         return roles
 
     def kind_of(self, actor: str) -> Hashable:
-        if not self._telling or actor not in self.values:
-            return actor in self.values
-        return tuple(repr(self._row(actor)[i]) for i in self._telling)
+        return (self, *(repr(self._row(actor)[i]) for i in self._telling)) if self._telling else self
 
     def _row(self, actor: str) -> Sequence[Any]:
         return [self.values[actor]] if len(self._paths) == 1 else self.values[actor]

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import io
-import pickle
 import sys
 from collections.abc import Collection
 from typing import Any, Protocol
-
-import numpy as np
 
 __all__ = ["Shared", "shared_form"]
 
@@ -61,28 +57,12 @@ class _SharedMLP:
         return b"", self._attributes() != self.fingerprint
 
     def is_part_of(self, value: Any) -> bool:
-        try:
-            _Search(self.model).dump(value)
-        except Exception:  # noqa: BLE001  # pickling runs the code of any class, and the answer is then yes
-            return True
-        return False
+        return True  # an own algorithm may keep the estimator, or change it
 
     def rest(self) -> None:
         pass
 
     def _attributes(self) -> bytes:
-        """Return the names of the attributes, to which an algorithm may add."""
-        return " ".join(vars(self.model)).encode()
-
-
-class _Search(pickle.Pickler):
-    """A pickler that raises LookupError at an object."""
-
-    def __init__(self, wanted: object) -> None:
-        super().__init__(io.BytesIO())
-        self._wanted = wanted
-
-    def reducer_override(self, part: Any) -> Any:
-        if part is self._wanted:
-            raise LookupError
-        return (tuple, ()) if isinstance(part, np.ndarray) and not part.dtype.hasobject else NotImplemented
+        """Return the names of the attributes, with the values of those that are numbers or texts."""
+        own = vars(self.model).items()
+        return repr([(name, isinstance(each, int | float | str) and each) for name, each in own]).encode()

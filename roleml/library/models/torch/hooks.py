@@ -12,13 +12,19 @@ from torch.utils.hooks import RemovableHandle
 
 __all__ = ["hooks_at", "layer_has_hooks", "step_hooks", "tensor_hooks"]
 
+#: If torch does not tell the hooks, there may be some.
+_UNKNOWN = (None,)
+
 
 def hooks_at(register: Callable[[Any], RemovableHandle]) -> Sized:
     """Return the collection to which a function adds hooks. It changes with them."""
-    with register(lambda *_: None) as handle:
-        # if a version of torch does not tell them, there may be some
-        found = handle.hooks_dict_ref() if hasattr(handle, "hooks_dict_ref") else None
-    return [handle] if found is None else cast("Sized", found)
+    try:
+        handle = register(lambda *_: None)
+    except RuntimeError:  # a TorchScript module, or one with the older kind of backward hooks
+        return _UNKNOWN
+    handle.remove()
+    found = handle.hooks_dict_ref() if hasattr(handle, "hooks_dict_ref") else None
+    return _UNKNOWN if found is None else cast("Sized", found)
 
 
 def step_hooks(optimizer: Optimizer) -> tuple[Sized, ...]:
@@ -44,7 +50,4 @@ def layer_has_hooks(layer: nn.Module) -> bool:
         layer.register_full_backward_pre_hook,
         layer.register_full_backward_hook,
     ]
-    try:
-        return any(map(hooks_at, registers))
-    except RuntimeError:  # it has the older kind of backward hooks
-        return True
+    return any(map(hooks_at, registers))
