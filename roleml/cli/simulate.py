@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from roleml.federated.overview import Overview
     from roleml.simulation import Experiment
 
-__all__ = ["add_simulation_broker", "carry_out", "register", "run", "say_reading"]
+__all__ = ["add_clock", "add_simulation_broker", "carry_out", "register", "run", "say_reading"]
 
 DESCRIPTION = """\
 Run a complete application on this machine: start all actors of a run configuration, deploy their roles, and
@@ -70,6 +70,7 @@ def register(commands: Any) -> None:
         help="seed of everything random that has no seed of its own; -1 draws one (default: as configured)",
     )
     add("--devices", metavar="FILE", help="YAML file with device profiles; overrides the configuration")
+    add_clock(parser)
     add_simulation_broker(parser)
     add(
         "-w",
@@ -113,6 +114,16 @@ def register(commands: Any) -> None:
     parser.set_defaults(run=run)
 
 
+def add_clock(parser: argparse.ArgumentParser) -> None:
+    """Add the option `--clock`."""
+    parser.add_argument(
+        "--clock",
+        choices=("real", "virtual"),
+        help="with 'virtual', waiting takes no real time, and the same seed gives the same run (default: as "
+        "configured, or else real)",
+    )
+
+
 def add_simulation_broker(parser: argparse.ArgumentParser) -> None:
     """Add the option `--broker` for `carry_out`."""
     parser.add_argument(
@@ -149,6 +160,7 @@ def run(arguments: argparse.Namespace) -> int:
         remote_workers=arguments.remote_workers,
         batch=arguments.batch,
         separate_actors=arguments.separate_actors,
+        clock=arguments.clock,
         track=arguments.track,
         actor=checkpoints_of(arguments),
     )

@@ -261,6 +261,20 @@ class Experiment:
         return self._options.devices
 
     @property
+    def clock(self) -> str:
+        """`real` or `virtual`."""
+        return self._options.clock
+
+    @property
+    def seeded_noise(self) -> bool:
+        """True if the noise for privacy follows the seed."""
+        return self._options.seeded_noise
+
+    @property
+    def max_busy_s(self) -> float:
+        return self._options.max_busy_s
+
+    @property
     def idle_models_mb(self) -> float:
         return self._options.idle_models_mb
 
@@ -290,6 +304,7 @@ class Experiment:
         settings: Mapping[str, Any] | None = None,
         track: str | Sequence[str] | None = None,
         separate_actors: bool | None = None,
+        clock: str | None = None,
     ) -> Experiment:
         """Return an experiment with other settings. `None` leaves a setting unchanged.
 
@@ -319,6 +334,7 @@ class Experiment:
                 "remote_workers": remote_workers,
                 "batch": batch,
                 "separate_actors": separate_actors,
+                "clock": clock,
                 "track": track,
                 "devices": devices,
                 "actor": {**self.actor, **actor} if actor else None,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.keys import ACTOR, ROLE
@@ -106,6 +106,20 @@ class ExperimentOptions:
     separate_actors: Annotated[
         bool, "make each simulated client an actor, even if a group trainer could stand for it"
     ] = False
+    clock: Annotated[
+        Literal["real", "virtual"],
+        "with 'virtual', waiting takes no real time, and the same seed gives the same run",
+    ] = "real"
+    seeded_noise: Annotated[
+        bool, "with the virtual clock: the noise for privacy follows the seed, and so protects nothing"
+    ] = False
+    max_busy_s: Annotated[
+        float,
+        Field(
+            Number("a time in seconds", 0, above=True),
+            "with the virtual clock: the real processor time after which code that never waits ends the run",
+        ),
+    ] = 600
 
 
 SECTION = Record.of(ExperimentOptions, "experiment", "an experiment")
