@@ -28,6 +28,8 @@ from roleml.shared.cli import RuntimeCLI
 from roleml.shared.collections.merger import ValueMerger
 from roleml.simulation.session import RunEndedError
 from roleml.simulation.workers import WorkerEndedError, reason
+from roleml.virtual.errors import DeadlockError
+from roleml.virtual.outside import refuse
 from tests.actors import Actors
 from tests.library.secure import sums
 
@@ -289,6 +291,15 @@ PROVOKED: dict[str, Callable[[Path], Any]] = {
     "RML-D005": raising(
         lambda: WorkerEndedError(reason("worker 2 of 4", ["client2", "client6"], -signal.SIGKILL))
     ),
+    "RML-D006": raising(
+        lambda: DeadlockError(
+            "the run is stuck at 2.0 min: all handlers wait, and nothing will ever wake them\n"
+            "  a/peer.peek waits for a lock that a/peer.run() holds\n"
+            "  a/peer.run() waits for b/peer.merge\n"
+            "  b/peer.merge waits for a/peer.peek"
+        )
+    ),
+    "RML-D007": lambda _: refuse("start a process"),
     "RML-D002": raising(
         lambda: DeploymentError([("client1", "start roles", FileNotFoundError("model.npz"))], {"client1": []})
     ),

@@ -17,6 +17,7 @@ from tests.imports import ROOT, imported_modules, module_name, source_files
 # A module may import from its own layer and from those before it in this list.
 LAYERS = [
     "shared",
+    "virtual",
     "messaging",
     "core",
     "library",

@@ -91,6 +91,8 @@ RML-D002 DeploymentError
 RML-D003 RunEndedError
 RML-D004 SettingError
 RML-D005 WorkerEndedError
+RML-D006 DeadlockError
+RML-D007 VirtualClockError
 RML-L001 CommandError
 RML-L002 CommandLineError
 RML-L003 RunFailedError

@@ -179,7 +179,12 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
         try:
             experiment, overview = _introduce(experiment, arguments)
             own = begin(
-                experiment, arguments.output, device=arguments.device, processes=arguments.processes, say=_say
+                experiment,
+                arguments.output,
+                device=arguments.device,
+                processes=arguments.processes,
+                say=_say,
+                broker=broker,
             )
             folder = None if own is None else announce(own)
             with (

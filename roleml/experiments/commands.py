@@ -13,7 +13,7 @@ from roleml.core.builders.errors import Problem, WrongTypeError
 from roleml.core.context import Context
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.experiments.outcome import Outcome
-from roleml.experiments.unfinished import Ask, await_runs, check_finished, running, settled
+from roleml.experiments.unfinished import Ask, Wait, await_runs, check_finished, running, settled
 from roleml.library.compat import declared
 from roleml.library.conductor.base import Conductor
 from roleml.messaging.stats import Sent
@@ -47,6 +47,7 @@ def conduct(
     *,
     ask: Ask | None = None,
     actors: Collection[str] = (),
+    wait: Wait | None = None,
 ) -> Outcome:
     """Execute the commands, through the Conductor of a running actor. Raises the errors of commands.
 
@@ -55,6 +56,7 @@ def conduct(
         sent: returns the traffic after the last command.
         begin: called before the first command.
         ask: returns the reports of `actors`, whose `run()` is awaited if there is no command.
+        wait: see `await_runs`.
     """
     third: Any = roles
     if callable(third):  # the signature of the first release, without `roles`
@@ -84,7 +86,7 @@ def conduct(
         result = value if value is not None else result
     commanded = conductor.cli.has_run_command
     if ask is not None and not commanded:
-        has_work = await_runs(ask, actors, say) or not declared(conductor, "only_runs_commands")
+        has_work = await_runs(ask, actors, say, wait) or not declared(conductor, "only_runs_commands")
         if not has_work and experiment.commands is None:
             logger.warning(
                 "the roles were deployed, but nothing ran: there was no command, and no role has run(); "

@@ -191,6 +191,7 @@ def check_section(section: Any, marks: Marks | None) -> None:
             "models that are trained together have no processor time of their own, which 'speed' of devices "
             "needs; remove 'batch', or use 'seconds' instead of 'speed'",
         )
+    _check_clock(section, problems)
     own = ("name", "roles", "relationships")
     for key, value in (section.get("actor") or {}).items():
         if key in ACTOR.fields and key not in own:
@@ -203,3 +204,15 @@ def check_section(section: Any, marks: Marks | None) -> None:
                 f"{key!r} is not a key that all actors can share{did_you_mean(key, usual)}",
             )
     problems.raise_if_any()
+
+
+def _check_clock(section: Mapping[str, Any], problems: Problems) -> None:
+    if value_of(section, "clock") != "virtual":
+        for key in ("seeded_noise", "max_busy_s"):
+            if value_of(section, key) != SECTION.fields[key].default:
+                problems.add(("experiment", key), f"{key!r} needs the virtual clock; add 'clock: virtual'")
+        return
+    for key in ("workers", "remote_workers"):
+        if value_of(section, key) != SECTION.fields[key].default:
+            text = f"the virtual clock works only within one process; remove {key!r}, or use the real clock"
+            problems.add(("experiment", key), text)

@@ -49,6 +49,8 @@ def html(progress: Progress) -> str:
     """Return the progress as HTML, which follows the colours of the notebook."""
     state = "done in" if progress.finished else "running for"
     head = [f"<b>{escape(progress.position)}</b>", f"{state} {clock(progress.elapsed_s)}"]
+    if progress.simulated:
+        head.append(progress.simulated)
     if progress.left_s is not None and not progress.finished:
         head.append(f"{clock(progress.left_s)} left")
     parts = [f'<div style="display:flex;gap:1.2em">{"".join(f"<span>{each}</span>" for each in head)}</div>']

@@ -16,7 +16,7 @@ from roleml.runs.run import Run
 from roleml.runs.values import plain
 from roleml.shared.intervals import ENDS
 from roleml.shared.printable import printable
-from roleml.shared.units import size
+from roleml.shared.units import duration, size
 
 __all__ = ["Outcome", "total", "total_in"]
 
@@ -30,7 +30,7 @@ class Outcome:
 
     #: the last value other than None that a command returned
     result: Any
-    #: the duration from the start of the first command to the end of the last one
+    #: the duration from the start of the first command to the end of the last one, by the run's clock
     seconds: float
     #: the number of actors, including the Conductor's
     actors: int
@@ -49,6 +49,15 @@ class Outcome:
     run: Run | None = field(default=None, repr=False, compare=False)
     #: why each client was an actor, although a group trainer is faster; empty if there was no such choice
     why_separate: str = ""
+    #: the real duration of a run with the virtual clock
+    real_seconds: float | None = None
+
+    @property
+    def took(self) -> str:
+        """The duration as a text, such as `4.2 s` or `7.0 d simulated in 41.3 s`."""
+        if self.real_seconds is None:
+            return f"{self.seconds:.1f} s"
+        return f"{duration(self.seconds)} simulated in {self.real_seconds:.1f} s"
 
     @property
     def total_bytes(self) -> int | None:
@@ -62,6 +71,8 @@ class Outcome:
     def to_json(self) -> str:
         """Return everything except the metrics, as one line of JSON. Of the run, it has the id."""
         content = {**vars(self), "metrics": None, "run": None if self.run is None else self.run.id}
+        if self.real_seconds is None:
+            del content["real_seconds"]
         try:
             return json.dumps(content, default=str)
         except TypeError:  # the result has keys that JSON does not allow
@@ -71,7 +82,7 @@ class Outcome:
         """Return lines with the statistics, the result, and the first warnings."""
         learning = "" if (nbytes := self.total_bytes) is None else f"{size(nbytes)} for the learning, "
         lines = [
-            f"{self.roles} roles on {self.actors} actors, {self.seconds:.1f} s, {learning}"
+            f"{self.roles} roles on {self.actors} actors, {self.took}, {learning}"
             f"{self.bytes_sent / 1e6:.1f} MB in {self.messages_sent} messages through the broker"
         ]
         if isinstance(self.result, Mapping):

@@ -12,12 +12,14 @@ from roleml.shared.deadline import Deadline
 from roleml.shared.errors import RoleMLError
 from roleml.shared.units import some_of
 
-__all__ = ["Ask", "RunEndedError", "await_runs", "check_finished", "running", "settled"]
+__all__ = ["Ask", "RunEndedError", "Wait", "await_runs", "check_finished", "running", "settled"]
 
 logger = logging.getLogger("roleml.simulation")
 
 #: Returns a report for each of these actors, an error if it is offline, or None if it does not answer.
 Ask = Callable[[Collection[str]], Mapping[str, Any]]
+#: Returns when `run()` of these pairs of actor and role may have returned.
+Wait = Callable[[Collection[tuple[str, str]]], object]
 
 #: The time for work to end after the last command.
 GRACE_S = 1.0
@@ -44,8 +46,12 @@ class _Run(NamedTuple):
         return f"{self.actor}/{self.role}"
 
 
-def await_runs(ask: Ask, actors: Collection[str], say: Callable[[str], object]) -> bool:
+def await_runs(
+    ask: Ask, actors: Collection[str], say: Callable[[str], object], wait: Wait | None = None
+) -> bool:
     """Wait until `run()` of all roles has returned. Return true if any role but the Conductor has one.
+
+    Without `wait`, this asks at intervals.
 
     Raises:
         RunEndedError: `run()` of a role has failed, or the process of an awaited one has ended.
@@ -67,7 +73,10 @@ def await_runs(ask: Ask, actors: Collection[str], say: Callable[[str], object]) 
                 say(f"waiting for run() of {names}; Ctrl-C stops the run{hint}")
                 told.add(hint)
         deadline.report(logger, "waiting for run() of %s", names or some_of(sorted(actors)))
-        _pause(deadline)
+        if wait is None or silent:
+            _pause(deadline)
+        else:
+            wait([(each.actor, each.role) for each in runs if each.running])
 
 
 def settled(ask: Ask, actors: Collection[str]) -> Mapping[str, Any]:

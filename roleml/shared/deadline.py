@@ -7,6 +7,8 @@ import threading
 import time
 from collections.abc import Callable
 
+from roleml.shared.waiting import poll_s
+
 __all__ = ["FIRST_REPORT_AFTER_S", "Deadline", "StopDeadline"]
 
 #: Time after which a wait is reported. Each further report follows after twice the time.
@@ -35,7 +37,7 @@ class Deadline:
         self._start = time.monotonic() - waited_s
         self._deadline = None if timeout_s is None else self._start + timeout_s
         self._report_after_s = FIRST_REPORT_AFTER_S
-        self._next_report = self._start + FIRST_REPORT_AFTER_S
+        self._next_report = self._start + poll_s(FIRST_REPORT_AFTER_S)
 
     @property
     def waited_s(self) -> float:
@@ -59,7 +61,7 @@ class Deadline:
     def next_wait_s(self) -> float:
         """Return the seconds until the deadline or the next report, whichever comes first."""
         until = self._next_report if self._deadline is None else min(self._deadline, self._next_report)
-        return max(0.0, until - time.monotonic())
+        return min(max(0.0, until - time.monotonic()), threading.TIMEOUT_MAX)
 
     def report(self, logger: logging.Logger, message: str, *args: object) -> None:
         """Log the message, with the time waited so far, if a report is due."""

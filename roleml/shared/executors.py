@@ -21,6 +21,8 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from typing import Any
 
+from roleml.shared.waiting import poll_s
+
 __all__ = [
     "OVERLAP_AFTER_S",
     "ElasticPool",
@@ -227,7 +229,7 @@ class ElasticPool:
                     continue
                 self._computing.discard(worker)
                 self._idle.append(worker)
-            if not worker.wake.acquire(timeout=self._idle_s):
+            if not worker.wake.acquire(timeout=poll_s(self._idle_s)):
                 with self._lock:
                     if worker in self._idle:
                         self._idle.remove(worker)

@@ -10,6 +10,7 @@ EXTRAS = {
     "cryptography": "secure",
     "datasets": "datasets",
     "dp_accounting": "privacy",
+    "gevent": "virtual",
     "matplotlib": "plot",
     "mlflow": "mlflow",
     "mlxtend": "mnist",

@@ -9,10 +9,12 @@ import os
 import re
 import sysconfig
 import traceback
+from collections.abc import Iterable
 from contextlib import suppress
 from itertools import groupby
+from types import FrameType
 
-__all__ = ["add_frames", "own_frames", "with_frames"]
+__all__ = ["add_frames", "own_frames", "own_frames_of", "with_frames"]
 
 MOST_FRAMES = 5
 
@@ -42,6 +44,12 @@ def own_frames(error: BaseException) -> list[str]:
         if different := [frame for frame, _ in groupby(frames)]:
             return "\n".join(different[-MOST_FRAMES:]).split("\n")
     return []
+
+
+def own_frames_of(stack: Iterable[FrameType]) -> list[str]:
+    """Work like `own_frames` for the frames of a thread, from the outermost one on."""
+    summary = traceback.StackSummary.extract((frame, frame.f_lineno) for frame in stack)
+    return [line for frame in _own("".join(summary.format()))[-MOST_FRAMES:] for line in frame.split("\n")]
 
 
 def with_frames(text: str, error: BaseException) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-__all__ = ["ago", "counted", "size", "some_of"]
+__all__ = ["ago", "counted", "duration", "size", "some_of"]
 
 
 def ago(seconds: float) -> str:
@@ -13,6 +13,14 @@ def ago(seconds: float) -> str:
         if seconds >= 2 * length:
             return f"{seconds / length:.0f} {unit}"
     return f"{seconds:.0f} s"
+
+
+def duration(seconds: float) -> str:
+    """Format a duration with a decimal, such as ``3.5 h``."""
+    for unit, length in (("d", 86400), ("h", 3600), ("min", 60)):
+        if seconds >= 2 * length:
+            return f"{seconds / length:.1f} {unit}"
+    return f"{seconds:.1f} s"
 
 
 def size(nbytes: float) -> str:

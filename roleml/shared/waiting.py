@@ -3,28 +3,59 @@
 Python handles a signal in the main thread, as soon as that thread continues. But the system may deliver the
 signal to another thread, most often to one that just starts. The main thread then learns of it only when its
 wait ends. It would ignore Ctrl-C for as long as it waits, so it must look up now and then.
+
+With a virtual clock, signals take another way, and such polls would make idle time costly and hide deadlocks.
 """
 
 from __future__ import annotations
 
 import contextlib
 import queue
+import threading
 from concurrent.futures import Future
 from typing import TypeVar
 
-__all__ = ["LOOK_S", "Milestone", "first_result", "take"]
+__all__ = [
+    "LOOK_S",
+    "VIRTUAL_EPOCH_S",
+    "Milestone",
+    "first_result",
+    "is_clock_virtual",
+    "poll_s",
+    "take",
+    "use_virtual_clock",
+]
 
 T = TypeVar("T")
 
 #: How long a signal may be left without an answer, if it did not end a wait.
 LOOK_S = 1.0
+#: The value of `time.time()` at the start of a virtual clock: Monday, 1 January 2001, 0:00 UTC.
+VIRTUAL_EPOCH_S = 978_307_200.0
+
+_virtual = False
+
+
+def use_virtual_clock() -> None:
+    """Record that the clock of this process is virtual: see `roleml.virtual`."""
+    global _virtual
+    _virtual = True
+
+
+def is_clock_virtual() -> bool:
+    return _virtual
+
+
+def poll_s(interval_s: float) -> float:
+    """Return the timeout for a wait that needs none to be correct. With a virtual clock, it never passes."""
+    return threading.TIMEOUT_MAX if _virtual else interval_s
 
 
 def take(items: queue.SimpleQueue[T]) -> T:
     """Wait for the next item, and return it."""
     while True:
         with contextlib.suppress(queue.Empty):
-            return items.get(timeout=LOOK_S)
+            return items.get(timeout=poll_s(LOOK_S))
 
 
 def first_result(*futures: Future[T]) -> T:
@@ -53,5 +84,5 @@ class Milestone:
     def wait(self) -> None:
         while not self._reached:
             with contextlib.suppress(queue.Empty):
-                self._news.get(timeout=LOOK_S)
+                self._news.get(timeout=poll_s(LOOK_S))
                 self._news.put(None)  # for the others; if a signal prevents this, they look again soon

@@ -5,5 +5,14 @@ from __future__ import annotations
 from roleml.experiments.experiment import Experiment
 from roleml.simulation.session import Outcome, RunEndedError, run
 from roleml.simulation.workers import WorkerEndedError
+from roleml.virtual.errors import DeadlockError, VirtualClockError
 
-__all__ = ["Experiment", "Outcome", "RunEndedError", "WorkerEndedError", "run"]
+__all__ = [
+    "DeadlockError",
+    "Experiment",
+    "Outcome",
+    "RunEndedError",
+    "VirtualClockError",
+    "WorkerEndedError",
+    "run",
+]

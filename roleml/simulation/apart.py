@@ -67,6 +67,8 @@ def require_separable(experiment: Experiment) -> None:
         raise CommandError(
             "models are trained at once only within one process; remove --processes or the batch"
         )
+    if experiment.clock == "virtual":
+        raise CommandError("the virtual clock works only within one process; remove --processes")
     if experiment.devices:
         raise CommandError("device profiles work only within one process; remove --processes")
 

@@ -11,6 +11,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from roleml.core.actor.log_forwarding import is_forwarded, line_of
+from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.logs import Sink, active_actor, let_pass
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
@@ -34,6 +35,8 @@ class Feed(Sink):
         self.keeps_metrics = True
         #: the number of tasks whose handlers have ended; threads may lose a count
         self.tasks_ended = 0
+        #: the number of entries of metrics, and of the application's handlers that have returned
+        self.work_done = 0
         self._logged: Logged | None = None
         self._actors: Mapping[str, bool] = {}
         self._handling: dict[object, str] = {}  # without a lock: each use is a single operation
@@ -60,6 +63,7 @@ class Feed(Sink):
         let_pass()
 
     def add(self, item: Entry | LogLine) -> None:
+        self.work_done += isinstance(item, Entry)
         if (logged := self._logged) is not None:
             logged(item)
 
@@ -80,10 +84,12 @@ class Feed(Sink):
         key = object()
         self._handling[key] = request.target[0]
         try:
-            return pace(request, work)
+            value = pace(request, work)
         finally:
             del self._handling[key]
             self.tasks_ended += request.kind is Kind.TASK
+        self.work_done += request.kind is not Kind.CONTROL and request.target[1] != NATIVE_ROLE_NAME
+        return value
 
     def busy(self) -> set[str]:
         """Return the actors with a running handler."""

@@ -192,8 +192,11 @@ class Host:
         gc.freeze()
         self._collect()
         self._undo = _compute_in_one_thread()
-        self._limit.begin(max(1, cores() // self._experiment.workers))
-        self._timeline.begin(begin_s)
+        if self._experiment.clock == "virtual":  # one task runs at a time, and a resumed run keeps its time
+            self._timeline.begin(0.0)
+        else:
+            self._limit.begin(max(1, cores() // self._experiment.workers))
+            self._timeline.begin(begin_s)
         for process in self.processes.values():
             process.begin()
 
@@ -260,6 +263,11 @@ class Host:
             lambda roles: [name for name, it in roles.items() if METRICS in type(it).events]
         )
         return [RoleInstanceID(name, role) for name, roles in logging.items() for role in roles]
+
+    @property
+    def work_done(self) -> int:
+        """A number that rises while the application gets anywhere."""
+        return self._feed.work_done
 
     def busy(self) -> set[str]:
         """Return the actors with a running handler."""

@@ -19,6 +19,7 @@ from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
 from roleml.simulation import session
 from roleml.simulation.apart import require_separable, run_apart
+from roleml.simulation.virtual.caller import require_virtual
 
 __all__ = ["begin", "choose_device", "launch", "read_experiment"]
 
@@ -57,12 +58,15 @@ def begin(
     device: str | None,
     processes: bool,
     say: Callable[[str], object],
+    broker: str = "",
 ) -> Run | None:
     """Check the choices, and call `begin_run`. There is no run if the default folder cannot be written."""
     if device is not None:
         choose_device(device)
     if processes:
         require_separable(experiment)
+    if experiment.clock == "virtual":
+        require_virtual(broker)
     try:
         require_writable(folder or RUNS)
     except OSError as error:

@@ -25,6 +25,7 @@ from roleml.messaging.server import Pace, Request
 from roleml.messaging.stats import Sent
 from roleml.messaging.transport import Transport, wrapped_transports
 from roleml.shared.executors import shared_pool
+from roleml.shared.waiting import is_clock_virtual
 from roleml.simulation.devices import Device
 from roleml.simulation.feed import Feed
 from roleml.simulation.groups.client import Surroundings
@@ -63,7 +64,7 @@ class SimulatedProcess:
         self._like = like
         self._config = config
         self._broker = broker
-        self._device = device
+        self.device = device
         self._timeline = timeline
         self._idle = idle
         self._feed = feed or Feed()
@@ -114,8 +115,9 @@ class SimulatedProcess:
 
     def begin(self) -> None:
         """Begin to crash and restart the process at the times of its device."""
-        begin_s, end_s = self._device.running.interval(0.0)
-        self._at(0.0 if begin_s > 0.0 else end_s, self._crash)
+        now_s = self._timeline.now_s if is_clock_virtual() else 0.0  # a resumed run keeps its virtual time
+        begin_s, end_s = self.device.running.interval(now_s)
+        self._at(now_s if begin_s > now_s else end_s, self._crash)
 
     def stop(self, timeout_s: float) -> None:
         """Stop the actor permanently."""
@@ -144,7 +146,7 @@ class SimulatedProcess:
             self._transport.crash()
         roles = list(self.actor.roles)
         self.actor.kill()
-        begin_s, _ = self._device.running.interval(time_s)
+        begin_s, _ = self.device.running.interval(time_s)
         self._at(begin_s, self._start_again)
         if begin_s == math.inf:
             for told in self._last_report["roles"].values():
@@ -159,12 +161,12 @@ class SimulatedProcess:
             self.actor.start()
         self._running = True
         logger.info("restarting %s", self.actor.profile.name)
-        _, end_s = self._device.running.interval(time_s)
+        _, end_s = self.device.running.interval(time_s)
         self._at(end_s, self._crash)
 
     def _build(self, config: Mapping[str, Any]) -> Actor:
-        if self._device.slows_handlers:
-            self._pacer = Pacer(self._device, self._timeline, self.paced)
+        if self.device.slows_handlers:
+            self._pacer = Pacer(self.device, self._timeline, self.paced)
         builder = _Builder(self._broker) if self._like is None else _LateBuilder(self._broker, self._like)
         builder.group_trainers = config.get(GROUPS, {})
         own = {key: each for key, each in config.items() if key not in (CLIENTS, GROUPS)}
@@ -198,9 +200,9 @@ class SimulatedProcess:
         return self._feed.pace(pace, request, work)
 
     def _wrap(self, transport: Transport) -> Transport:
-        if not (self._device.delays_messages or self._device.crashes):
+        if not (self.device.delays_messages or self.device.crashes):
             return transport
-        self._transport = SimulatedTransport(transport, self._device, self._timeline)
+        self._transport = SimulatedTransport(transport, self.device, self._timeline)
         return self._transport
 
     def _emitted(self, source: RoleInstanceID, channel: str, message: Message) -> None:

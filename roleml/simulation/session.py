@@ -7,7 +7,7 @@ import os
 import threading
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
 from functools import partial
@@ -33,8 +33,19 @@ from roleml.shared.importing import importing_from
 from roleml.shared.interruptions import Interruptions
 from roleml.shared.waiting import take
 from roleml.simulation.hosts import Hosts
+from roleml.simulation.virtual.caller import require_virtual, run_virtually
 
-__all__ = ["Outcome", "RunEndedError", "Unrecorded", "conduct", "conductor_of", "recorded", "run", "total"]
+__all__ = [
+    "Outcome",
+    "RunEndedError",
+    "Unrecorded",
+    "conduct",
+    "conductor_of",
+    "execute",
+    "recorded",
+    "run",
+    "total",
+]
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -60,25 +71,28 @@ def run(
     `Record`. A notebook shows the progress and the warnings, and the log only with ``verbose``.
 
     With several ``workers``, actors with equal roles are distributed over this number of processes. The
-    default is that of the experiment.
+    default is that of the experiment. With `clock: virtual`, all actors run in one new process.
 
     Raises:
         ConfigError: there are errors in the configuration, or in a file or class that it names.
         CommandError, CheckpointError: see `begin_run`.
         RunEndedError: ``run()`` of a role raised an error.
+        DeadlockError, VirtualClockError: with the virtual clock, the run cannot end, or leaves the clock.
         WorkerEndedError: a worker process ended too early.
         OSError: a worker process cannot be created, or the record or an element cannot be written.
         Exception: the error of a command.
     """
     if workers is not None:
         experiment = experiment.changed(workers=workers)
-    execute = partial(
-        _execute, broker=broker, on_progress=on_progress, keep_metrics=keep_metrics, verbose=verbose
+    if experiment.clock == "virtual":
+        require_virtual(broker)
+    carry_out = partial(
+        _carry_out, broker=broker, on_progress=on_progress, keep_metrics=keep_metrics, verbose=verbose
     )
-    return as_run(experiment, record, execute)
+    return as_run(experiment, record, carry_out)
 
 
-def _execute(
+def _carry_out(
     experiment: Experiment,
     record: Path | None,
     *,
@@ -89,19 +103,35 @@ def _execute(
 ) -> Outcome:
     if broker is None and record is None:
         experiment = experiment.with_defaults(log_remote=False)  # nobody can ask for the logs
-    logged_warnings.clear()
-    url = broker or f"embedded://simulation-{uuid.uuid4().hex}"
     if in_notebook() and not verbose:  # the notebook's own display has the warnings
         experiment = experiment.with_defaults(log_console_level="WARNING" if on_progress else "CRITICAL")
+    on_progress = on_progress or progress_in_notebook()
+    if experiment.clock == "virtual":
+        return run_virtually(experiment, record, on_progress=on_progress, keep_metrics=keep_metrics)
+    return execute(experiment, Record(record, on_progress=on_progress), broker, keep_metrics=keep_metrics)
+
+
+def execute(
+    experiment: Experiment,
+    record: Record,
+    broker: str | None = None,
+    *,
+    keep_metrics: bool,
+    on_hosts: Callable[[Hosts], object] = lambda hosts: None,
+) -> Outcome:
+    """Run the actors of a prepared experiment from this process, by its present clock."""
+    logged_warnings.clear()
+    url = broker or f"embedded://simulation-{uuid.uuid4().hex}"
     with (
         Interruptions() as interruptions,
         importing_from(experiment.sources),
         _Restored(),
-        Record(record, on_progress=on_progress or progress_in_notebook()) as written,
+        record as written,
         Hosts(experiment, url, written, keep_metrics=keep_metrics) as hosts,
         ExitStack() as before_cleanup,
     ):
         before_cleanup.callback(interruptions.hold)
+        on_hosts(hosts)
         if experiment.conducted:
             conductor = conductor_of(hosts.here.processes[CONDUCTOR].actor)
             hosts.start()
@@ -116,9 +146,10 @@ def _execute(
             hosts.begin()
             if hosts.why_separate:
                 logger.info("each client is a separate actor, since %s", hosts.why_separate)
+            wait = partial(_wait_for_runs, hosts) if experiment.clock == "virtual" else None
             outcome = hosts.watch(
                 lambda: conduct(
-                    experiment, conductor, roles, hosts.sent, ask=hosts.reports_of, actors=runners
+                    experiment, conductor, roles, hosts.sent, ask=hosts.reports_of, actors=runners, wait=wait
                 )
             )
         else:
@@ -126,6 +157,16 @@ def _execute(
         entries = sorted(hosts.metrics(), key=lambda entry: entry.time)
         rows = [entry.to_row() for entry in entries]
     return replace(outcome, metrics=rows, warnings=hosts.warnings(), why_separate=hosts.why_separate)
+
+
+def _wait_for_runs(hosts: Hosts, awaited: Collection[tuple[str, str]]) -> None:
+    """Return when `run()` of these roles has returned, or one has failed. A poll would hide a deadlock."""
+    left = set(awaited)
+    while left:
+        name, role, error = take(hosts.returned)
+        if error is not None:
+            return
+        left.discard((name, role))
 
 
 class _Restored(AbstractContextManager[None]):

@@ -22,7 +22,16 @@ from roleml.shared.importing import importing_from
 from roleml.simulation.groups.trainer import CLIENTS
 from roleml.simulation.host import Host
 
-__all__ = ["LOGGED", "RETURNED", "Setup", "carry_out_calls", "hosted_names", "serve"]
+__all__ = [
+    "LOGGED",
+    "RETURNED",
+    "Setup",
+    "carry_out_calls",
+    "hosted_names",
+    "leave",
+    "portable_error",
+    "serve",
+]
 
 #: The numbers of a worker's messages that do not answer a call.
 RETURNED, LOGGED = 0, -1
@@ -52,7 +61,7 @@ def serve(control_fd: int, link_fd: int) -> None:
     SCHEMES["embedded"] = f"{LinkedTransport.__module__}:{LinkedTransport.__name__}"
     with importing_from(control.receive()):
         carry_out_calls(Host(*control.receive()), control)
-    _leave()
+    leave()
 
 
 def carry_out_calls(host: Host, control: ObjectSocket | Line) -> None:
@@ -82,10 +91,10 @@ def _refuse_breakpoint(*_: object, **__: object) -> None:
 def _lost() -> None:
     """End the process after the end of the main one, and remove its temporary files."""
     shutil.rmtree(os.environ[SHARED_DATA], ignore_errors=True)
-    _leave()
+    leave()
 
 
-def _leave() -> None:
+def leave() -> None:
     """End the process without the cleanup, which takes long with torch, and aborts if threads still run."""
     sys.stdout.flush()
     sys.stderr.flush()
@@ -94,10 +103,11 @@ def _leave() -> None:
 
 def _portable(values: Sequence[Any]) -> list[Any]:
     """Return the values with errors that the main process can read."""
-    return [_portable_error(each) if isinstance(each, BaseException) else each for each in values]
+    return [portable_error(each) if isinstance(each, BaseException) else each for each in values]
 
 
-def _portable_error(error: BaseException) -> BaseException:
+def portable_error(error: BaseException) -> BaseException:
+    """Return an error that another process can read, with its traceback as `remote_traceback`."""
     text = "".join(traceback.format_exception(error))  # a pickle has neither the traceback nor the cause
     try:
         pickle.loads(pickle.dumps(error))

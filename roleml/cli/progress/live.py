@@ -47,7 +47,7 @@ class LiveDisplay:
 
     def __call__(self, progress: Progress) -> None:
         if _is_reading_commands():
-            self._end(erase=True)
+            self.hide()
             return
         if self._live is None:
             # other output passes through the display, unless it goes elsewhere
@@ -55,6 +55,10 @@ class LiveDisplay:
             self._live = Live(console=self._console, auto_refresh=False, redirect_stdout=to_terminal)
             self._live.start()
         self._live.update(picture(progress, self._console.width), refresh=True)
+
+    def hide(self) -> None:
+        """Remove the picture until the next progress."""
+        self._end(erase=True)
 
     def _end(self, *, erase: bool) -> None:
         if self._live is not None:
@@ -89,6 +93,8 @@ def _headline(progress: Progress, width: int) -> RenderableType:
         cells.append(Text(sparkline(values), style="green"))
         label = f"{printable(name)} " if wide else ""
         cells.append(Text(f"{label}{values[-1]:.4f}", style="bold green"))
+    if progress.simulated:
+        cells.append(Text(progress.simulated, style="cyan"))
     left = progress.left_s is not None and not progress.finished
     cells.append(Text(f"{clock(progress.left_s or 0)} left" if left else clock(progress.elapsed_s)))
     return Text("  ").join(cells)

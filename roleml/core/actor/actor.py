@@ -564,6 +564,7 @@ class Actor(BaseActor):
         super().__init__(context, **options)
         self.native_role = NativeRole()
         self.add_role(NATIVE_ROLE_NAME, self.native_role)
+        self._parts.event_sources.on_subscriber = self.native_role.on_subscriber
 
     def start(self) -> None:
         with self.management_lock:  # stop() runs before or after this, not in between

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 
 from roleml.core.actor.event_subscribers import Events
 from roleml.core.actor.status import RoleStatusManager
@@ -57,6 +57,8 @@ class EventSources:
         self._events = events
         #: by role and channel
         self._sources: dict[str, dict[str, Source]] = {}
+        #: called with the role and the channel of each new subscription
+        self.on_subscriber: Callable[[str, str], object] | None = None
         mailbox.watched_while(lambda actor: any(actor in source.remote for source in self._all()))
 
     def add_role(self, name: str, channels: Collection[str]) -> None:
@@ -155,6 +157,8 @@ class EventSources:
         if remote:
             self._mailbox.transport.offer(me.instance_name, channel)
             self._mailbox.watch(actor)
+        if self.on_subscriber is not None:
+            self.on_subscriber(me.instance_name, channel)
         return sequence
 
     def remove_subscriber(self, request: Request) -> None:

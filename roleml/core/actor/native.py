@@ -22,6 +22,7 @@ from roleml.core.role.helpers import require_relationship
 from roleml.core.status import Status, StatusControl, StatusError
 from roleml.messaging.stats import Sent
 from roleml.shared.clock import shared_clock
+from roleml.shared.waiting import is_clock_virtual
 
 __all__ = ["HEARTBEAT_S", "NATIVE_ROLE_NAME", "NativeRole"]
 
@@ -106,7 +107,19 @@ class NativeRole(Role):
         if not self._alive:
             return
         self._report(self.heartbeat)
-        self._cancel_heartbeat = shared_clock().after(HEARTBEAT_S, self._beat)
+        self._cancel_heartbeat = None
+        # with a virtual clock, beats that nobody hears would be all the work of an idle day
+        if not is_clock_virtual() or self._actor.has_subscribers(NATIVE_ROLE_NAME, "heartbeat"):
+            self._plan_beat()
+
+    def on_subscriber(self, role: str, channel: str) -> None:
+        """Resume the heartbeats for their first subscriber."""
+        if (role, channel) == (NATIVE_ROLE_NAME, "heartbeat") and self._alive and is_clock_virtual():
+            self._plan_beat()
+
+    def _plan_beat(self) -> None:
+        if self._cancel_heartbeat is None:
+            self._cancel_heartbeat = shared_clock().after(HEARTBEAT_S, self._beat)
 
     def _is_log_heard(self) -> bool:
         return self._actor.has_subscribers(NATIVE_ROLE_NAME, self.log.channel_name)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import copy
 import logging
 import os
-from collections.abc import Collection, Iterator
-from contextlib import contextmanager, nullcontext
+from collections.abc import Iterator
+from contextlib import nullcontext
 from dataclasses import fields, replace
 from functools import cached_property
 from pathlib import Path
@@ -31,6 +31,7 @@ from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, blocks
 from roleml.library.data.tables.inputs import inputs_of
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
+from roleml.library.data.told import not_warning
 from roleml.library.floors import floors
 from roleml.shared.errors import option_error
 from roleml.shared.named import Named, with_objects
@@ -314,22 +315,6 @@ def table(
 ) -> Batches:
     """Return the rows of a table in batches: see `batches`."""
     return batches(file, part, client, seed, **options)
-
-
-@contextmanager
-def not_warning(texts: Collection[str]) -> Iterator[None]:
-    """Log these warnings of data as information, since the caller shows them in its own way."""
-
-    def lowered(record: logging.LogRecord) -> bool:
-        if record.getMessage() in texts:
-            record.levelno, record.levelname = logging.INFO, "INFO"
-        return True
-
-    logger.addFilter(lowered)
-    try:
-        yield
-    finally:
-        logger.removeFilter(lowered)
 
 
 def _read(source: Any, given: dict[str, Any], *, anew: bool) -> Data:

@@ -20,6 +20,7 @@ from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.context import RoleInstanceID
 from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK, PARTICIPANTS, STEPS, Entry, leading_role
 from roleml.shared.printable import printable
+from roleml.shared.units import duration
 
 __all__ = ["MOST_METRICS", "Member", "OnProgress", "PlainDisplay", "Progress", "Step", "Tracker", "clock"]
 
@@ -69,6 +70,13 @@ class Progress:
     warnings: Sequence[str] = ()
     #: some of the steps before `steps`, evenly spread
     earlier: Sequence[Step] = ()
+    #: the time of a virtual clock; `elapsed_s` and `left_s` are always real
+    simulated_s: float | None = None
+
+    @property
+    def simulated(self) -> str:
+        """The time of a virtual clock, such as `3.5 h simulated`, or an empty string."""
+        return "" if self.simulated_s is None else f"{duration(self.simulated_s)} simulated"
 
     def curve(self, metric: str, most: int) -> list[float]:
         """Return up to `most` values of a metric, evenly spread from the run's first step to its last."""
@@ -105,6 +113,7 @@ class Progress:
             self.position,
             *(f"{name} {value:.4g}" for name, value in list(last.items())[:MOST_METRICS]),
             "" if self.finished else f"{busy} of {len(self.members)} busy",
+            self.simulated,
             clock(self.elapsed_s),
             "" if self.left_s is None or self.finished else f"{clock(self.left_s)} left",
         ]

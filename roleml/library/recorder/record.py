@@ -124,6 +124,9 @@ class Record:
         """
         self._began = time.time()
         self.tracker.begin()
+        self._begin_watching(actors, survey, look)
+
+    def _begin_watching(self, actors: int, survey: Callable[[], object], look: Callable[[], object]) -> None:
         thread = threading.Thread(
             target=self._watch, args=(actors, survey, look), name="roleml-recording", daemon=True
         )

@@ -1,0 +1,203 @@
+"""A run with a virtual clock, from the outside: its process, its input and output, and its progress."""
+
+from __future__ import annotations
+
+import codecs
+import importlib.util
+import logging
+import os
+import pickle
+import selectors
+import socket
+import sys
+import time
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from roleml import virtual
+from roleml.core.role.exceptions import RemoteTraceback
+from roleml.experiments.checkpoints import Start
+from roleml.experiments.experiment import Experiment
+from roleml.experiments.notebook import in_notebook
+from roleml.experiments.outcome import Outcome
+from roleml.library.data.told import told_warnings
+from roleml.library.recorder.progress import OnProgress, Progress
+from roleml.library.recorder.record import SHOW_S
+from roleml.messaging.link import ObjectSocket
+from roleml.runs.settings import replaced, settings
+from roleml.shared.children import Children, signal_name
+from roleml.shared.importing import importing_from, load_definition
+from roleml.shared.interruptions import Interruptions
+from roleml.shared.named import Named
+from roleml.shared.usage import CommandError
+from roleml.simulation.virtual.messages import News, Setup
+from roleml.simulation.workers import EXIT_S, LAST_S, WorkerEndedError
+
+__all__ = ["require_virtual", "run_virtually"]
+
+logger = logging.getLogger("roleml.simulation")
+
+_COMMAND = (
+    "-S",
+    str(Path(virtual.__file__).with_name("start.py")),
+    "roleml.simulation.virtual.serving",
+    "serve",
+)
+
+
+def require_virtual(broker: str | None) -> None:
+    """Raise CommandError if a run at this broker cannot have a virtual clock on this machine."""
+    if broker and not broker.startswith("embedded:"):
+        raise CommandError("RabbitMQ needs real time; use the embedded broker, or the real clock")
+    if not all(map(importlib.util.find_spec, ("gevent", "cloudpickle"))):
+        raise CommandError("the virtual clock needs an extra: pip install 'roleml[virtual]'")
+
+
+def run_virtually(
+    experiment: Experiment, record: Path | None, *, on_progress: OnProgress | None, keep_metrics: bool
+) -> Outcome:
+    """Run the actors of an experiment in a new process. Raises the errors of `session.run`."""
+    with importing_from(experiment.sources), Interruptions() as interruptions, ExitStack() as stack:
+        resumes = Start(experiment, record).resumes
+        setup = Setup(
+            _portable(experiment), record, bool(on_progress), keep_metrics, resumes, told_warnings()
+        )
+        pickled, children = _pickled(setup), Children()
+        here, there = socket.socketpair()
+        control = ObjectSocket(stack.enter_context(here))
+        stack.callback(children.stop, LAST_S)
+        stack.callback(control.close)  # first, so that the process does not wait to send its news
+        stack.callback(interruptions.hold)
+        with there:
+            process = children.run(
+                "the run",
+                [sys.executable, *_COMMAND, str(there.fileno())],
+                output=(_Output("stdout"), _Output("stderr")),
+                environment=_environment(),
+                pass_fds=[there.fileno()],
+            )
+        try:
+            control.send((experiment.sources, pickled))
+            news, value = _follow(control, here, _Display(on_progress))
+        except (EOFError, ConnectionError):
+            children.wait_for(lambda: not children.running, EXIT_S)
+            raise WorkerEndedError(_reason(process.exit_code or 0)) from None
+        children.wait_for(lambda: not children.running, EXIT_S)
+        result: Any = pickle.loads(value)
+    if news is News.ERROR:
+        raise result from RemoteTraceback(vars(result).get("remote_traceback", ""))
+    assert isinstance(result, Outcome)
+    return result
+
+
+def _follow(control: ObjectSocket, connected: socket.socket, display: _Display) -> tuple[News, Any]:
+    """Serve the process until its last message, and return that."""
+    with selectors.DefaultSelector() as selector:
+        selector.register(connected, selectors.EVENT_READ)
+        while True:
+            if not selector.select(2 * SHOW_S):  # a handler computes
+                display.show()
+                continue
+            news, value = control.receive()
+            if news is News.PROGRESS:
+                display.show(value)
+            elif news is News.READS:
+                display.hide()
+                control.send(_read_line(value))
+            else:
+                return news, value
+
+
+def _read_line(prompt: str) -> str:
+    if in_notebook() or sys.stdin.isatty():
+        with suppress(EOFError):
+            return input(prompt) + "\n"
+        return ""
+    print(prompt, end="", flush=True)  # noqa: T201
+    return sys.stdin.readline()
+
+
+def _portable(experiment: Experiment) -> Experiment:
+    """Return an experiment whose names of objects in a notebook or script carry these objects."""
+    config = experiment.config
+    for each in settings(config):
+        if type(each.value) is str and each.value.startswith("__main__."):
+            config = replaced(config, each.path, Named(each.value, load_definition(each.value)))
+    return experiment.with_config(config)
+
+
+def _pickled(setup: Setup) -> bytes:
+    import cloudpickle
+
+    try:
+        return bytes(cloudpickle.dumps(setup))
+    except (pickle.PicklingError, TypeError, RuntimeError) as error:
+        raise CommandError(
+            f"the virtual clock needs a process of its own, which cannot get an object of the configuration: "
+            f"{error}. Name a class or function that creates it there"
+        ) from error
+
+
+def _environment() -> dict[str, str]:
+    return {
+        "HF_HUB_OFFLINE": "1",  # the checks have downloaded the model
+        **os.environ,
+        "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)),
+        "PYTHONHASHSEED": "0",  # for the order of sets
+        "PYTHONIOENCODING": "utf-8:replace",
+    }
+
+
+def _reason(code: int) -> str:
+    cause = f"has ended with exit code {code}" if code >= 0 else f"was ended by signal {signal_name(code)}"
+    return f"the process with the virtual clock {cause}; its last output may tell why"
+
+
+class _Output:
+    """A copier of the process's output to a stream of this one, which may be replaced meanwhile."""
+
+    def __init__(self, stream: str) -> None:
+        self._stream = stream
+        self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
+
+    def __call__(self, data: bytes) -> None:
+        print(self._decoder.decode(data), end="", file=getattr(sys, self._stream), flush=True)
+
+
+class _Display:
+    """Shows the progress with the real time. The time that the process has sent becomes the simulated one."""
+
+    def __init__(self, on_progress: OnProgress | None) -> None:
+        self._on_progress = on_progress
+        self._began_s = 0.0
+        self._last: Progress | None = None
+        #: the real time and the number of the first step that was seen, and of the last one
+        self._seen: list[tuple[float, float]] = []
+
+    def show(self, progress: Progress | None = None) -> None:
+        if self._last is None:
+            self._began_s = time.monotonic()
+        self._last = progress or self._last
+        if self._last is None or self._on_progress is None:
+            return
+        elapsed_s = time.monotonic() - self._began_s
+        left_s = self._left_s(self._last, elapsed_s)
+        try:
+            self._on_progress(replace(self._last, elapsed_s=elapsed_s, left_s=left_s))
+        except Exception:  # as with the real clock, the run continues
+            self._on_progress = None
+            logger.exception("the progress is no longer shown")
+
+    def hide(self) -> None:
+        """Let a display that is drawn in place make room for a debugger."""
+        getattr(self._on_progress, "hide", lambda: None)()
+
+    def _left_s(self, progress: Progress, elapsed_s: float) -> float | None:
+        if progress.steps and (not self._seen or progress.done != self._seen[-1][1]):
+            self._seen[1:] = [(elapsed_s, progress.done)]
+        if progress.total is None or len(self._seen) < 2 or self._seen[1][1] <= self._seen[0][1]:
+            return None
+        (first_s, first), (last_s, last) = self._seen
+        return max(0.0, (last_s - first_s) / (last - first) * (progress.total - last) - (elapsed_s - last_s))

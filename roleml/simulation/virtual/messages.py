@@ -1,0 +1,34 @@
+"""What the caller of a run with a virtual clock and the process of that run tell each other."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from pathlib import Path
+from typing import NamedTuple
+
+from roleml.experiments.experiment import Experiment
+
+__all__ = ["News", "Setup"]
+
+
+class Setup(NamedTuple):
+    """The first message to the process, except for the folders of the application."""
+
+    experiment: Experiment
+    record: Path | None
+    shows_progress: bool
+    keep_metrics: bool
+    #: true if the run continues from checkpoints
+    resumes: bool
+    #: the warnings that the caller has shown already
+    told: list[str]
+
+
+class News(Enum):
+    """The kinds of messages from the process. Each comes with one value."""
+
+    PROGRESS = auto()
+    #: it waits for a line of the standard input; the value is the prompt
+    READS = auto()
+    OUTCOME = auto()
+    ERROR = auto()

@@ -1,0 +1,136 @@
+"""The process of a run with a virtual clock, from the inside."""
+
+from __future__ import annotations
+
+import builtins
+import io
+import logging
+import os
+import pickle
+import socket
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import cloudpickle
+
+from roleml.experiments.outcome import Outcome
+from roleml.library.data.told import not_warning
+from roleml.library.recorder.entries import RECORD, RecordReader
+from roleml.library.recorder.progress import Progress
+from roleml.library.recorder.record import SHOW_S, SURVEY_EACH_S, SURVEY_S, Record
+from roleml.messaging.link import ObjectSocket
+from roleml.shared.importing import importing_from
+from roleml.shared.waiting import VIRTUAL_EPOCH_S
+from roleml.simulation.session import execute
+from roleml.simulation.virtual.messages import News, Setup
+from roleml.simulation.virtual.supervisor import Halt, Supervisor
+from roleml.simulation.worker import leave, portable_error
+from roleml.virtual.outside import refuse_outside
+from roleml.virtual.world import World
+
+__all__ = ["serve"]
+
+logger = logging.getLogger("roleml.simulation")
+
+NO_PRIVACY = "with 'seeded_noise', the noise follows the seed: the model has no privacy, whatever its epsilon"
+
+
+def serve(world: World, descriptor: str) -> None:
+    """Run the experiment that arrives on a socket, send its outcome, and end the process."""
+    control = ObjectSocket(socket.socket(fileno=int(descriptor)))
+    supervisor = Supervisor(world)
+    _use_terminal_of_caller(control)
+    with suppress(EOFError, OSError):  # the caller has left
+        sources, pickled = control.receive()
+        with importing_from(sources):
+            try:
+                news = (
+                    News.OUTCOME,
+                    cloudpickle.dumps(_run(pickle.loads(pickled), world, supervisor, control)),
+                )
+            except Halt as halt:
+                news = News.ERROR, pickle.dumps(halt.error)
+            except BaseException as error:  # noqa: BLE001  # it is raised in the caller's process
+                news = News.ERROR, pickle.dumps(portable_error(error))
+            supervisor.end()
+            sys.stdout.flush()
+            control.send(news)
+    leave()
+
+
+def _run(setup: Setup, world: World, supervisor: Supervisor, control: ObjectSocket) -> Outcome:
+    experiment, seed = setup.experiment, str(setup.experiment.seed)
+    # The checkpoints have ids of the earlier process, which this one must not draw again.
+    names = os.urandom(16).hex() if setup.resumes else seed
+    start_s = _last_time_s(setup.record) if setup.resumes else 0.0
+    world.begin(start_s, seed, names=names, secrets=experiment.seeded_noise)
+    supervisor.max_busy_s = experiment.max_busy_s
+    refuse_outside()
+
+    def show(progress: Progress) -> None:
+        with suppress(OSError):  # the caller stops this process
+            control.send((News.PROGRESS, replace(progress, simulated_s=world.loop.now())))
+
+    record = _Record(setup.record, show if setup.shows_progress else None, supervisor)
+    if experiment.seeded_noise:
+        record.tracker.warn(NO_PRIVACY)
+        print(f"warning: {NO_PRIVACY}", file=sys.stderr)  # noqa: T201  # no level of the log may hide it
+    with not_warning(setup.told):
+        outcome = execute(experiment, record, keep_metrics=setup.keep_metrics, on_hosts=supervisor.follow)
+    warnings = [NO_PRIVACY, *outcome.warnings] if experiment.seeded_noise else outcome.warnings
+    return replace(outcome, real_seconds=world.real_s() - record.began_s, warnings=warnings)
+
+
+def _last_time_s(folder: Path | None) -> float:
+    """Return the simulated time of the last entry in a record, at which a resumed run continues."""
+    if folder is None or not (folder / RECORD).exists():
+        return 0.0
+    return max((each.time - VIRTUAL_EPOCH_S for each in RecordReader(folder / RECORD).new()), default=0.0)
+
+
+class _Record(Record):
+    """A record that watches the run in real time, between the turns. That has no effect on their order."""
+
+    def __init__(
+        self, folder: Path | None, show: Callable[[Progress], None] | None, supervisor: Supervisor
+    ) -> None:
+        super().__init__(folder, on_progress=show)
+        self._supervisor = supervisor
+        self.began_s = supervisor.world.real_s()
+
+    def _begin_watching(self, actors: int, survey: Callable[[], object], look: Callable[[], object]) -> None:
+        self.began_s = self._supervisor.world.real_s()
+        self._supervisor.repeat(survey, max(SURVEY_S, SURVEY_EACH_S * actors))
+        if self.on_progress is not None:
+            self.show()
+            self._supervisor.repeat(lambda: (look(), self.show()), SHOW_S)
+
+    def stop_watching(self) -> None:
+        self._supervisor.stop_repeating()
+
+
+def _use_terminal_of_caller(control: ObjectSocket) -> None:
+    """Read the standard input from the caller, for debuggers and for typed commands. The clock waits."""
+
+    def read(prompt: str) -> str:
+        sys.stdout.flush()
+        control.send((News.READS, prompt))
+        return str(control.receive())
+
+    class Input(io.TextIOBase):
+        def readline(self, _: int = -1, /) -> str:  # type: ignore[override]  # as in TextIOBase
+            return read("")
+
+    def ask(prompt: object = "") -> str:
+        if not (line := read(str(prompt))):
+            raise EOFError
+        return line.removesuffix("\n")
+
+    streams: Any = sys.stdout, sys.stderr
+    for stream in streams:
+        stream.reconfigure(line_buffering=True)
+    vars(sys)["stdin"], vars(builtins)["input"] = Input(), ask

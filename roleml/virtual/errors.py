@@ -1,0 +1,19 @@
+"""The errors of a run with a virtual clock."""
+
+from __future__ import annotations
+
+from roleml.shared.errors import RoleMLError
+
+__all__ = ["DeadlockError", "VirtualClockError"]
+
+
+class DeadlockError(RoleMLError, RuntimeError):
+    """The run can never end, because all of its handlers wait."""
+
+    code = "RML-D006"
+
+
+class VirtualClockError(RoleMLError, RuntimeError):
+    """The application does something that the virtual clock cannot follow."""
+
+    code = "RML-D007"

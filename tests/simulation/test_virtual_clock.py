@@ -1,0 +1,244 @@
+"""Runs with the virtual clock: their times, their order, and what ends them."""
+
+from __future__ import annotations
+
+import io
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+import uuid
+from pathlib import Path
+
+import pytest
+import yaml
+
+from roleml.core.builders.errors import ConfigError
+from roleml.shared.children import is_running
+from roleml.shared.usage import CommandError
+from roleml.simulation import (
+    DeadlockError,
+    Experiment,
+    RunEndedError,
+    VirtualClockError,
+    WorkerEndedError,
+    run,
+)
+from tests.imports import ROOT
+
+ROLES = "tests.simulation.virtual_roles"
+DAY_S = 86_400
+
+
+def config(does, scripts=1, **section):
+    script = {
+        "roles": {"script": {"class": f"{ROLES}.Script", "options": {"does": does}}},
+        "relationships": {"store": ["store/store"]},
+    }
+    store = {"name": "store", "roles": {"store": {"class": f"{ROLES}.Store"}}}
+    profiles = [store, *({"name": f"a{i}", **script} for i in range(1, scripts + 1))]
+    return {"profiles": profiles, "experiment": {"clock": "virtual", **section}}
+
+
+def experiment(does, scripts=1, **section):
+    return Experiment(ROOT / "app.yaml", config(does, scripts, **section)).quieter()
+
+
+def metrics(does, scripts=1, **section):
+    return run(experiment(does, scripts, **section)).metrics
+
+
+def test_each_kind_of_wait_takes_its_simulated_time():
+    outcome = run(experiment("waits"))
+    (row,) = outcome.metrics
+    assert row["times"] == [DAY_S * n for n in range(1, 7)]
+    assert (row["now"], row["date"], outcome.seconds) == (7 * DAY_S, "2001-01-08 00:00", 7 * DAY_S)
+    assert "7.0 d simulated in " in outcome.summary()
+
+
+def test_times_are_those_of_a_calculation_by_hand():
+    """A megabyte at 8 Mbit/s, the work, and two latencies. The outage holds up the second transfer."""
+    store = {"down_mbps": 8, "latency_ms": 250, "seconds": {"work": 100}, "online": [[0, 102], [3702, None]]}
+    rows = metrics("transfers", devices={"store": store})
+    once_s = 1 + 0.25 + 100 + 0.25
+    # the envelope of a message adds some bytes
+    assert [row["now"] for row in rows] == pytest.approx(
+        [once_s, 2 * once_s + 3600, 3 * once_s + 3600], abs=1e-3
+    )
+    assert [row["time"] - 978_307_200 for row in rows] == pytest.approx(
+        [row["now"] for row in rows], abs=1e-6
+    )
+
+
+def test_a_crash_follows_the_clock():
+    rows = metrics("polls_the_store", devices={"store": {"running": [[0, 35], [65, None]]}})
+    assert [row["now"] for row in rows] == pytest.approx(list(range(10, 101, 10)))
+    assert [row["value"] for row in rows] == [0, 1, 2, -1, -1, -1, 0, 1, 2, 3]
+
+
+def test_an_idle_day_takes_one_turn():
+    devices = {".*": {"latency_ms": 5, "mean_on_s": 3600, "mean_off_s": 600}}
+    assert [row["turns"] for row in metrics("idles", devices=devices)] == [1]
+
+
+def test_a_subscriber_gets_heartbeats():
+    assert [row["beats"] for row in metrics("hears_heartbeats")] == [10]
+
+
+def test_the_seed_decides_the_order_the_ids_and_the_draws(tmp_path):
+    first = run(experiment("notes", 4, seed=1)).metrics
+    watched = run(experiment("notes", 4, seed=1), record=tmp_path, on_progress=lambda _: None).metrics
+    other = run(experiment("notes", 4, seed=2)).metrics
+    assert (len(first), first) == (12, watched)
+    for key in ("who", "id", "draw"):
+        assert [row[key] for row in first] != [row[key] for row in other]
+
+
+def test_secrets_follow_the_seed_only_on_request(capsys):
+    secret = [metrics("draws_secrets")[0]["secret"].split() for _ in range(2)]
+    assert not set(secret[0]) & set(secret[1])
+    first, second = (run(experiment("draws_secrets", seeded_noise=True)) for _ in range(2))
+    assert first.metrics == second.metrics
+    assert "the model has no privacy" in first.warnings[0]
+    assert "the model has no privacy" in capsys.readouterr().err
+
+
+def test_code_may_divide_by_the_duration_of_a_computation():
+    assert all(rate > 0 for rate in metrics("measures_a_rate")[0]["rates"])
+
+
+def test_a_deadlock_names_who_waits_for_whom():
+    with pytest.raises(DeadlockError) as raised:
+        metrics("holds_a_lock_during_a_call")
+    text = str(raised.value)
+    assert "a1/script.run() waits for store/store.call-back\n" in text
+    assert "store/store.call-back waits for a1/script.peek\n" in text
+    assert "a1/script.peek waits for a lock that a1/script.run() holds\n" in text
+    assert "# the line of the first wait" in text
+    assert "# the line of the second wait" in text
+
+
+def test_a_wait_for_a_device_that_never_returns_is_a_deadlock():
+    with pytest.raises(DeadlockError, match=r"(?s)waits for store/store.work.*store stays offline for ever"):
+        metrics("transfers", devices={"store": {"online": [[0, 5]], "seconds": {"work": 10}}})
+
+
+def test_a_poll_does_not_hide_a_deadlock():
+    with pytest.raises(DeadlockError, match=r"(?s)no handler has finished.*# the line of the poll"):
+        metrics("polls_for_ever")
+
+
+@pytest.mark.parametrize(
+    ("does", "section", "text"),
+    [
+        ("spins_on_the_clock", {}, "reads the clock in a loop"),
+        ("spins", {"max_busy_s": 0.3}, "has computed for"),
+    ],
+)
+def test_a_loop_that_never_waits_ends_the_run(does, section, text):
+    with pytest.raises(VirtualClockError, match=rf"(?s)a1/script.run\(\) {text}.*in _{does}"):
+        metrics(does, **section)
+
+
+def test_calls_without_a_cost_do_not_stop_the_clock():
+    outcome = run(experiment("calls_for_a_second"))
+    assert outcome.seconds == pytest.approx(0.1, abs=0.01)
+    assert any("give the devices a cost" in text for text in outcome.warnings)
+
+
+@pytest.mark.parametrize("does", ["opens_a_socket", "runs_a_program", "starts_a_process", "uses_asyncio"])
+def test_sockets_and_processes_are_refused(does):
+    with pytest.raises(RunEndedError, match="a run with the virtual clock cannot"):
+        metrics(does)
+
+
+def test_each_thread_has_its_own_modes_of_torch():
+    usual = [True, False, False]
+    inside = [[False, False, False], [False, True, False], [True, False, True], usual]
+    assert [list(each) for each in metrics("waits_without_gradients")[0]["modes"]] == [
+        [each, usual] for each in inside
+    ]
+
+
+def test_a_breakpoint_reads_from_the_callers_terminal(monkeypatch, capsys):
+    monkeypatch.setattr(sys, "stdin", io.StringIO("p answer + 1000\ncontinue\n"))
+    assert [(row["answer"], row["now"]) for row in metrics("breaks")] == [(42, 0)]
+    assert "1042" in capsys.readouterr().out
+
+
+def test_the_caller_keeps_its_clocks_and_threads():
+    before = (time.monotonic, time.sleep, threading.Lock, uuid.uuid4, signal.getsignal(signal.SIGTERM))
+    shown = []
+    run(experiment("waits"), on_progress=shown.append)
+    assert (
+        time.monotonic,
+        time.sleep,
+        threading.Lock,
+        uuid.uuid4,
+        signal.getsignal(signal.SIGTERM),
+    ) == before
+    assert (shown[-1].finished, shown[-1].simulated_s) == (True, 7 * DAY_S)
+    assert "7.0 d simulated" in str(shown[-1])
+
+
+def test_the_end_of_the_process_is_an_error():
+    with pytest.raises(WorkerEndedError, match="has ended with exit code 3"):
+        metrics("exits")
+
+
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGKILL, -signal.SIGKILL)])
+def test_a_run_that_never_waits_ends_with_its_caller(tmp_path, number, code):
+    (tmp_path / "app.yaml").write_text(yaml.safe_dump(config("shows_its_pid")))
+    command = [sys.executable, "-m", "roleml", "simulate", "app.yaml", "-q"]
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+    with subprocess.Popen(command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE) as caller:
+        pid = int(caller.stdout.readline())
+        caller.send_signal(number)
+        assert caller.wait() == code
+    while is_running(pid, "start.py"):  # until the test's time limit
+        time.sleep(0.05)
+
+
+def test_roles_of_a_script_reach_the_process(tmp_path):
+    script = """
+import time
+import roleml.essentials as rml
+from pathlib import Path
+from roleml.simulation import Experiment, run
+
+class Sleeper(rml.Role, rml.Runnable):
+    def run(self):
+        time.sleep(3600)
+
+roles = {"by_name": {"class": "__main__.Sleeper"}, "as_object": {"class": Sleeper}}
+config = {"profiles": [{"name": "a", "roles": roles}], "experiment": {"clock": "virtual"}}
+print(run(Experiment(Path("app.yaml").absolute(), config).quieter()).seconds)
+"""
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+    printed = subprocess.check_output(
+        [sys.executable, "-c", script], cwd=tmp_path, env=environment, text=True
+    )
+    assert printed == "3600.0\n"
+
+
+@pytest.mark.parametrize(
+    ("section", "text"),
+    [
+        ({"workers": 2}, "remove 'workers'"),
+        ({"remote_workers": 1}, "remove 'remote_workers'"),
+        ({"clock": "real", "seeded_noise": True}, "'seeded_noise' needs the virtual clock"),
+        ({"clock": "real", "max_busy_s": 5}, "'max_busy_s' needs the virtual clock"),
+        ({"clock": "virtaul"}, "virtual"),
+    ],
+)
+def test_options_that_do_not_fit_the_clock_are_refused(section, text):
+    with pytest.raises(ConfigError, match=text):
+        experiment("waits", **section)
+
+
+def test_rabbitmq_is_refused_before_a_folder_is_made(tmp_path: Path):
+    with pytest.raises(CommandError, match="RabbitMQ needs real time"):
+        run(experiment("waits"), broker="amqp://localhost:1", record=tmp_path / "run")
+    assert not (tmp_path / "run").exists()
