@@ -10,13 +10,13 @@ import random
 from collections.abc import Callable
 from typing import Any, ClassVar, Protocol
 
-__all__ = ["FREE_TURNS", "TURN_S", "Loop", "Supervisor"]
+__all__ = ["TURN_S", "Loop", "Supervisor"]
 
 #: A timer for more than 30 years stands for a wait without a timeout.
 NEVER_S = 1e9
-#: Threads that only wake each other would stop the clock. So after this number of turns at one moment, each
-#: further one takes `TURN_S`, which is about its real time.
-FREE_TURNS, TURN_S = 100_000, 1e-4
+#: Threads that only wake each other would stop the clock. So after `Loop.free_turns` at one moment, each
+#: further turn takes this time, which is about its real one.
+TURN_S = 1e-4
 #: The numbers of turns after which garbage of the three generations is collected. Finalisers may send
 #: messages, so their moment must not depend on how much memory a display or a log has used.
 COLLECTIONS = (50, 1000, 50_000)
@@ -31,7 +31,7 @@ class Supervisor(Protocol):
         """No thread can ever continue. This must end the wait of one."""
 
     def clock_creeps(self) -> None:
-        """`FREE_TURNS` have passed at one moment."""
+        """`Loop.free_turns` have passed at one moment."""
 
 
 class Watcher:
@@ -86,6 +86,7 @@ class Loop:
         self.order = random.Random(0)
         self.supervisor: Supervisor
         self.turns = 0
+        self.free_turns = math.inf
         self._ready: list[tuple[float, int, Watcher]] = []
         self._timers: list[tuple[float, int, Watcher]] = []
         self._numbers = itertools.count()
@@ -131,7 +132,7 @@ class Loop:
         self.turns += 1
         if self.turns % COLLECTIONS[0] == 0:
             gc.collect(sum(self.turns % each == 0 for each in COLLECTIONS[1:]))
-        if (extra := self.turns - self._jumped_at_turn - FREE_TURNS) > 0:
+        if (extra := self.turns - self._jumped_at_turn - self.free_turns) > 0:
             if extra == 1:
                 self.supervisor.clock_creeps()
             self._advance(self.now_s[0] + TURN_S)

@@ -21,7 +21,7 @@ def watch(
 ) -> None:
     """Look at the present turn a few times per second, in a real thread.
 
-    `is_due` gets the processor time of that turn, and must not use a lock. If it returns true, `act` is
+    `is_due` gets the processor time since `World.position` has changed, and must not use a lock. If it returns true, `act` is
     called in the middle of the turn, with that time and the frame. If the parent process ends, this one gets
     SIGTERM.
     """
@@ -29,14 +29,14 @@ def watch(
 
     def look() -> None:
         nonlocal parent, busy_s
-        turn, began_s = -1, 0.0
+        position, began_s = -1, 0.0
         while True:
             world.real_sleep(LOOK_S)
             if os.getppid() != parent:
                 parent = os.getppid()
                 os.kill(os.getpid(), signal.SIGTERM)
-            if turn != world.loop.turns:
-                turn, began_s = world.loop.turns, world.processor_s()
+            if position != world.position():
+                position, began_s = world.position(), world.processor_s()
             elif is_due(busy_s := world.processor_s() - began_s):
                 signal.pthread_kill(main, signal.SIGUSR1)
 

@@ -24,7 +24,7 @@ from roleml.virtual.loop import Loop
 __all__ = ["World"]
 
 #: A turn that has read a clock this often is waiting for it.
-MOST_READS = 3_000_000
+MOST_READS = 1_000_000
 
 
 class World:
@@ -42,8 +42,10 @@ class World:
         self.real_s, self.processor_s, self.real_sleep = real_s, time.process_time, time.sleep
         #: called in a thread that reads the clock again and again, without a wait
         self.when_spinning: Callable[[], object] = lambda: None
+        #: returns a number that rises with each turn, and with any other sign that the run gets somewhere
+        self.position: Callable[[], int] = lambda: self.loop.turns
         self._now_s = Loop.now_s = now_s
-        self._reads, self._read_in_turn = 0, 0
+        self._reads, self._read_at = 0, 0
         gc.set_threshold(0)  # the loop collects
         gevent.config.loop = Loop
         gevent.config.track_greenlet_tree = False
@@ -117,8 +119,8 @@ class World:
         return partial(seconds), partial(nanoseconds)  # like the real ones, these never become methods
 
     def _count_read(self) -> None:
-        if self._read_in_turn != self.loop.turns:
-            self._reads, self._read_in_turn = 0, self.loop.turns
+        if self._read_at != (position := self.position()):
+            self._reads, self._read_at = 0, position
         self._reads += 1
         if self._reads == MOST_READS:
             self.when_spinning()

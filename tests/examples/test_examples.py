@@ -305,8 +305,8 @@ def test_no_update_is_lost_while_an_edge_moves() -> None:
 def test_the_models_that_a_conductor_measures_are_not_in_the_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     gossip = next(each for each in EXAMPLES if each.path.parent.name == "gossip")
     measure = PeersConductor._spread
-    monkeypatch.setattr(PeersConductor, "_spread", lambda self: max(measure(self) for _ in range(30)))
+    monkeypatch.setattr(PeersConductor, "_spread", lambda self: max(measure(self) for _ in range(100)))
     often = carry_out(gossip.config, gossip.short).bytes_sent
     monkeypatch.setattr(PeersConductor, "_spread", lambda _: 0.0)
-    # Timing changes what peers exchange by a factor of 2. The measured models would be 20 times as much.
+    # timing may double what the peers exchange; the 2,000 measured models would be far more
     assert often < 6 * carry_out(gossip.config, gossip.short).bytes_sent

@@ -19,7 +19,7 @@ from roleml.shared.units import duration
 from roleml.simulation.hosts import Hosts
 from roleml.simulation.virtual.waits import describe_turn, describe_waits
 from roleml.virtual.errors import DeadlockError, VirtualClockError
-from roleml.virtual.loop import FREE_TURNS, TURN_S
+from roleml.virtual.loop import TURN_S
 from roleml.virtual.watchdog import watch
 from roleml.virtual.world import World
 
@@ -29,6 +29,8 @@ logger = logging.getLogger("roleml.simulation")
 
 #: The processor time of one turn after which a note says who computes.
 LONG_TURN_S = 60.0
+#: The numbers of turns at one moment that take no time: a base, and more for each actor.
+FREE_TURNS, FREE_TURNS_EACH = 20_000, 200
 #: The numbers of turns without any finished work after which a run is stuck: a base, and more for each actor.
 STUCK_TURNS, STUCK_TURNS_EACH = 200_000, 2000
 #: The largest share of the real time that a repeated job may take.
@@ -72,6 +74,8 @@ class Supervisor:
     def follow(self, hosts: Hosts) -> None:
         """Watch the work of these actors."""
         self._hosts = hosts
+        self._loop.free_turns = FREE_TURNS + FREE_TURNS_EACH * len(hosts.names)
+        self.world.position = lambda: self._loop.turns + hosts.here.work_done
 
     def repeat(self, job: Callable[[], object], every_s: float) -> None:
         """Call a function between two turns, at this interval of real time. It must not wake any thread."""
@@ -106,7 +110,7 @@ class Supervisor:
 
     def clock_creeps(self) -> None:
         text = (
-            f"handlers have woken each other {FREE_TURNS:,} times while no simulated time has passed, so each "
+            f"handlers have woken each other {self._loop.free_turns:,} times while no simulated time has passed, so each "
             f"further time counts as {TURN_S * 1000:g} ms; give the devices a cost, such as 'seconds' or "
             "'latency_ms'"
         )
