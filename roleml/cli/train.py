@@ -7,7 +7,7 @@ import shlex
 from typing import Any
 
 from roleml.cli.flags import add_flags, given_data, given_flags
-from roleml.cli.simulate import EXIT_CODES, add_simulation_broker, carry_out, say_reading
+from roleml.cli.simulate import EXIT_CODES, add_clock, add_simulation_broker, carry_out, say_reading
 from roleml.cli.watching import add_recording
 from roleml.shared.usage import CommandError
 
@@ -29,6 +29,7 @@ GROUPS = {
     "reading the data": "task classes schema normalize",
     "tables": "columns ignore types rename text files header delimiter decimal dates encoding missing sheet",
     "images": "size grey pixel_range keep augment transforms",
+    "simulated devices": "devices seeded_noise",
     "running": "device workers stack separate_actors prefetch checkpoint resume",
     "output": "track",
 }
@@ -52,8 +53,9 @@ def register(commands: Any) -> None:
 def _add_options(parser: Any) -> None:
     from roleml.experiments.short_form.options import DATA_KEYS, TRAINING
 
-    left = {name: field for name, field in TRAINING.fields.items() if name != "data"}
+    left = {name: field for name, field in TRAINING.fields.items() if name not in ("data", "clock")}
     groups = {title: parser.add_argument_group(title) for title in GROUPS}
+    add_clock(groups["simulated devices"])
     for title, names in GROUPS.items():
         fields = {name: left.pop(name) for name in names.split()}
         add_flags(groups[title], fields, script_args=shlex.split, model=str)

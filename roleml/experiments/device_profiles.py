@@ -2,35 +2,79 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 from roleml.core.builders.errors import Problems
-from roleml.core.builders.value_types import Field, ListOf, MappingOf, Name, Number, Record, Text
+from roleml.core.builders.value_types import (
+    Choice,
+    Either,
+    Field,
+    ListOf,
+    MappingOf,
+    Name,
+    Number,
+    Record,
+    Text,
+    without_empty,
+)
 from roleml.experiments.ranges import Interval, NumberOrRange
+from roleml.experiments.traces import read_trace
+from roleml.shared.system_errors import explain
 
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath, Marks
 
-__all__ = ["DEVICE", "DEVICES", "ONLINE", "RUNNING", "DeviceOptions", "check_devices"]
+__all__ = [
+    "DEVICE",
+    "DEVICES",
+    "ONLINE",
+    "PROFILES",
+    "RUNNING",
+    "DeviceOptions",
+    "absolute_traces",
+    "check_devices",
+    "check_simulated",
+    "keys_of",
+    "with_absolute_traces",
+]
+
+# The manual has the sources of these figures, in the section "Ready devices" of simulation.md.
+_MOBILE = {"up_mbps": 11, "down_mbps": 36, "latency_ms": 20}
+_BROADBAND = {"up_mbps": 46, "down_mbps": 86, "latency_ms": 10}
+
+#: The ready devices. The cost is that of MobileNetV2, on the fastest device of each kind.
+PROFILES: Mapping[str, Mapping[str, Any]] = {
+    "phone": {"seconds_per_sample": 0.029, "speed": (0.35, 1), **_MOBILE},
+    "old-phone": {"seconds_per_sample": 0.11, "speed": (0.46, 1), **_MOBILE},
+    "raspberry-pi-4": {"seconds_per_sample": 0.23, **_BROADBAND},
+    "raspberry-pi-3": {"seconds_per_sample": 0.58, **_BROADBAND},
+}
 
 #: The keys that define when a device is connected, and when its process runs: intervals, or two means.
 ONLINE = ("online", "mean_on_s", "mean_off_s")
 RUNNING = ("running", "mean_running_s", "mean_crashed_s")
 
 
-class _Devices(MappingOf):
-    """Patterns to devices. The keys of a device may depend on each other."""
+class _Entry(Either):
+    """The name of a profile, or the keys of a device, which may depend on each other."""
 
     def check(self, value: Any, path: KeyPath, problems: Problems) -> None:
         super().check(value, path, problems)
-        if isinstance(value, Mapping):
-            for pattern, device in value.items():
-                if isinstance(device, Mapping):
-                    for keys in (ONLINE, RUNNING):
-                        _check_times(device, keys, (*path, pattern), problems)
+        if not isinstance(value, Mapping):
+            return
+        for keys in (ONLINE, RUNNING):
+            _check_times(value, keys, path, problems)
+        given = without_empty(value)
+        if "trace" in given and (others := [key for key in ONLINE if key in given]):
+            problems.add((*path, "trace"), f"{others[0]!r} also says when the device is online; remove one")
+        for key, needed in (("trace_period_s", "trace"), ("random_start", "mean_on_s")):
+            if given.get(key) and needed not in given:
+                problems.add((*path, key), f"{key!r} has no effect without {needed!r}")
 
 
 def _check_times(
@@ -52,6 +96,7 @@ def _check_pattern(text: str) -> None:
         raise ValueError(f"{text!r} is not a valid regular expression: {e}") from e
 
 
+_PROFILE = Choice(tuple(PROFILES))
 _SECONDS = Number("a time in seconds", 0)
 _MEAN = Number("a time in seconds", 0, above=True)
 _RATE = NumberOrRange(Number("a rate in Mbit/s", 0, above=True))
@@ -69,7 +114,8 @@ class DeviceOptions:
         _Drawn,
         Field(
             NumberOrRange(Number("a share", 0, above=True)),
-            "the speed relative to this machine; with 0.25, a handler takes four times its processor time",
+            "with 0.25, training takes four times 'seconds_per_sample'; without that key, each handler takes "
+            "four times its processor time",
         ),
     ] = 1.0
     seconds: Annotated[
@@ -114,12 +160,102 @@ class DeviceOptions:
     mean_crashed_s: Annotated[
         float | None, Field(_MEAN, "the mean time until the process restarts, in seconds")
     ] = None
+    profile: Annotated[str | None, Field(_PROFILE, "a ready device; the other keys override its values")] = None
+    seconds_per_sample: Annotated[
+        _Drawn | None,
+        Field(NumberOrRange(_SECONDS), "the time to train on one sample for one epoch at speed 1, in seconds"),
+    ] = None
+    random_start: Annotated[
+        bool, "with mean_on_s: begin at a random point of the cycle, so perhaps offline"
+    ] = False
+    trace: Annotated[
+        str | None, "a CSV file with the times when devices are online, in the columns device, begin and end"
+    ] = None
+    trace_period_s: Annotated[
+        float | None, Field(_MEAN, "the time after which the trace repeats, in seconds; by default never")
+    ] = None
 
 
 DEVICE = Record.of(DeviceOptions, "device", "a device")
 
 #: the section `devices`: patterns of actor names to devices; the first match is used
-DEVICES = _Devices(Name("a pattern of actor names", _check_pattern), DEVICE, "patterns to devices")
+DEVICES = MappingOf(
+    Name("a pattern of actor names", _check_pattern), _Entry((_PROFILE, DEVICE)), "patterns to devices"
+)
+
+
+def keys_of(entry: Any) -> dict[str, Any]:
+    """Return the keys that a valid entry of `devices` sets, with those of its profile."""
+    given = {"profile": entry} if isinstance(entry, str) else without_empty(entry or {})
+    return {**PROFILES[given["profile"].lower()], **given} if "profile" in given else given
+
+
+def absolute_traces(devices: Any, folder: Path, marks: Marks | None = None) -> Any:
+    """Return a section `devices`, which may have errors, with the absolute path of each trace.
+
+    A relative path starts at the file that names it, or at `folder` if `marks` do not know that file.
+    """
+    if not isinstance(devices, Mapping):
+        return devices
+    found = dict(devices)
+    for pattern, entry in devices.items():
+        if isinstance(entry, Mapping) and isinstance(trace := entry.get("trace"), str | os.PathLike):
+            file = marks[pattern, "trace"].file if marks is not None and (pattern, "trace") in marks else ""
+            start = Path(file).parent if os.path.isfile(file) else folder
+            found[pattern] = {**entry, "trace": os.path.abspath(start / os.path.expanduser(trace))}
+    return found
+
+
+def with_absolute_traces(config: Any, folder: Path, marks: Marks | None) -> Any:
+    """Work like `absolute_traces` for a configuration. One without a relative trace is returned as it is."""
+    section = config.get("experiment") if isinstance(config, Mapping) else None
+    if not isinstance(section, Mapping):
+        return config
+    devices = absolute_traces(section.get("devices"), folder, _of_devices(marks))
+    if devices == section.get("devices"):
+        return config
+    return {**config, "experiment": {**section, "devices": devices}}
+
+
+def _of_devices(marks: Marks | None) -> Marks | None:
+    return None if marks is None else marks.below(("experiment", "devices"))
+
+
+def check_simulated(section: Mapping[str, Any], marks: Marks | None, problems: Problems) -> None:
+    """Add the errors of the traces, and the devices that do not fit a valid section `experiment`."""
+    devices = absolute_traces(section.get("devices") or {}, Path(), _of_devices(marks))
+    for pattern, entry in devices.items():
+        device, path = keys_of(entry), ("experiment", "devices", pattern)
+        if "trace" in device:
+            _check_trace(device, path, problems)
+        if "speed" not in device or "seconds_per_sample" in device:
+            continue
+        slowest = device["speed"][0] if isinstance(device["speed"], Sequence) else device["speed"]
+        if str(section.get("clock")).lower() == "virtual" and slowest < 1:
+            problems.add(
+                (*path, "speed"),
+                "on the virtual clock, computing takes no time, so 'speed' needs a cost to scale; add one, "
+                "such as 'seconds_per_sample: 0.01' or 'profile: phone', or use 'seconds' instead of 'speed'",
+            )
+        elif (section.get("batch") or 1) > 1:
+            problems.add(
+                ("experiment", "batch"),
+                "models that are trained together have no processor time of their own, which 'speed' of "
+                "devices needs; remove 'batch', or use 'seconds' instead of 'speed'",
+            )
+            return
+
+
+def _check_trace(device: Mapping[str, Any], path: KeyPath, problems: Problems) -> None:
+    try:
+        trace = read_trace(device["trace"])
+    except (OSError, ValueError) as error:
+        text = explain(error) if isinstance(error, OSError) else str(error)
+        problems.add((*path, "trace"), text, at_value=True, cause=error)
+        return
+    if trace.end_s > device.get("trace_period_s", trace.end_s):
+        text = f"an interval of the trace ends at {trace.end_s:.10g}; all must end within the period"
+        problems.add((*path, "trace_period_s"), text, at_value=True)
 
 
 def check_devices(devices: Any, marks: Marks | None = None) -> None:

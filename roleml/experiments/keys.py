@@ -22,7 +22,7 @@ from roleml.core.builders.value_types import (
     Text,
     without_empty,
 )
-from roleml.experiments.device_profiles import DEVICES
+from roleml.experiments.device_profiles import DEVICES, check_simulated
 from roleml.library.conductor.helpers import repeated
 from roleml.runs.defaults import with_defaults
 from roleml.runs.folder import TRACKERS
@@ -184,13 +184,7 @@ def check_section(section: Any, marks: Marks | None) -> None:
     problems = Problems(marks)
     SECTION.check(section, ("experiment",), problems)
     problems.raise_if_any()
-    devices = (section.get("devices") or {}).values()
-    if value_of(section, "batch") > 1 and any((device or {}).get("speed") is not None for device in devices):
-        problems.add(
-            ("experiment", "batch"),
-            "models that are trained together have no processor time of their own, which 'speed' of devices "
-            "needs; remove 'batch', or use 'seconds' instead of 'speed'",
-        )
+    check_simulated(section, marks, problems)
     own = ("name", "roles", "relationships")
     for key, value in (section.get("actor") or {}).items():
         if key in ACTOR.fields and key not in own:

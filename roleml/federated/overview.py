@@ -21,6 +21,7 @@ from roleml.experiments.short_form.scaling import own_training
 from roleml.experiments.short_form.stack import suggested_stack
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
+from roleml.library.conductor.clients import ClientNames
 from roleml.library.data.baseline import baseline_of, rare_classes
 from roleml.library.data.data import Data, not_warning
 from roleml.library.models.arrays import leaves
@@ -32,6 +33,7 @@ from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, pl
 from roleml.library.rounds.scores import Tally
 from roleml.library.updates.pipeline import read_steps
 from roleml.runs.baselines import baselines_in
+from roleml.runs.compare.differences import shown as shown_setting
 from roleml.runs.folder import PAGE, PREDICTOR, RUNS
 from roleml.runs.privacy import MODEL_EPSILON, guarantee_in
 from roleml.shared.collections.nested import value_at
@@ -89,10 +91,22 @@ class Overview:
     def _understood(self) -> Iterator[Line]:
         yield from self._of_data()
         yield from self._of_method()
+        yield from self._of_devices()
         yield from self._of_scaling()
         if changed := value_at(self.experiment.short, "roles"):
             yield "note", f"'roles' changes {' and '.join(changed)}; 'roleml show' prints the result"
         yield from (("warning", text) for text in (*self._valid.check_warnings, *self._valid.warnings))
+
+    def _of_devices(self) -> Iterator[Line]:
+        devices, clock = self.experiment.devices, f"on the {self.experiment.clock} clock"
+        parts = [
+            f"{'clients' if pattern == ClientNames.ALL else pattern}: {shown_setting(entry)}"
+            for pattern, entry in devices.items()
+        ]
+        if len(parts) > 3:
+            parts[2:] = [f"{len(parts) - 2} more patterns"]
+        if devices or self.experiment.clock != "real":
+            yield "devices", "; ".join([*(parts or ["without delays"]), clock])
 
     def _of_scaling(self) -> Iterator[Line]:
         """Say whether a regression learns standardised numbers, if RoleML has decided that."""

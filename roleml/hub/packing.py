@@ -116,6 +116,8 @@ def _submission(
         logger.warning(
             "%r has no effect on a submitted run; each device trains alone", "stack" if short else "batch"
         )
+    if experiment.devices or experiment.clock != "real":
+        logger.warning("simulated devices and the virtual clock have no effect on a submitted run")
     if experiment.seed == -1:  # all machines need the same one
         experiment = experiment.changed(seed=secrets.randbits(31))
     with importing_from(experiment.sources):

@@ -18,7 +18,7 @@ IN_SWEEP = "position_in_sweep"
 #: the options that do not change a result, and the seed, in which repetitions differ
 _NOT_COMPARED = ("seed", "device", "workers", "stack", "separate_actors", "track", "checkpoint", "resume")
 #: the options that the runs of earlier versions lack, with the values that they stand for
-_ADDED = {"architecture": "server", "baselines": False}
+_ADDED = {"architecture": "server", "baselines": False, "clock": "real", "seeded_noise": False}
 
 
 def compared_options(runs: Sequence[Run | None]) -> list[dict[str, Any]] | None:
@@ -30,13 +30,15 @@ def compared_options(runs: Sequence[Run | None]) -> list[dict[str, Any]] | None:
         {name: value for name, value in run.details[OPTIONS].items() if name not in _NOT_COMPARED}
         for run in described
     ]
+    sections = [(run.settings or {}).get("experiment") or {} for run in described]
+    for options, section in zip(found, sections, strict=True):  # a flag may have replaced these options
+        options |= {name: section[name] for name in ("clock", "seeded_noise") if name in section}
     lacking = {name: value for name, value in _ADDED.items() if any(name in each for each in found)}
     found = [each | {name: lacking[name] for name in lacking if name not in each} for each in found]
     checksums = [(run.settings or {}).get(DATA_CHECKSUM) for run in described]
     sources = [repr([each.get(name) for name in ("data", "test", "validation")]) for each in found]
     other_content = len(set(zip(sources, checksums, strict=True))) > len(set(sources))
-    for options, run, checksum in zip(found, described, checksums, strict=True):
-        experiment = (run.settings or {}).get("experiment") or {}
+    for options, experiment, checksum in zip(found, sections, checksums, strict=True):
         options |= {DATA_CHECKSUM: checksum} if other_content else {}
         options |= {name: experiment[name] for name in ("devices", "commands") if experiment.get(name)}
     return with_places(described, found)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import bisect
+import itertools
 import math
 import random
 import threading
@@ -42,28 +43,52 @@ ONLINE_ALWAYS = ALWAYS
 
 
 class Intervals(Availability):
-    """Available during these intervals. The last one may have an open end (``None``)."""
+    """Available during these intervals. An end of ``None`` is open.
 
-    def __init__(self, intervals: Sequence[Sequence[float | None]]) -> None:
-        self._intervals = sorted(
-            (float(begin or 0.0), math.inf if end is None else float(end)) for begin, end in intervals
-        )
+    Overlapping intervals become one. Those that only touch stay apart, since a process crashes at each end.
+    With ``period_s``, the intervals repeat; all of them must end within the period.
+    """
+
+    def __init__(self, intervals: Sequence[Sequence[float | None]], period_s: float | None = None) -> None:
+        self._period_s = period_s
+        self._intervals: list[tuple[float, float]] = []
+        given = ((float(begin or 0.0), math.inf if end is None else float(end)) for begin, end in intervals)
+        for begin_s, end_s in sorted(given):
+            if self._intervals and begin_s < self._intervals[-1][1]:
+                self._intervals[-1] = self._intervals[-1][0], max(end_s, self._intervals[-1][1])
+            else:
+                self._intervals.append((begin_s, end_s))
 
     def interval(self, time_s: float) -> tuple[float, float]:
-        for begin_s, end_s in self._intervals:
-            if time_s < end_s:
-                return begin_s, end_s
-        return math.inf, math.inf
+        if self._period_s is None or not self._intervals:
+            return self._first_after(time_s, 0.0)
+        cycles = itertools.count(max(0, int(time_s // self._period_s) - 1))  # one earlier, for rounding
+        found = (self._first_after(time_s, cycle * self._period_s) for cycle in cycles)
+        return next(each for each in found if each[0] < math.inf)
+
+    def _first_after(self, time_s: float, offset_s: float) -> tuple[float, float]:
+        position = bisect.bisect_right(self._intervals, time_s, key=lambda each: offset_s + each[1])
+        if position == len(self._intervals):
+            return math.inf, math.inf
+        begin_s, end_s = self._intervals[position]
+        return offset_s + begin_s, offset_s + end_s
 
 
 class OnOff(Availability):
-    """Available at first, then alternately offline and online, for exponential times with these means."""
+    """Alternately online and offline, for exponential times with these means.
 
-    def __init__(self, mean_on_s: float, mean_off_s: float, draws: random.Random) -> None:
+    It begins online. With ``random_start``, it is as likely to be online at the start as at any later time.
+    """
+
+    def __init__(
+        self, mean_on_s: float, mean_off_s: float, draws: random.Random, *, random_start: bool = False
+    ) -> None:
         self._means_s = (mean_on_s, mean_off_s)
         self._draws = draws
         self._lock = threading.Lock()  # both directions of the connection use this object
         self._changes = [0.0]  # at even positions the device comes online, at odd ones it goes offline
+        if random_start and draws.random() < mean_off_s / (mean_on_s + mean_off_s):
+            self._changes = [draws.expovariate(1 / mean_off_s)]  # the rest of such a time has the same mean
 
     def interval(self, time_s: float) -> tuple[float, float]:
         with self._lock:

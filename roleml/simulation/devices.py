@@ -10,17 +10,17 @@ from __future__ import annotations
 import logging
 import math
 import random
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+import re
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Any
 
-from roleml.core.builders.value_types import (
-    without_empty,
-)
 from roleml.core.logs import warn_once
 from roleml.core.role.naming import to_standardized_name
-from roleml.experiments.device_profiles import DEVICE, DEVICES, ONLINE, RUNNING, DeviceOptions, check_devices
+from roleml.experiments.device_profiles import DEVICE, DEVICES, RUNNING, DeviceOptions, check_devices, keys_of
 from roleml.experiments.ranges import drawn
+from roleml.experiments.traces import Trace, read_trace
 from roleml.library.conductor.helpers import match_actors
 from roleml.shared.suggestions import nearest
 from roleml.simulation.availability import ALWAYS, Availability, Intervals, OnOff
@@ -39,13 +39,15 @@ __all__ = [
 logger = logging.getLogger("roleml.simulation")
 
 BITS_PER_BYTE = 8
+#: This stands among the channels that an actor has handled, if one of its handlers has trained.
+TRAINED = "(training)"
 
 
 @dataclass(frozen=True)
 class Device:
     """The device of one actor. Rates are in bytes per second; ``inf`` means no limit."""
 
-    #: the speed relative to this machine; with 0.25, handlers take four times as long
+    #: with 0.25, `seconds_per_sample` counts four times, or without it the processor time of handlers
     speed: float = 1.0
     #: the minimum duration of a handler, by channel; from a range, a value is drawn for each call
     seconds: Mapping[str, float | Sequence[float]] = field(default_factory=dict)
@@ -57,10 +59,12 @@ class Device:
     #: the times when its process runs; otherwise, the actor has crashed
     running: Availability = ALWAYS
     seed: str = ""
+    #: the time to train on one sample at a speed of 1
+    seconds_per_sample: float | None = None
 
     @property
     def slows_handlers(self) -> bool:
-        return self.speed < 1.0 or bool(self.seconds)
+        return self.speed < 1.0 or bool(self.seconds) or self.seconds_per_sample is not None
 
     @property
     def delays_messages(self) -> bool:
@@ -79,8 +83,8 @@ class Device:
 def warn_of_unmatched(devices: Iterable[str], actors: Sequence[str], conductor: str | None = None) -> None:
     """Log the patterns that give no actor its device, and the settings that cannot have an effect."""
     for pattern, own in _actors_by_pattern(devices, actors).items():
-        given = without_empty(devices[pattern] or {}) if isinstance(devices, Mapping) else {}
-        speed = given.get("speed", 1)
+        given = keys_of(devices[pattern]) if isinstance(devices, Mapping) else {}
+        speed = 1 if "seconds_per_sample" in given else given.get("speed", 1)
         text = None
         if not own and match_actors(actors, pattern):
             text = "has no effect, as an earlier pattern matches each of its actors; move it up"
@@ -96,14 +100,21 @@ def warn_of_unmatched(devices: Iterable[str], actors: Sequence[str], conductor: 
 
 
 def warn_of_unused(
-    devices: Mapping[str, Mapping[str, Any]], actors: Sequence[str], paced: Mapping[str, Collection[str]]
+    devices: Mapping[str, Any], actors: Sequence[str], paced: Mapping[str, Collection[str]]
 ) -> None:
     """Log the settings that have slowed nothing in a run. `paced` has the handled channels by actor."""
     for pattern, own in _actors_by_pattern(devices, actors).items():
         if not own:
             continue
         device, called = device_of(own[0], devices, 0), {each for name in own for each in paced.get(name, ())}
-        if device.speed < 1 and not called:
+        if device.seconds_per_sample and TRAINED not in called:
+            logger.warning(
+                "devices: 'seconds_per_sample' of %r slowed nothing: no handler of these actors has trained "
+                "on a known number of samples; your own handlers tell it with pace_training()",
+                pattern,
+            )
+        called.discard(TRAINED)
+        if device.seconds_per_sample is None and device.speed < 1 and not called:
             text = "devices: 'speed' of %r slowed nothing: it slows handlers, not run(), and none has run"
             logger.warning(text, pattern)
         if unused := [name for name in device.seconds if to_standardized_name(name) not in called]:
@@ -124,42 +135,64 @@ def _actors_by_pattern(patterns: Iterable[str], actors: Sequence[str]) -> dict[s
     return found
 
 
-def device_of(actor: str, devices: Mapping[str, Mapping[str, Any]], seed: int) -> Device:
+def device_of(actor: str, devices: Mapping[str, Any], seed: int) -> Device:
     """Return the device for the first pattern that matches the actor's name, or a perfect device."""
     for pattern, spec in devices.items():
         if match_actors([actor], pattern):
-            known = {key: spec.get(key) for key in DEVICE.fields}
-            return _device(DeviceOptions(**without_empty(known)), Device(seed=f"{seed}/{actor}"))
+            known = {key: value for key, value in keys_of(spec).items() if key in DEVICE.fields}
+            return _device(DeviceOptions(**known), actor, seed)
     return Device(seed=f"{seed}/{actor}")
 
 
-def _device(options: DeviceOptions, perfect: Device) -> Device:
+def _device(options: DeviceOptions, actor: str, seed: int) -> Device:
+    perfect = Device(seed=f"{seed}/{actor}")
+
     def value(key: str) -> float:
         given = getattr(options, key)
         return math.inf if given is None else drawn(given, perfect.draws(key))
 
+    online = running = ALWAYS
+    if options.trace is not None:
+        online = Intervals(_traced(read_trace(options.trace), actor, seed), options.trace_period_s)
+    elif options.online is not None:
+        online = Intervals(options.online)
+    elif options.mean_on_s and options.mean_off_s:
+        draws = perfect.draws("online")
+        online = OnOff(options.mean_on_s, options.mean_off_s, draws, random_start=options.random_start)
+    if options.running is not None:
+        running = Intervals(options.running)
+    elif options.mean_running_s and options.mean_crashed_s:
+        running = OnOff(options.mean_running_s, options.mean_crashed_s, perfect.draws("running"))
     return Device(
         speed=value("speed"),
+        seconds_per_sample=None if options.seconds_per_sample is None else value("seconds_per_sample"),
         seconds=options.seconds,
         up_bytes_per_s=_bytes_per_s(value("up_mbps")),
         down_bytes_per_s=_bytes_per_s(value("down_mbps")),
         latency_s=value("latency_ms") / 1000,
         jitter_s=value("jitter_ms") / 1000,
-        online=_availability(options, ONLINE, perfect.draws),
-        running=_availability(options, RUNNING, perfect.draws),
+        online=online,
+        running=running,
         seed=perfect.seed,
     )
 
 
-def _availability(
-    options: DeviceOptions, keys: tuple[str, str, str], draws: Callable[[str], random.Random]
-) -> Availability:
-    times, there_s, away_s = (getattr(options, key) for key in keys)
-    if times is not None:
-        return Intervals(times)
-    if away_s is not None:
-        return OnOff(there_s, away_s, draws(keys[0]))
-    return ALWAYS
+def _traced(trace: Trace, actor: str, seed: int) -> list[tuple[float, float]]:
+    """Return the intervals of the trace's device with the actor's name, or else of one that is dealt to it.
+
+    The number in a name such as `client7` is a place in the shuffled devices. So numbered actors only share a
+    device if the trace has too few.
+    """
+    if actor in trace.intervals:
+        return trace.intervals[actor]
+    stem = re.sub(r"\d+$", "", actor)
+    names = _shuffled(trace, f"{seed}/{stem}")
+    return trace.intervals[names[int(actor.removeprefix(stem) or 0) % len(names)]]
+
+
+@lru_cache(maxsize=8)
+def _shuffled(trace: Trace, seed: str) -> list[str]:
+    return random.Random(seed).sample(sorted(trace.intervals), len(trace.intervals))
 
 
 def _bytes_per_s(mbps: float) -> float:

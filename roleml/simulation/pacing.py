@@ -13,7 +13,8 @@ from roleml.core.role.naming import to_standardized_name
 from roleml.experiments.ranges import drawn
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
-from roleml.simulation.devices import Device
+from roleml.shared.training_time import training_pace
+from roleml.simulation.devices import TRAINED, Device
 from roleml.simulation.timeline import Timeline
 
 __all__ = ["Pacer"]
@@ -22,16 +23,18 @@ __all__ = ["Pacer"]
 class Pacer:
     """A pacer that slows down the handlers of services, tasks and events of one actor.
 
-    With a ``speed`` below 1, the thread of a handler pauses after it, in proportion to the processor time
-    that it used. Time spent waiting does not count, because it is the same on a slow device. With ``seconds``
-    for its channel, the thread pauses until that much time has passed. If a handler calls its own actor, the
-    processor time is counted only once.
+    With ``seconds_per_sample``, a handler pauses in `pace_training`, and processor time is never read.
+    Otherwise, with a ``speed`` below 1, the thread of a handler pauses after it, in proportion to the
+    processor time that it used. Time spent waiting does not count, because it is the same on a slow device.
+    If a handler calls its own actor, the processor time is counted only once.
+
+    With ``seconds`` for its channel, the thread pauses after a handler until that much time has passed.
     """
 
     def __init__(self, device: Device, timeline: Timeline, seen: set[str] | None = None) -> None:
-        """The channel of each handler that runs is added to `seen`."""
+        """The channel of each handler that runs is added to `seen`, and `TRAINED` once a handler trains."""
         self._seen = set() if seen is None else seen
-        self._slowdown = max(0.0, 1 / device.speed - 1)
+        self._slowdown = max(0.0, 1 / device.speed - 1) if device.seconds_per_sample is None else 0.0
         self._device = device
         self._seconds = {to_standardized_name(name): value for name, value in device.seconds.items()}
         self._timeline = timeline
@@ -49,15 +52,24 @@ class Pacer:
         outermost = not getattr(self._within, "handler", False)
         least_s = self._least_s(request.channel)
         self._within.handler = True
-        began_s, computed_s = self._timeline.now_s, time.thread_time()
+        scales = outermost and self._slowdown > 0
+        began_s, computed_s = self._timeline.now_s, time.thread_time() if scales else 0.0
+        token = training_pace.set(self._pace_training)
         try:
             return work()
         finally:
+            training_pace.reset(token)
             if outermost:
                 self._within.handler = False
-            rest_s = self._slowdown * (time.thread_time() - computed_s) if outermost else 0.0
+            rest_s = self._slowdown * (time.thread_time() - computed_s) if scales else 0.0
             pause_s = max(rest_s, least_s - (self._timeline.now_s - began_s))
             if pause_s > 0:
+                self._timeline.pause(pause_s)
+
+    def _pace_training(self, samples: float, spent_s: float) -> None:
+        if (cost_s := self._device.seconds_per_sample) is not None and samples > 0:
+            self._seen.add(TRAINED)
+            if (pause_s := samples * cost_s / self._device.speed - spent_s) > 0:
                 self._timeline.pause(pause_s)
 
     def _least_s(self, channel: str) -> float:

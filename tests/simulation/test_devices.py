@@ -13,6 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from roleml.core.builders.errors import ConfigError
+from roleml.experiments.device_profiles import PROFILES
+from roleml.experiments.keys import check_section
 from roleml.shared.yaml_files import load_yaml_with_marks
 from roleml.simulation.availability import ALWAYS, Availability, Intervals, OnOff
 from roleml.simulation.devices import check_devices, device_of, warn_of_unmatched
@@ -134,9 +136,15 @@ def test_each_device_gets_one_value_from_a_range() -> None:
         ({"mean_running_s": 1}, "a.mean_running_s: 'mean_running_s' needs 'mean_crashed_s'"),
         ({"mean_crashed_s": 1, "running": [[1, 2]]}, "a.running: give either the times, or their means"),
         ({"mean_on_s": 1, "mean_off_s": 1, "online": [[1, 2]]}, "give either the times, or their means"),
+        ("phon", "not 'phon'; did you mean 'phone'?"),
+        ({"profile": "phon"}, "not 'phon'; did you mean 'phone'?"),
+        ({"seconds_per_sample": -1}, "expected a time in seconds of at least 0"),
+        ({"random_start": True}, "'random_start' has no effect without 'mean_on_s'"),
+        ({"trace_period_s": 5}, "'trace_period_s' has no effect without 'trace'"),
+        ({"trace": "a.csv", "online": [[1, 2]]}, "'online' also says when the device is online"),
     ],
 )
-def test_an_invalid_device_is_refused(spec: dict[str, Any], complaint: str) -> None:
+def test_an_invalid_device_is_refused(spec: Any, complaint: str) -> None:
     with pytest.raises(ConfigError) as caught:
         check_devices({"a": spec})
     assert complaint in str(caught.value)
@@ -159,3 +167,48 @@ def test_a_pattern_without_a_match_is_reported(caplog: pytest.LogCaptureFixture)
         warn_of_unmatched(["client.*", "sever"], ["client1", "server"])
     (record,) = caplog.records
     assert "'sever' matches none of the 2 actors; the nearest is server" in record.getMessage()
+
+
+@given(st.lists(st.tuples(st.integers(0, 20), st.integers(1, 10))), st.integers(0, 100), st.booleans())
+def test_intervals_may_overlap_and_repeat(spans: list[tuple[int, int]], time_s: int, repeats: bool) -> None:
+    online = Intervals([(begin, begin + length) for begin, length in spans], 30 if repeats else None)
+    seconds = {second for begin, length in spans for second in range(begin, begin + length)}
+    later = [each for each in range(time_s, 300) if (each % 30 if repeats else each) in seconds]
+    assert online.next_online(time_s) == min(later, default=math.inf)
+    assert online.done(time_s, 3) == (later[2] + 1 if len(later) > 2 else math.inf)
+
+
+def test_a_period_that_floats_cannot_represent_loses_no_interval() -> None:
+    assert Intervals([(0.05, 0.1)], 0.1).done(0, 50.025) == pytest.approx(100.075)
+
+
+def test_a_process_crashes_between_intervals_that_touch() -> None:
+    assert Intervals([(0, 5), (5, 10)]).interval(0) == (0, 5)
+
+
+def test_with_a_random_start_the_share_online_is_the_same_at_all_times() -> None:
+    devices = {".*": {"mean_on_s": 1, "mean_off_s": 3, "random_start": True}}
+    fleet = [device_of(f"client{number}", devices, 0).online for number in range(1000)]
+    for time_s in (0, 0.5, 2, 20):
+        assert 210 < sum(each.next_online(time_s) == time_s for each in fleet) < 290
+
+
+def test_other_keys_override_those_of_a_profile() -> None:
+    ready = device_of("a", {"a": "phone"}, 0)
+    changed = device_of("a", {"a": {"profile": "phone", "seconds_per_sample": [1, 2]}}, 0)
+    assert ready == device_of("a", {"a": dict(PROFILES["phone"])}, 0)
+    assert (ready.seconds_per_sample, changed.speed) == (0.029, ready.speed)
+    assert 1 < (changed.seconds_per_sample or 0) < 2
+    check_devices(PROFILES)
+
+
+def test_a_speed_above_1_counts_with_a_cost(caplog: pytest.LogCaptureFixture) -> None:
+    warn_of_unmatched({"a": {"profile": "phone", "speed": 2}}, ["a"])
+    assert not caplog.messages
+
+
+def test_the_virtual_clock_refuses_a_speed_without_a_cost() -> None:
+    with pytest.raises(ConfigError, match=r"devices.a.speed: on the virtual clock.*seconds_per_sample: 0.01"):
+        check_section({"clock": "virtual", "devices": {"a": {"speed": [0.5, 1]}}}, None)
+    for device in ("phone", {"speed": 0.5, "seconds_per_sample": 0}, {"seconds": {"train": 1}}):
+        check_section({"clock": "virtual", "batch": 2, "devices": {"a": device}}, None)

@@ -11,7 +11,8 @@ import pytest
 from roleml.messaging.cancellation import Cancellation
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
-from roleml.simulation.devices import Device
+from roleml.shared.training_time import pace_training
+from roleml.simulation.devices import Device, device_of, warn_of_unused
 from roleml.simulation.pacing import Pacer
 from roleml.simulation.timeline import Timeline
 from tests.actors import DEADLINE_S, in_thread
@@ -118,3 +119,37 @@ def test_there_are_no_pauses_during_deployment_and_after_an_interruption() -> No
     assert results == ["slow"]
     assert pace(request(), lambda: "after") == "after"
     timeline.stop()
+
+
+@pytest.mark.parametrize(("speed", "expected_s"), [(1, 50), (0.25, 200), (2, 25)])
+def test_training_takes_its_declared_cost(
+    now: Now, monkeypatch: pytest.MonkeyPatch, speed: float, expected_s: float
+) -> None:
+    monkeypatch.delattr(time, "thread_time")
+    Pacer(Device(seconds_per_sample=0.5, speed=speed), now)(request(), lambda: pace_training(100))
+    pace_training(100)  # outside of a handler
+    assert now.paused == [expected_s]
+
+
+def test_the_time_that_training_has_taken_counts_towards_its_cost(now: Now) -> None:
+    pace = Pacer(Device(seconds_per_sample=0.5), now)
+    pace(request(), lambda: [pace_training(100, spent_s) for spent_s in (20, 60)])
+    assert now.paused == [30]
+
+
+def test_a_minimum_time_includes_the_cost_and_is_not_scaled(now: Now) -> None:
+    pace = Pacer(Device(seconds_per_sample=1, speed=0.5, seconds={"train": 30}), now)
+    pace(request(), lambda: pace_training(10))
+    assert now.paused == [20, 10]
+
+
+@pytest.mark.parametrize("samples", [0, 10])
+def test_a_cost_that_slowed_nothing_is_reported(
+    now: Now, caplog: pytest.LogCaptureFixture, samples: int
+) -> None:
+    devices, seen = {"a": "phone"}, set[str]()
+    Pacer(device_of("a", devices, 0), now, seen)(request(), lambda: pace_training(samples))
+    warn_of_unused(devices, ["a"], {"a": seen})
+    assert ["'seconds_per_sample' of 'a' slowed nothing" in text for text in caplog.messages] == (
+        [] if samples else [True]
+    )

@@ -94,7 +94,7 @@ def compile_plan(plan: Plan, config: Mapping[str, Any]) -> Compiled:
                 **layout.get("relationship_rules", {}),
                 "conductor": {"coordinator": actor},
             },
-            "experiment": run_section(plan.given),
+            "experiment": run_section(plan.given, plan.folder),
         }
         changes = {key: each for key, each in config.items() if key != form_of(config).name}
         refuse_other_trainers(layout, changes.get("roles"))

@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from roleml.core.builders.errors import Problems, UnknownKeyError
 from roleml.core.builders.keys import ACTOR
 from roleml.core.builders.value_types import Field, Flag, Integer, Number, Record, without_empty
+from roleml.experiments.short_form.devices import ClientDevices, devices_section
 from roleml.library.data.options import BatchOptions, DataOptions
 from roleml.library.statistics.options import StatisticsOptions
 from roleml.shared.suggestions import nearest
@@ -143,6 +145,22 @@ class Training(DataOptions):
         bool, "also test, at each client, a model that it has trained alone, and one trained on all data"
     ] = False
 
+    devices: Annotated[
+        Any,
+        Field(
+            ClientDevices(),
+            "the simulated device of all clients, such as phone or {up_mbps: 5}; patterns of actors with "
+            "their devices; or a YAML file with such patterns",
+        ),
+    ] = None
+    clock: Annotated[
+        Literal["real", "virtual"],
+        "with 'virtual', waiting takes no real time, and the same seed gives the same run",
+    ] = "real"
+    seeded_noise: Annotated[
+        bool, "with the virtual clock: the noise for privacy follows the seed, and so protects nothing"
+    ] = False
+
 
 #: the options that are passed to the data; the simulation gives them the seed
 DATA_KEYS = tuple(each.name for each in fields(DataOptions) if each.name != "seed")
@@ -239,11 +257,18 @@ def _with_value(value: Any, path: tuple[str, ...], new: Any) -> dict[str, Any]:
     return {**around, path[0]: _with_value(around.get(path[0]), path[1:], new) if path[1:] else new}
 
 
-def run_section(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the section `experiment` that the options of a short form stand for."""
+def run_section(options: Mapping[str, Any], folder: Path = Path()) -> dict[str, Any]:
+    """Return the section `experiment` that the options of a short form in this folder stand for.
+
+    Raises:
+        ConfigError: the file of the devices cannot be read, or has errors.
+    """
     given = without_empty(options)
-    section = {"commands": ["call coordinator run"]}
-    section |= {key: given[key] for key in ("seed", "workers", "separate_actors", "track") if key in given}
+    section: dict[str, Any] = {"commands": ["call coordinator run"]}
+    same = ("seed", "workers", "separate_actors", "track", "clock", "seeded_noise")
+    section |= {key: given[key] for key in same if key in given}
+    if "devices" in given:
+        section["devices"] = devices_section(given["devices"], folder, (FEDERATED, "devices"))
     section |= {"batch": given["stack"]} if "stack" in given else {}
     if "checkpoint" not in given:
         return section

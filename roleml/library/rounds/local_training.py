@@ -34,6 +34,7 @@ from roleml.library.rounds.planner import FixedTrainingPlanner, TrainingPlanner
 from roleml.library.rounds.seeding import seeded_training
 from roleml.library.updates.sender import Sender
 from roleml.shared.importing import as_class
+from roleml.shared.training_time import pace_training
 
 __all__ = ["LocalTrainer", "Request", "load_params", "names_of", "plan_of", "trained_ahead"]
 
@@ -194,6 +195,7 @@ class LocalTrainer:
         began_s = time.perf_counter()
         with seeded_training(self._role, self.epoch, model, data), self.passes.over(data) as batches:
             result = model.train(batches, **hyperparams)
+        pace_training(self.passes.samples or 0, time.perf_counter() - began_s)
         metrics = self.completed(result, prefix, time.perf_counter() - began_s)
         planner.report(result)
         return metrics

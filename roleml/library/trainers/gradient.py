@@ -12,10 +12,12 @@ from roleml.core.role.elements import Element
 from roleml.core.role.metrics import Metrics
 from roleml.core.role.types import Stateful
 from roleml.library.data.bases import IterableDataset
+from roleml.library.data.counting import samples_in
 from roleml.library.data.views import DatasetViewFactory
 from roleml.library.models.bases import GradientsOperableModel
 from roleml.library.rounds.seeding import seeded_training
 from roleml.library.trainers.base import BaseModelMaintainer
+from roleml.shared.training_time import pace_training
 
 __all__ = ["GradientTrainer", "GradientsTrainer"]
 
@@ -61,8 +63,10 @@ class GradientsTrainer(BaseModelMaintainer):
         """Return the gradients of the next batch. Raises ValueError if the dataset is empty."""
         began_s = time.perf_counter()
         with self.lock:
+            locked_s = time.perf_counter()
             with seeded_training(self, self._computed, self.model(), self.dataset()):
-                metrics, gradients = self.model().compute_gradients(self._next_batch())
+                metrics, gradients = self.model().compute_gradients(batch := self._next_batch())
+            pace_training(samples_in(batch) or 1, time.perf_counter() - locked_s)
             self._computed += 1
             step = self._computed
         self.gradient_computed.emit(args=metrics)

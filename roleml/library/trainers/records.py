@@ -18,6 +18,7 @@ from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.trainers.independence import check_independence
 from roleml.library.updates.accountant import Accountant, required_multiplier
 from roleml.shared.errors import option_error
+from roleml.shared.training_time import pace_training
 
 __all__ = ["RecordTrainer"]
 
@@ -103,6 +104,7 @@ class RecordTrainer(EpochTrainer):
             self.current_epoch += 1
             with model.adjusted(**hyperparams):
                 train_privately(model, batches.dataset, steps, self.norm, multiplier)
+            pace_training(len(batches.dataset), time.perf_counter() - began_s)
             told = {"epsilon": self._spent} | (
                 {} if self.updates.summed else {"noise_multiplier": multiplier}
             )

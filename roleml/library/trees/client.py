@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 import zlib
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -22,6 +23,7 @@ from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.problem import Problem
 from roleml.library.trees.scoring import score_sums
 from roleml.library.trees.tree import Tree
+from roleml.shared.training_time import pace_training
 
 __all__ = ["TreeClient"]
 
@@ -68,12 +70,14 @@ class _Training:
         self, margins: Array, step: int, trees: Sequence[Tree], nodes: Sequence[Sequence[int]], _: int = 0
     ) -> Array:
         check_cancelled()
-        y = self.rows["train"].y
+        began_s, y = time.perf_counter(), self.rows["train"].y
         derivatives = self.problem.derivatives(margins, y, self.options.scale_pos_weight)
         if self.options.subsample < 1:
             random = np.random.default_rng([self.seed, self._own_seed, len(self.forest.trees), step])
             derivatives *= random.random(len(y)) < self.options.subsample
-        return self._histograms.of(derivatives, trees, nodes)
+        sums = self._histograms.of(derivatives, trees, nodes)
+        pace_training(len(y), time.perf_counter() - began_s)
+        return sums
 
     def scores(self, tests: Mapping[str, Sequence[int]], names: Sequence[str]) -> Array:
         return joined(

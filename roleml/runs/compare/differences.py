@@ -19,9 +19,11 @@ __all__ = ["MISSING", "differences", "differing", "identity", "labels", "relevan
 MISSING: Any = object()
 
 #: Keys that do not change a result: those of an experiment, of an actor, and of any object.
-_OF_EXPERIMENT = ("workers", "remote_workers", "batch", "separate_actors", "idle_models_mb", "track")
+_OF_EXPERIMENT = "workers remote_workers batch separate_actors idle_models_mb track max_busy_s".split()
 _OF_ACTOR = "broker src checkpoint resume debug tracing address contacts allow_pickle pickle_key_file".split()
 _OF_ANY = ("num_threads", "serializer_destination")
+#: Defaults of an experiment that the settings of earlier versions lack.
+_ADDED = {"clock": "real", "seeded_noise": False}
 #: An argument `device` may also be a sensor or a phone, whose data change the result.
 _TORCH_DEVICE = re.compile(r"None|((auto|cpu|cuda|mps|xpu)(:\d+)?,? ?)+")
 
@@ -32,7 +34,9 @@ def relevant(config: Any, path: tuple[Any, ...] = ()) -> Any:
         return [relevant(each, (*path, position)) for position, each in enumerate(config)]
     if not isinstance(config, Mapping):
         return config
-    left_out = {*_OF_ANY, *(_OF_EXPERIMENT if path == ("experiment",) else ())}
+    left_out = set(_OF_ANY)
+    if path == ("experiment",):
+        left_out |= {*_OF_EXPERIMENT, *(key for key, usual in _ADDED.items() if config.get(key) == usual)}
     if _TORCH_DEVICE.fullmatch(str(config.get("device"))):
         left_out.add("device")
     if config.get("baselines") is None:  # the settings of earlier versions lack this default
