@@ -15,6 +15,7 @@ __all__ = [
     "INTERRUPTED",
     "CommandError",
     "at_least",
+    "can_plot",
     "counted",
     "notes",
     "positive",
@@ -25,9 +26,14 @@ __all__ = [
 ]
 
 
+def can_plot() -> bool:
+    """Tell whether matplotlib is installed."""
+    return find_spec("matplotlib") is not None
+
+
 def require_plots() -> None:
     """Raise CommandError if matplotlib is not installed."""
-    if find_spec("matplotlib") is None:
+    if not can_plot():
         raise CommandError("plots need matplotlib: pip install 'roleml[plot]'")
 
 

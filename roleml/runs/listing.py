@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from collections.abc import Sequence
 
+from roleml.library.recorder.record import ACTORS
 from roleml.runs.compare.comparison import Group, as_written, comparable
 from roleml.runs.compare.differences import MISSING, differences
 from roleml.runs.compare.runs import read_run
@@ -13,7 +15,9 @@ from roleml.runs.finding import shown_path
 from roleml.runs.place import with_places
 from roleml.runs.run import Run
 from roleml.shared.printable import printable
+from roleml.shared.units import duration
 from roleml.shared.usage import CommandError
+from roleml.shared.waiting import VIRTUAL_EPOCH_S
 
 __all__ = ["table"]
 
@@ -25,6 +29,9 @@ def table(runs: Sequence[Run]) -> str:
     rows = [["id", "folder", "state", "rounds", "best", "differs"]]
     for run, differs in zip(runs, _differences(runs), strict=True):
         rows.append([run.id, str(shown_path(run.folder)), run.state, *_progress(run), differs])
+    if any(run.is_virtual for run in runs):
+        for row, cell in zip(rows, ["simulated", *map(_simulated, runs)], strict=True):
+            row.insert(-2, cell)
     reasons = [printable(f"{run.id}: {run.reason.splitlines()[0]}") for run in runs if run.reason]
     lines = aligned([[printable(cell) for cell in row] for row in rows])
     return "\n".join([lines, "", *reasons]) if reasons else lines
@@ -40,6 +47,16 @@ def _progress(run: Run) -> tuple[str, str]:
     if metric is not None and (value := Group({}, [recorded]).best(metric, recorded.mode_of(metric))):
         best = f"{metric} {value.mean:.4g}"
     return f"{max(steps, default=0):.0f}", f"{best} (the record has gaps)" if recorded.gaps else best
+
+
+def _simulated(run: Run) -> str:
+    """Return the time at which the virtual clock of a run has stopped, or `yes` if it is unknown."""
+    if not run.is_virtual:
+        return ""
+    try:
+        return duration(json.loads((run.folder / ACTORS).read_bytes())["ended"] - VIRTUAL_EPOCH_S)
+    except (OSError, ValueError, KeyError):
+        return "yes"
 
 
 def _origin(run: Run) -> dict[str, object]:

@@ -29,6 +29,7 @@ from roleml.runs.folder import (
 )
 from roleml.runs.lock import is_abandoned, locked
 from roleml.runs.values import plain
+from roleml.shared.collections.nested import value_at
 from roleml.shared.replacing import replace_text
 from roleml.shared.tracebacks import with_frames
 from roleml.shared.usage import CommandError, reading
@@ -192,6 +193,11 @@ class Run:
     def time(self) -> float:
         """The time of the last start or continuation, in seconds since 1970."""
         return _seconds(self.resumed[-1]["began"] if self.resumed else self.began)
+
+    @property
+    def is_virtual(self) -> bool:
+        """True if the times in the record and in the logs are simulated. Those of this class are real."""
+        return value_at(self.settings, "experiment", "clock") == "virtual"
 
     @property
     def code_hash(self) -> str | None:

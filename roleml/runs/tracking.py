@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from importlib.util import find_spec
@@ -21,12 +22,15 @@ from roleml.runs.folder import RUN, RUNS
 from roleml.runs.run import Run
 from roleml.runs.settings import settings
 from roleml.shared.usage import CommandError
+from roleml.shared.waiting import VIRTUAL_EPOCH_S
 
 __all__ = ["prepare_trackers", "require_trackers", "tracked"]
 
 logger = logging.getLogger("roleml.runs")
 
 POLL_S = 1.0
+#: The metric with the time of a virtual clock.
+SIMULATED = "simulated_seconds"
 _MODULES = {"mlflow": "mlflow", "tensorboard": "tensorboardX", "wandb": "wandb"}
 
 
@@ -119,8 +123,9 @@ class _Feed:
                 self._means.add(entry)
                 continue
             self._number += 1
+            sent = _with_real_time(entry) if self._run.is_virtual else entry
             for name in list(self._trackers):
-                if self._number > self._known[name]["entries"] and self._call(name, "write", entry):
+                if self._number > self._known[name]["entries"] and self._call(name, "write", sent):
                     self._known[name]["entries"] = self._number
         if self._number > before:
             self._run.save()
@@ -142,6 +147,11 @@ class _Feed:
             logger.warning("%s does not get the rest of the run in %s: %s", name, self._run.folder, error)
             del self._trackers[name]
         return name in self._trackers
+
+
+def _with_real_time(entry: Entry) -> Entry:
+    """Return an entry whose simulated time is one of its values. Trackers show `time` as a date."""
+    return entry._replace(time=time.time(), values={**entry.values, SIMULATED: entry.time - VIRTUAL_EPOCH_S})
 
 
 def _flat(run: Run) -> dict[str, Any]:

@@ -116,10 +116,11 @@ def show(
     folders: Sequence[Path],
     arguments: argparse.Namespace,
     labels: Mapping[Path, Mapping[str, str]] | None = None,
+    *,
+    draws: bool = True,
 ) -> Comparison:
-    """Print the table of these runs, and write the plot and the other files."""
+    """Print the table of these runs, and write the files. The plot is among them if `draws` is true."""
     from roleml.runs.compare.comparison import compare
-    from roleml.runs.compare.plot import plot
     from roleml.runs.compare.runs import read_run
     from roleml.runs.compare.table import ComparisonTable, to_csv, to_latex, to_markdown
     from roleml.runs.finding import shown_path
@@ -139,7 +140,7 @@ def show(
     parents = [folder.parent.absolute() for folder in folders]
     picture = arguments.plot or shown_path(Path(os.path.commonpath(parents))) / PLOT
     files: list[tuple[Path | None, Callable[[Comparison, Path], object]]] = [
-        (picture, lambda found, file: plot(found, file, arguments.x_axes or ())),
+        (picture if draws else None, lambda found, file: _plot(found, file, arguments.x_axes or ())),
         (arguments.csv, lambda found, file: replace_text(file, to_csv(found, arguments.last))),
         (arguments.latex, lambda found, file: replace_text(file, to_latex(found, arguments.last))),
         (arguments.markdown, lambda found, file: replace_text(file, to_markdown(found, arguments.last))),
@@ -154,3 +155,9 @@ def show(
                 raise CommandError(f"{file} cannot be written: {error}") from error
             print(file, file=sys.stderr)
     return comparison
+
+
+def _plot(comparison: Comparison, file: Path, axes: Sequence[str]) -> None:
+    from roleml.runs.compare.plot import plot  # needs matplotlib
+
+    plot(comparison, file, axes)

@@ -15,6 +15,7 @@ from roleml.cli.command import at_least, positive
 from roleml.cli.launch import add_management, add_observing
 from roleml.cli.surveying import expected_actors, surveyor_of
 from roleml.hosting.foreground import telling
+from roleml.runs.clock import log_time
 from roleml.shared.interruptions import Interruption
 from roleml.shared.printable import printable
 from roleml.shared.units import counted
@@ -106,6 +107,7 @@ def _show_saved(arguments: argparse.Namespace) -> None:
         [each for each in lines if not arguments.actor or each.actor in arguments.actor],
         arguments,
         arguments.number,
+        virtual=saved.is_virtual,
     )
     state = f"{saved.state}: {saved.reason}" if saved.reason else saved.state
     print(printable(f"run {saved.id} in {saved.folder}: {state}", indent=""), file=sys.stderr)
@@ -148,14 +150,16 @@ def _tell_who(actor: BaseActor, new: Collection[str], number: int) -> None:
             print(text, file=sys.stderr, flush=True)
 
 
-def _show(lines: Iterable[LogLine], arguments: argparse.Namespace, most: int | None) -> int:
+def _show(
+    lines: Iterable[LogLine], arguments: argparse.Namespace, most: int | None, *, virtual: bool = False
+) -> int:
     lowest = logging.getLevelName(arguments.level)
     records = [each for each in lines if _importance(each.level) >= lowest][:most]
     for record in records:
         if arguments.json:
             print(record.to_json(), flush=True)
         else:
-            at = time.strftime("%H:%M:%S", time.localtime(record.time))
+            at = log_time(record.time, virtual=virtual)
             text = f"{at} {record.actor} {record.level} [{record.logger}] {record.text}"
             print(printable(text, indent="    "), flush=True)
     return len(records)

@@ -5,16 +5,20 @@ from __future__ import annotations
 import argparse
 import sys
 import time
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from roleml.cli.command import at_least, require_plots, setting
+from roleml.cli.command import at_least, can_plot, require_plots, setting
 from roleml.cli.compare.command import add_output, check_output, show
+from roleml.cli.launch import chosen_broker
+from roleml.cli.simulate import add_clock
 from roleml.cli.watching import add_tracking
 from roleml.runs.folder import CODE, LOG, RUNS, holds_run
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.limits import LIMITS
+from roleml.shared.replacing import replace_text
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
 
@@ -31,7 +35,8 @@ _MANY_RUNS = 100
 DESCRIPTION = """\
 Run an experiment once for each combination of values and each seed, several at a time. Then compare the
 results in a table and a plot. Each run has a folder, as with 'roleml simulate -o'. After an interruption, the
-same command continues: complete runs are not repeated."""
+same command continues: complete runs are not repeated. With the virtual clock, each seed has another order of
+events, and the sweep lists the runs that failed, with the commands that repeat them."""
 
 EPILOG = """\
 examples:
@@ -39,6 +44,7 @@ examples:
   roleml sweep config.yaml --set lr=0.1,0.2 \\
     --set 'algorithm=fedavg,{type: fedprox, options: {mu: 0.1}}'
   roleml sweep study.yaml --set updates=int8,tiny -x bytes --target 0.9
+  roleml sweep config.yaml --clock virtual --seeds 200
   roleml sweep search.yaml
 
 search.yaml is a random search that ends bad runs early:
@@ -92,6 +98,7 @@ def register(commands: Any) -> None:
         metavar="N",
         help="number of runs with each combination; each run raises all seeds by 1 (default: 1)",
     )
+    add_clock(parser)
     add(
         "-c",
         "--command",
@@ -122,16 +129,16 @@ def register(commands: Any) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Carry out the runs that are not complete, compare all, and return the exit code."""
-    require_plots()
-    from roleml.runs.statistics.result import Statistics
     from roleml.simulation.sweep.options import find_config, read_sweep
-    from roleml.simulation.sweep.plan import columns_of
-    from roleml.simulation.sweep.ranking import EarlyEnd, best_of, refuse_test_metric
+    from roleml.simulation.sweep.ranking import EarlyEnd, refuse_test_metric
 
     options = read_sweep(find_config(arguments.config))
     refuse_test_metric(options.metric)
     check_output(arguments)
     runs = plan(arguments, options)
+    is_search = all(each.is_virtual for each in runs)
+    if not is_search or arguments.plot or arguments.x_axes:
+        require_plots()
     early = None if options.end_bad_after is None else EarlyEnd(runs, options.end_bad_after, options.metric)
     open_runs = []
     for each in runs:
@@ -143,21 +150,69 @@ def run(arguments: argparse.Namespace) -> int:
                 early.add_complete(each)
     if len(open_runs) < len(runs):
         say(f"{len(runs) - len(open_runs)} of {len(runs)} runs are complete already; --again repeats them")
-    failed = 0
+    failed: list[PlannedRun] = []
     with StopSignals() as signals:
         try:
-            failed = carry_out(open_runs, arguments.jobs, signals, early)
+            carry_out(open_runs, arguments.jobs, signals, early, failed.append)
         except Interruption as interruption:
+            if is_search and failed:
+                list_faults(runs, failed)
             say("interrupted; the same command continues")
             return interruption.exit_code
-    if any(each.done for each in runs):
-        folders = [each.folder for each in runs if holds_run(each.folder)]  # the table names failed ones
-        studies = map(Statistics.read, folders)
-        if pages := [str(each.page) for each in studies if each]:  # they have no metrics to compare
-            print(*pages, sep="\n")
-        elif best := best_of(show(folders, arguments, columns_of(runs)), options.metric):
-            say(best)
+    try:
+        compare_runs(runs, failed, arguments, options.metric, is_search=is_search)
+    finally:  # a wrong name of a metric must not hide the faults
+        if is_search:
+            list_faults(runs, failed)
     return 1 if failed else 0
+
+
+def compare_runs(
+    runs: list[PlannedRun],
+    failed: list[PlannedRun],
+    arguments: argparse.Namespace,
+    metric: str | None,
+    *,
+    is_search: bool,
+) -> None:
+    """Show the table and the best combination. A search for faults needs no metrics."""
+    from roleml.runs.compare.runs import read_run
+    from roleml.runs.statistics.result import Statistics
+    from roleml.simulation.sweep.plan import columns_of
+    from roleml.simulation.sweep.ranking import best_of
+
+    if not (done := [each.folder for each in runs if each.done]):
+        return
+    listed = {each.folder for each in failed if is_search}  # the table names the other failed runs
+    folders = [each.folder for each in runs if holds_run(each.folder) and each.folder not in listed]
+    if pages := [str(each.page) for each in map(Statistics.read, folders) if each]:  # they have no metrics
+        print(*pages, sep="\n")
+    elif not is_search or arguments.metrics or any(read_run(each).main for each in done):
+        comparison = show(folders, arguments, columns_of(runs), draws=can_plot())
+        if best := best_of(comparison, metric):
+            say(best)
+
+
+def list_faults(runs: list[PlannedRun], failed: list[PlannedRun]) -> None:
+    """Print the errors of the failed runs, and write the commands that repeat all of them to a file."""
+    from roleml.simulation.sweep.faults import FAILED, complete_list, faults_of, short_list
+
+    file = runs[0].folder.parent / FAILED
+    if not failed:
+        file.unlink(missing_ok=True)
+        print(
+            f"no fault in {counted(sum(each.done for each in runs), 'run')}; a sweep cannot find races "
+            "between two blocking points, or faults of RabbitMQ"
+        )
+        return
+    folders = {each.folder for each in failed}
+    faults = faults_of(each for each in runs if each.folder in folders)
+    print(f"\n{short_list(faults)}", flush=True)
+    try:
+        replace_text(file, complete_list(faults))
+    except OSError as error:
+        raise CommandError(f"{file} cannot be written: {error.strerror}") from error
+    print(f"{len(failed)} of {counted(len(runs), 'run')} failed; {file} has the command for each")
 
 
 def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRun]:
@@ -167,9 +222,11 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     from roleml.simulation.launching import read_experiment
     from roleml.simulation.sweep.earlier import experiment_of_run
     from roleml.simulation.sweep.plan import number_of_runs, planned
+    from roleml.simulation.virtual.caller import require_virtual
 
     is_run = Path(options.config).is_dir()
     changes = {"commands": arguments.instructions, "track": arguments.track, "seed": arguments.seed}
+    changes["clock"] = arguments.clock
     experiment = (experiment_of_run if is_run else read_experiment)(options.config, **changes)
     if experiment.conducted and experiment.commands is None:
         raise CommandError(
@@ -180,6 +237,8 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     given: dict[str, list[Any]] = {}
     for key, values in arguments.settings:
         given.setdefault(key, []).extend(values)
+    if arguments.clock and {*options.settings, *given} & {"clock", "experiment.clock", "federated.clock"}:
+        raise CommandError("--clock has no effect, since the sweep has the setting 'clock'; remove one")
     if arguments.seed is not None:
         if {*options.settings, *given} & {"seed", "experiment.seed", "federated.seed", "statistics.seed"}:
             raise CommandError("--seed has no effect, since the sweep has the setting 'seed'; remove one")
@@ -193,6 +252,8 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
         runs = planned(experiment, chosen, seeds, folder, options.trials)
     except (ValueError, TypeError) as error:
         raise CommandError(str(error), of=error) from error
+    if any(each.is_virtual for each in runs):
+        require_virtual(chosen_broker(None, ""))  # once, instead of in each run
     changed: set[str] = set()
     for each in () if arguments.again else runs:
         each.refuse_other_results()
@@ -204,7 +265,11 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
 
 
 def carry_out(
-    runs: list[PlannedRun], jobs: int | None, signals: StopSignals, early: EarlyEnd | None = None
+    runs: list[PlannedRun],
+    jobs: int | None,
+    signals: StopSignals,
+    early: EarlyEnd | None = None,
+    on_failure: Callable[[PlannedRun], object] = lambda _: None,
 ) -> int:
     """Carry out the runs, print a line for each one that has ended, and return the number of failures."""
     from roleml.simulation.sweep.pool import carried_out, jobs_for, reason
@@ -222,12 +287,10 @@ def carry_out(
                 say(f"{number}/{len(runs)} {each.folder.name}{state}{left}")
                 continue
             failed += 1
+            on_failure(each)
             log = each.folder / LOG
-            say(
-                "\n  ".join(
-                    [f"{number}/{len(runs)} {each.folder.name} failed; see {log}{left}", *reason(log)]
-                )
-            )
+            lines = [] if each.is_virtual and failed > 1 else reason(log)  # `list_faults` has the others
+            say("\n  ".join([f"{number}/{len(runs)} {each.folder.name} failed; see {log}{left}", *lines]))
     return failed
 
 

@@ -11,10 +11,12 @@ from itertools import product
 from pathlib import Path
 from typing import Any, NamedTuple, cast
 
+from roleml.library.recorder.entries import TOTAL_SECONDS
 from roleml.library.rounds.metrics import CLIENTS, MODES, Mode, mode_of, plain_name
 from roleml.library.rounds.metrics import lower_is_better as is_lower_better
+from roleml.runs.clock import SECOND, TimeUnit, unit_for
 from roleml.runs.code import module_names
-from roleml.runs.compare.costs import ROUNDS, Target, against, aligned
+from roleml.runs.compare.costs import ROUNDS, SECONDS, Target, against, aligned, spent
 from roleml.runs.compare.differences import differences, identity, relevant, without_seeds
 from roleml.runs.compare.runs import RecordedRun, is_test, is_validation
 from roleml.runs.folder import CODE, CONFIG, RUN
@@ -24,6 +26,7 @@ from roleml.runs.privacy import MODEL_EPSILON
 from roleml.runs.run import Run
 from roleml.shared.intervals import ENDS, SHARES, Interval, over_seeds
 from roleml.shared.suggestions import did_you_mean
+from roleml.shared.units import some_of
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml
 
@@ -139,6 +142,20 @@ class Comparison:
     #: True if the user has chosen the `metrics`
     chosen: bool = False
 
+    @property
+    def is_virtual(self) -> bool:
+        """True if the times of all runs are simulated."""
+        return all(run.is_virtual for group in self.groups for run in group.runs)
+
+    def time_unit(self, longest_s: float) -> TimeUnit:
+        """Return the unit for an axis or a column of times. Real times are always in seconds."""
+        return unit_for(longest_s) if self.is_virtual else SECOND
+
+    def title(self, metric: str) -> str:
+        """Return the name of a metric, with the word `simulated` before a simulated time."""
+        is_time = metric.rpartition(".")[2] in (SECONDS, TOTAL_SECONDS)
+        return f"simulated {metric}" if is_time and self.is_virtual else metric
+
 
 def compare(
     runs: Sequence[RecordedRun],
@@ -205,6 +222,7 @@ def compare(
         for folder, own in renamed.items()
         if (shown := [name for name in names if name in own])
     ]
+    warnings += _mixed_clocks(runs)
     compared = _sorted(compared)
     curves = list(dict.fromkeys(_curve_for(name, runs) for name in names)) if given else main_curves(runs)
     other_names = _other_names(compared) if labels else {}
@@ -331,9 +349,21 @@ def _warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:
                 "are in one mean: check whether their data or packages differ"
             )
     numbers = {identity([run.curves.get(name) for name in metrics]) for run in group.runs}
-    if len(by_seed) > 1 and len(numbers) == 1:
+    # with the virtual clock, the seed decides the order of events, which should not change the numbers
+    if len(by_seed) > 1 and len(numbers) == 1 and not group.runs[0].is_virtual:
         ids = [each for same in by_seed.values() for each in same]
         yield f"the runs {', '.join(ids)} have other seeds, and the same numbers: their seed has no effect"
+
+
+def _mixed_clocks(runs: Sequence[RecordedRun]) -> Iterator[str]:
+    """Yield a line if the runs have both real and simulated times."""
+    timed = [run for run in runs if spent(run, SECONDS)]
+    virtual = [run.folder.name for run in timed if run.is_virtual]
+    if 0 < len(virtual) < len(timed):
+        yield (
+            f"the seconds of {some_of(virtual)} are simulated, and those of the other runs are real; "
+            "only real seconds include the computing time of the machine"
+        )
 
 
 def _counting(runs: Sequence[RecordedRun], labels: Mapping[Path, Any]) -> tuple[list[RecordedRun], list[str]]:

@@ -120,8 +120,12 @@ def _style(number: int, count: int) -> dict[str, Any]:
 
 def _panel(axes: Axes, comparison: Comparison, metric: str, axis: str) -> None:
     groups, ends = comparison.groups, []
-    for number, group in enumerate(groups):
-        curve, style = group.curve(metric, axis), _style(number, len(groups))
+    curves = [group.curve(metric, axis) for group in groups]
+    unit = comparison.time_unit(max((x for curve in curves for x in curve), default=0))
+    if axis == SECONDS:
+        curves = [{x / unit.seconds: value for x, value in curve.items()} for curve in curves]
+    for number, (group, curve) in enumerate(zip(groups, curves, strict=True)):
+        style = _style(number, len(groups))
         turn = number, len(groups)
         if axis == BYTES and list(curve) == [0]:  # a reference without traffic, across the whole panel
             across = {step / 100: curve[0] for step in range(101)}
@@ -140,8 +144,9 @@ def _panel(axes: Axes, comparison: Comparison, metric: str, axis: str) -> None:
         }
         axes.annotate("target", (1, target.value), fontsize=8, ha="right", va=side, **place)  # type: ignore[arg-type]  # mixed values
     in_rounds = all(run.in_rounds for group in groups for run in group.runs)
-    names = {ROUNDS: "round" if in_rounds else "step", BYTES: "bytes sent", SECONDS: "training time (s)"}
-    axes.set(xlabel=names[axis], ylabel=_title(metric))
+    time = f"{_clocks(groups)}training time ({unit.symbol})"
+    names = {ROUNDS: "round" if in_rounds else "step", BYTES: "bytes sent", SECONDS: time}
+    axes.set(xlabel=names[axis], ylabel=_title(comparison.title(metric)))
     if unknown := [group.label for group in groups if group.count(metric) and not group.curve(metric, axis)]:
         axes.set_title(fill(f"not shown, as their {axis} are unknown: {some_of(unknown)}", 50), fontsize=8)
     axes.xaxis.set_major_locator(MaxNLocator(6, integer=axis == ROUNDS, steps=[1, 2, 5, 10]))
@@ -158,6 +163,12 @@ def _panel(axes: Axes, comparison: Comparison, metric: str, axis: str) -> None:
     axes.set_axisbelow(True)
     axes.tick_params(labelsize=8, labelleft=True)
     axes.spines[["top", "right"]].set_visible(False)
+
+
+def _clocks(groups: Sequence[Group]) -> str:
+    """Return the words before a time that is not real in all runs."""
+    virtual = [run.is_virtual for group in groups for run in group.runs]
+    return "simulated " if all(virtual) else "real or simulated " if any(virtual) else ""
 
 
 def _title(metric: str) -> str:

@@ -60,6 +60,11 @@ class RecordedRun:
             return ": ".join([self.run.state, *(self.run.reason or "").splitlines()[:1]])
         return f"its record has gaps: {self.gaps[0]}" if self.gaps else None
 
+    @property
+    def is_virtual(self) -> bool:
+        """True if the run's times are simulated."""
+        return self.run is not None and self.run.is_virtual
+
     def ranking_metric(self, wanted: str | None = None) -> str | None:
         """Return the metric to rank runs by, measured on validation data if possible.
 

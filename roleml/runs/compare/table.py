@@ -197,6 +197,8 @@ def _exact_rows(comparison: Comparison, last: int) -> list[list[Any]]:
     taken = {column[0] for column in columns}
     columns += [[name, *texts] for name, texts in comparison.other_names.items() if name not in taken]
     columns += [[name, *each.exact[name]] for each in found if not each.of_metric for name in each.exact]
+    if "clock" not in taken and any(virtual := [each.runs[0].is_virtual for each in groups]):
+        columns.append(["clock", *("virtual" if each else "real" for each in virtual)])
     return [list(row) for row in zip(*columns, strict=True)]
 
 
@@ -231,12 +233,12 @@ def _columns(comparison: Comparison, last: int) -> Iterator[_Column]:
         for column in _of_metric(comparison, name, last):
             yield column._replace(cells=()) if hidden else column
     if comparison.target is not None:
-        yield from _of_target(groups, comparison.target)
+        yield from _of_target(comparison, comparison.target)
     elif not comparison.chosen:
         for axis in (BYTES, SECONDS):
             name = f"total_{axis}"
             if any(values := [group.final(name) for group in groups]):
-                yield _of_costs(name, axis, values)
+                yield _of_costs(comparison, name, axis, values)
 
 
 def _is_rare(comparison: Comparison, name: str) -> bool:
@@ -265,7 +267,8 @@ def _of_metric(comparison: Comparison, name: str, last: int) -> Iterator[_Column
     counts = [group.count(name) for group in groups]
     title = f"final {name}" if name in (*comparison.settings, "runs", "ids") else name
     finals = [group.final(name, last) for group in groups]
-    yield _of_values(title, finals, groups, counts)
+    column = _of_values(title, finals, groups, counts)
+    yield column._replace(name=comparison.title(title))
     if any(intervals := [group.interval(name) for group in groups]):
         halves = [Value(each[1], (each[1] - each[0]) / 2) for each in intervals if each]
         decimals = max(_decimals(halves), min(3, _decimals([each for each in finals if each])))
@@ -295,12 +298,13 @@ def _exact(name: str, values: Sequence[Value | None]) -> dict[str, Sequence[Any]
     }
 
 
-def _of_target(groups: Sequence[Group], target: Target) -> Iterator[_Column]:
+def _of_target(comparison: Comparison, target: Target) -> Iterator[_Column]:
     """Yield how many runs have reached a target, and at what cost.
 
     The mean of only the runs that have reached it would flatter a group. So the others count with all that
     they have spent, and the mean is a lower bound.
     """
+    groups = comparison.groups
     counts = [
         sum(each.reached for run in group.runs if (each := needed(run, target, ROUNDS))) for group in groups
     ]
@@ -316,9 +320,8 @@ def _of_target(groups: Sequence[Group], target: Target) -> Iterator[_Column]:
             value is not None and n < len(own) for value, n, own in zip(values, counts, found, strict=True)
         ]
         name = f"{axis} to target"
-        column = _of_costs(
-            name, axis, [Value(a.mean, None) if a and b else a for a, b in zip(values, short, strict=True)]
-        )
+        bounds = [Value(a.mean, None) if a and b else a for a, b in zip(values, short, strict=True)]
+        column = _of_costs(comparison, name, axis, bounds)
         cells = [
             cell if not is_short else f"> {cell}" if n and value and value.mean else cell if n else _NEVER
             for cell, is_short, n, value in zip(column.cells, short, counts, values, strict=True)
@@ -328,12 +331,15 @@ def _of_target(groups: Sequence[Group], target: Target) -> Iterator[_Column]:
         yield _Column(column.name, cells, exact)
 
 
-def _of_costs(name: str, axis: str, values: Sequence[Value | None]) -> _Column:
+def _of_costs(comparison: Comparison, name: str, axis: str, values: Sequence[Value | None]) -> _Column:
     """Return a column of rounds, bytes or seconds. Its title has the unit."""
     unit, size = axis, 1.0
     if axis == BYTES:
         least = min((each.mean for each in values if each and each.mean > 0), default=0)
         unit, size = next((each for each in _UNITS if least >= each[1] / 10), (axis, size))
+    elif axis == SECONDS:
+        _, unit, size = comparison.time_unit(max((each.mean for each in values if each), default=0))
+        unit = f"simulated {unit}" if comparison.is_virtual else unit
     cells = []
     for each in values:
         mean = each.mean / size if each else 0.0

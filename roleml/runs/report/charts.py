@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from html import escape
 from itertools import count, takewhile
 
+from roleml.runs.clock import unit_for
 from roleml.runs.report.curves import Curve, Points, in_order
 from roleml.runs.report.digest import MOST_BARS, Span
 from roleml.shared.printable import printable
@@ -96,19 +97,22 @@ def timeline(spans: Sequence[Span]) -> str:
     busiest = sorted(bars, key=lambda row: -sum(span.seconds for span in bars[row]))[:MOST_ROWS]
     roles = in_order({bars[row][0].source.instance_name for row in busiest})
     first = spans[0].begin if len(spans) == MOST_BARS else 0.0
-    x = _Axis([first, *(span.begin + span.seconds for span in spans)], 5)
+    last = max(span.begin + span.seconds for span in spans)
+    unit = unit_for(last)
+    x = _Axis([first / unit.seconds, last / unit.seconds], 5)
     rows = []
     for row in in_order(busiest):
         source = bars[row][0].source
         edges = [
-            (SIZE * x.share(span.begin), SIZE * x.share(span.begin + span.seconds)) for span in bars[row]
+            [SIZE * x.share(at / unit.seconds) for at in (span.begin, span.begin + span.seconds)]
+            for span in bars[row]
         ]
         work = "".join(f"M{begin:.1f} 0V{SIZE}H{max(end, begin + 0.8):.1f}V0z" for begin, end in edges)
         color = f"c{roles.index(source.instance_name) % COLORS}"
         rows += [log_button(source.actor_name, row), _svg([f'<path class="bar {color}" d="{work}"/>'])]
     return (
         f'<div class="timeline">{"".join(rows)}<span></span>'
-        f'<div class="seconds">{_labels(x, "left", " s")}</div></div>'
+        f'<div class="seconds">{_labels(x, "left", f" {unit.symbol}")}</div></div>'
     )
 
 

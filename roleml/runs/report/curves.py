@@ -51,6 +51,20 @@ class Curve:
     #: the number of values that are not drawn, such as NaN
     left_out: int = 0
 
+    def in_units_of(self, size: float, name: str) -> Curve:
+        """Return a curve with another name, whose values are divided by `size`."""
+
+        def divided(points: Points) -> Points:
+            return [(step, value / size) for step, value in points]
+
+        return replace(
+            self,
+            name=name,
+            series={label: divided(points) for label, points in self.series.items()},
+            last=None if self.last is None else self.last / size,
+            bands={label: (divided(low), divided(high)) for label, (low, high) in self.bands.items()},
+        )
+
 
 @dataclass(slots=True)
 class _Bin:

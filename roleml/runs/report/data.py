@@ -20,6 +20,7 @@ from roleml.runs.report.digest import Digest, Digester, Share, Span
 from roleml.runs.run import Run as Description
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.usage import CommandError
+from roleml.shared.waiting import VIRTUAL_EPOCH_S
 
 __all__ = ["OUTCOME", "Curve", "Link", "Reader", "Run", "Share", "Span", "in_order"]
 
@@ -43,7 +44,7 @@ class Run:
     entries: Sequence[Entry]
     #: the last report of each actor, by name
     actors: Mapping[str, Mapping[str, Any]]
-    #: in seconds since 1970
+    #: in seconds since 1970, by the clock of the run
     began: float
     ended: float
     #: the configuration, if it was saved next to the record
@@ -64,6 +65,8 @@ class Run:
     actor_count: int = 0
     #: the figures, if the run is a study
     statistics: Statistics | None = None
+    #: the real duration of a complete run with the virtual clock, or of its last continuation
+    real_seconds: float | None = None
 
     @staticmethod
     def read(folder: Path) -> Run:
@@ -74,6 +77,11 @@ class Run:
     @property
     def seconds(self) -> float:
         return self.ended - self.began
+
+    @property
+    def is_virtual(self) -> bool:
+        """True if `began`, `ended`, and the times of entries, logs and reports are simulated."""
+        return self.description is not None and self.description.is_virtual
 
     @property
     def state(self) -> str:
@@ -137,6 +145,8 @@ class Reader:
             digest = self._digester.add(self._record.new() if logged else ())
             self._lines.extend(self._logs.new())
             times = [*digest.times, *(told[key] for key in ("began", "ended") if key in told)]
+            if description and description.is_virtual:
+                times.append(VIRTUAL_EPOCH_S)
             times = times or [description.time if description else 0.0]
             outcome = json.loads(_text(folder / OUTCOME) or "{}")
             return Run(
@@ -156,6 +166,7 @@ class Reader:
                 outcome.get("actors", 0),
                 # run.json leaves a long result out
                 Statistics.of(outcome.get("result") or (description and description.result), folder),
+                outcome.get("real_seconds"),
             )
 
     def _begin(self, which: object) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
-import time
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from html import escape, unescape
@@ -13,12 +12,13 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Any
 
-from roleml.library.recorder.entries import OF_THE_WORK
+from roleml.library.recorder.entries import OF_THE_WORK, TOTAL_SECONDS
 from roleml.library.recorder.logs import LOGS, LogLine
 from roleml.runs.baselines import baselines_in
+from roleml.runs.clock import SECOND, TimeUnit, log_time, unit_for
 from roleml.runs.folder import PAGE
 from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, curve, log_button, number, table, text, timeline
-from roleml.runs.report.data import Reader, Run, in_order
+from roleml.runs.report.data import Curve, Reader, Run, in_order
 from roleml.runs.report.result import result_of
 from roleml.runs.report.summary import by_class, summary
 from roleml.runs.statistics.page import body as figures
@@ -120,7 +120,8 @@ def _curves(run: Run, chosen: int | None) -> str:
         key=lambda each: (each.name in OF_THE_WORK, each.role != run.digest.role),
     )
     charts = "".join(
-        curve(each, chosen if each.role == run.digest.role else None) for each in ordered[:MOST_CURVES]
+        curve(_with_clock(run, each), chosen if each.role == run.digest.role else None)
+        for each in ordered[:MOST_CURVES]
     )
     notes = [f"{text(name)} was always {number(value)}." for name, value in constant.items()]
     notes += [text(f"{each.role} {each.name} was never finite.") for each in curves if not each.series]
@@ -128,6 +129,14 @@ def _curves(run: Run, chosen: int | None) -> str:
         notes.append(f"{left} more metrics are in the record.")
     note = f'<p class="faint">{" ".join(notes[-MOST_CURVES:])}</p>' if notes else ""
     return f'<div class="curves">{charts}</div>{note}' if charts or notes else ""
+
+
+def _with_clock(run: Run, data: Curve) -> Curve:
+    """Return a curve of simulated times in a fitting unit, or any other curve as it is."""
+    if not run.is_virtual or data.name != TOTAL_SECONDS:
+        return data
+    unit = unit_for(max((value for points in data.series.values() for _, value in points), default=0))
+    return data.in_units_of(unit.seconds, f"total simulated {unit.plural}")
 
 
 def _timeline(run: Run) -> str:
@@ -140,30 +149,39 @@ def _timeline(run: Run) -> str:
     if (rows := len({span.source for span in spans})) > MOST_ROWS:
         notes.append(f"the {MOST_ROWS} busiest of {rows} roles")
     note = f" Shown: {', '.join(notes)}." if notes else ""
+    times = "simulated" if run.is_virtual else "from the clock of each machine"
     return (
         f'{timeline(spans)}<p class="faint">Each bar is work whose duration a role has logged. '
-        f"Times are from the clock of each machine. Click on a role to read its actor's log.{note}</p>"
+        f"Times are {times}. Click on a role to read its actor's log.{note}</p>"
     )
 
 
 def _shares(run: Run) -> str:
+    shares = run.shares()[:MOST_SHARES]
+
+    def unit_of(seconds: Iterable[float]) -> TimeUnit:
+        return unit_for(max(seconds, default=0)) if run.is_virtual else SECOND
+
+    once, total = unit_of(each.mean_s for each in shares), unit_of(each.total_s for each in shares)
     rows = [
         [
             log_button(share.source.actor_name, str(share.source)),
             str(share.times),
-            f"{share.mean_s:.3f}",
-            f"{share.longest_s:.3f}",
-            f"{share.total_s:.2f}",
+            f"{share.mean_s / once.seconds:.3f}",
+            f"{share.longest_s / once.seconds:.3f}",
+            f"{share.total_s / total.seconds:.2f}",
             f"{100 * share.total_s / run.seconds:.0f} %" if run.seconds else "",
             str(share.asked) if share.asked else "",
             f'<span class="bad">{share.missing}</span>' if share.missing else ("0" if share.asked else ""),
         ]
-        for share in run.shares()[:MOST_SHARES]
+        for share in shares
     ]
-    heads = "role,times,mean s,longest s,total s,of the run,asked,missing".split(",")
+    times = f"mean {once.symbol},longest {once.symbol},total {total.symbol}"
+    heads = f"role,times,{times},of the run,asked,missing".split(",")
+    clock = " Times are simulated." if run.is_virtual else ""
     note = (
         '<p class="faint">The slowest roles come first. Asked: number of rounds in which the '
-        "role was selected. Missing: number of these in which it logged nothing.</p>"
+        f"role was selected. Missing: number of these in which it logged nothing.{clock}</p>"
     )
     return table(heads, rows) + note if rows else ""
 
@@ -246,7 +264,8 @@ def _actors(run: Run) -> str:
                 text(last[:200]),
             ]
         )
-    heads = "actor,roles,host and process,up,sent,failures,last failure".split(",")
+    up = "up (simulated)" if run.is_virtual else "up"
+    heads = f"actor,roles,host and process,{up},sent,failures,last failure".split(",")
     note = ""
     if len(run.actors) > MOST_ACTORS:
         shown = f"{MOST_ACTORS} of {len(run.actors)} actors"
@@ -286,10 +305,12 @@ def _logs(run: Run, actors: Iterable[str]) -> Iterator[str]:
             lines[line.actor].append(line)
     longest = min(LONGEST_LOG, MOST_LINES // max(1, len(lines)) + 1)
     for name, log in lines.items():
-        shown = "".join(map(_log_line, log[-longest:]))
+        shown = "".join(_log_line(line, virtual=run.is_virtual) for line in log[-longest:])
         note = "" if shown else "Nothing was recorded from this log."
         if len(log) > longest:
             note = f"The last {longest} lines. {LOGS} has more."
+        if shown and run.is_virtual:
+            note = f"Times are simulated. {note}"
         yield (
             f'<div class="part" popover id="log-{escape(name)}"><header><h2>{escape(name)}</h2>'
             f'<button class="close" popovertarget="log-{escape(name)}" aria-label="close">×</button></header>'
@@ -297,8 +318,8 @@ def _logs(run: Run, actors: Iterable[str]) -> Iterator[str]:
         )
 
 
-def _log_line(line: LogLine) -> str:
-    at = time.strftime("%H:%M:%S", time.localtime(line.time))
+def _log_line(line: LogLine, *, virtual: bool) -> str:
+    at = log_time(line.time, virtual=virtual)
     message = escape(printable(line.text, indent="    "))
     level = f"{line.level} " if line.level != "INFO" else ""
     return f'<li class="{escape(line.level)}"><time>{at}</time>{escape(level)}{message}</li>'

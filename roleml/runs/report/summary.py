@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
 from typing import Any
 
 from roleml.library.recorder.progress import clock
@@ -16,7 +17,7 @@ from roleml.runs.report.data import Run
 from roleml.runs.report.result import Result
 from roleml.runs.report.subject import subject_of
 from roleml.shared.intervals import ENDS
-from roleml.shared.units import counted, size
+from roleml.shared.units import counted, duration, size
 
 __all__ = ["by_class", "summary"]
 
@@ -29,10 +30,9 @@ def summary(run: Run, result: Result, *, live: bool) -> str:
     progress, state = run.digest.progress, "running" if live else run.state
     facts = [
         f"run {run.description.id}" if run.description else "",
-        time.strftime("began %Y-%m-%d %H:%M:%S", time.localtime(run.began)),
+        _began(run),
         progress.position,
-        f"duration {clock(run.seconds)}",
-        f"{clock(progress.left_s)} left" if live and progress.left_s is not None else "",
+        *_durations(run, live=live),
         counted(run.actor_count or len(run.actors or run.digest.actors), "actor"),
         f"{size(sum(report['sent']['nbytes'] for report in run.actors.values()))} sent" if run.actors else "",
     ]
@@ -54,6 +54,21 @@ def summary(run: Run, result: Result, *, live: bool) -> str:
     if run.gaps:
         parts.append(_alarm("The record is not whole", "\n".join(run.gaps)))
     return "".join([*parts, _result(result), _privacy(run), _warnings(run)])
+
+
+def _began(run: Run) -> str:
+    """Return the real date and time of the start."""
+    told = run.description
+    began = datetime.fromisoformat(told.began).timestamp() if told and told.is_virtual else run.began
+    return time.strftime("began %Y-%m-%d %H:%M:%S", time.localtime(began))
+
+
+def _durations(run: Run, *, live: bool) -> list[str]:
+    if run.description is None or not run.is_virtual:
+        left_s = run.digest.progress.left_s if live else None
+        return [f"duration {clock(run.seconds)}", "" if left_s is None else f"{clock(left_s)} left"]
+    real_s = None if run.description.resumed else run.real_seconds
+    return [f"{duration(run.seconds)} simulated" + ("" if real_s is None else f" in {duration(real_s)}")]
 
 
 def _privacy(run: Run) -> str:

@@ -82,6 +82,11 @@ class PlannedRun:
         """The number of processes that the run needs."""
         return (self.config.get("experiment") or {}).get("workers") or 1
 
+    @property
+    def is_virtual(self) -> bool:
+        """True if the run has the virtual clock, so that its configuration repeats it exactly."""
+        return (self.config.get("experiment") or {}).get("clock") == "virtual"
+
     def refuse_other_results(self) -> None:
         """Raise CommandError if the folder has the results of another configuration, or of other data."""
         if not (self.done or self.ended_early):
