@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import json
 from collections import Counter
 from collections.abc import Sequence
 
-from roleml.library.recorder.record import ACTORS
 from roleml.runs.compare.comparison import Group, as_written, comparable
 from roleml.runs.compare.differences import MISSING, differences
 from roleml.runs.compare.runs import read_run
 from roleml.runs.compare.table import aligned
 from roleml.runs.finding import shown_path
 from roleml.runs.place import with_places
+from roleml.runs.report.data import Reader
 from roleml.runs.run import Run
 from roleml.shared.printable import printable
 from roleml.shared.units import duration
 from roleml.shared.usage import CommandError
-from roleml.shared.waiting import VIRTUAL_EPOCH_S
 
 __all__ = ["table"]
 
@@ -50,13 +48,13 @@ def _progress(run: Run) -> tuple[str, str]:
 
 
 def _simulated(run: Run) -> str:
-    """Return the time at which the virtual clock of a run has stopped, or `yes` if it is unknown."""
+    """Return the time that the virtual clock of a run has reached."""
     if not run.is_virtual:
         return ""
     try:
-        return duration(json.loads((run.folder / ACTORS).read_bytes())["ended"] - VIRTUAL_EPOCH_S)
-    except (OSError, ValueError, KeyError):
-        return "yes"
+        return duration(Reader(run.folder).read().seconds)
+    except (OSError, ValueError):
+        return "unknown"
 
 
 def _origin(run: Run) -> dict[str, object]:

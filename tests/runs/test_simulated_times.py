@@ -69,6 +69,11 @@ def test_a_report_has_the_real_date_and_simulated_times(capsys):
     assert capsys.readouterr().out == "+1d 18:00:00.000 client INFO [x] done\n"
 
 
+def test_nobody_is_missing_in_rounds_that_take_no_time():
+    (share,) = Reader(record("instant", 0).folder).read().shares()
+    assert (share.asked, share.missing) == (4, 0)
+
+
 def test_the_time_of_a_log_is_rounded_as_a_whole():
     assert log_time(VIRTUAL_EPOCH_S + 86_399.9996, virtual=True) == "+1d 00:00:00.000"
     assert log_time(VIRTUAL_EPOCH_S + 61.25, virtual=True) == "+00:01:01.250"
@@ -115,7 +120,7 @@ def test_a_tracker_gets_real_dates_and_the_simulated_time_as_a_metric(tmp_path, 
     with tracked(run, ["mlflow"], ["trainer"], []):
         pass
     client = MlflowClient(f"sqlite:///{tmp_path}/runs/mlflow.db")
-    id = run.details["trackers"]["mlflow"]["id"]
-    history = client.get_metric_history(id, "server/coordinator/simulated_seconds")
+    known = run.details["trackers"]["mlflow"]["id"]
+    history = client.get_metric_history(known, "server/coordinator/simulated_seconds")
     assert [each.value for each in history] == [HOUR_S * n for n in range(1, 5)]
     assert all(began_s - 1 <= each.timestamp / 1000 <= time.time() + 1 for each in history)

@@ -145,8 +145,8 @@ class Reader:
             digest = self._digester.add(self._record.new() if logged else ())
             self._lines.extend(self._logs.new())
             times = [*digest.times, *(told[key] for key in ("began", "ended") if key in told)]
-            if description and description.is_virtual:
-                times.append(VIRTUAL_EPOCH_S)
+            if description and description.is_virtual:  # a run that has failed may have only its log
+                times += [VIRTUAL_EPOCH_S, *(line.time for line in self._lines)]
             times = times or [description.time if description else 0.0]
             outcome = json.loads(_text(folder / OUTCOME) or "{}")
             return Run(

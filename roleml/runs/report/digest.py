@@ -80,11 +80,13 @@ class _Work:
     asked: int = 0
     last_time: float = 0.0
     last_round_time: float = 0.0
+    #: true after an entry, until it is asked. With a virtual clock, several rounds may have the same time.
+    has_logged: bool = False
     #: begin and end of the rounds that count as missing, but whose entries may still follow
     awaited: list[tuple[float, float]] = field(default_factory=list)
 
     def add(self, time: float, seconds: float) -> None:
-        self.last_time = time
+        self.last_time, self.has_logged = time, True
         if seconds > 0:
             self.times += 1
             self.total_s += seconds
@@ -95,9 +97,10 @@ class _Work:
 
     def ask(self, begin: float, end: float) -> None:
         self.asked += 1
-        if self.last_time <= begin:
+        if self.last_time < begin or (self.last_time == begin and not self.has_logged):
             self.missing += 1
             self.awaited = [*self.awaited[-_MOST_BEHIND:], (begin, end)]
+        self.has_logged = False
 
 
 class Digester:
