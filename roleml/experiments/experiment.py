@@ -263,7 +263,7 @@ class Experiment:
     @property
     def clock(self) -> str:
         """`real` or `virtual`."""
-        return self._options.clock
+        return self._options.clock.lower()
 
     @property
     def seeded_noise(self) -> bool:
