@@ -160,10 +160,14 @@ class DeviceOptions:
     mean_crashed_s: Annotated[
         float | None, Field(_MEAN, "the mean time until the process restarts, in seconds")
     ] = None
-    profile: Annotated[str | None, Field(_PROFILE, "a ready device; the other keys override its values")] = None
+    profile: Annotated[str | None, Field(_PROFILE, "a ready device; the other keys override its values")] = (
+        None
+    )
     seconds_per_sample: Annotated[
         _Drawn | None,
-        Field(NumberOrRange(_SECONDS), "the time to train on one sample for one epoch at speed 1, in seconds"),
+        Field(
+            NumberOrRange(_SECONDS), "the time to train on one sample for one epoch at speed 1, in seconds"
+        ),
     ] = None
     random_start: Annotated[
         bool, "with mean_on_s: begin at a random point of the cycle, so perhaps offline"

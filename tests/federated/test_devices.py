@@ -20,6 +20,7 @@ from roleml.simulation.timeline import Timeline
 
 #: two clients with 40 samples each
 SMALL = {"data": "t.csv", "target": "label", "clients": 2, "rounds": 1, "test": 0, "validation": 0}
+LINEAR = {"model": "torch.nn.Linear", "model_args": {"in_features": 2, "out_features": 2}}
 NEW_KEYS = ("clock", "seeded_noise", "max_busy_s")
 
 
@@ -40,7 +41,7 @@ def pauses(in_own_folder: None, monkeypatch: pytest.MonkeyPatch) -> list[float]:
         ({"architecture": "gossip"}, 2),
         ({"architecture": "local"}, 2),
         ({"model": "trees", "model_args": {"max_depth": 1}}, 2),
-        pytest.param({"epsilon": 8, "of": "records"}, 2, marks=pytest.mark.extra),
+        pytest.param({**LINEAR, "epsilon": 8, "of": "records"}, 2, marks=pytest.mark.extra),
     ],
 )
 def test_each_epoch_of_a_client_takes_the_cost_of_its_samples(
@@ -88,7 +89,7 @@ def test_a_wrong_option_is_refused(option: Any, complaint: str) -> None:
 
 def test_the_command_shows_the_devices_and_records_their_trace(capsys: pytest.CaptureFixture[str]) -> None:
     Path("week.csv").write_text("a,0,\n")
-    words = "train t.csv --model mlp --target label --clients 2 --rounds 1 --dev cpu --clock real -o run"
+    words = "train t.csv --model mlp --target label --clients 2 --rounds 1 --clock real -o run"
     assert main([*words.split(), "--devices", "{profile: phone, trace: week.csv}"]) == 0
     shown = " ".join("".join(capsys.readouterr()).split())
     assert "devices clients: {profile: phone, trace: " in shown

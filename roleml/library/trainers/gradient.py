@@ -17,7 +17,7 @@ from roleml.library.data.views import DatasetViewFactory
 from roleml.library.models.bases import GradientsOperableModel
 from roleml.library.rounds.seeding import seeded_training
 from roleml.library.trainers.base import BaseModelMaintainer
-from roleml.shared.training_time import pace_training
+from roleml.shared.training_time import pace_training, training_pace
 
 __all__ = ["GradientTrainer", "GradientsTrainer"]
 
@@ -66,7 +66,9 @@ class GradientsTrainer(BaseModelMaintainer):
             locked_s = time.perf_counter()
             with seeded_training(self, self._computed, self.model(), self.dataset()):
                 metrics, gradients = self.model().compute_gradients(batch := self._next_batch())
-            pace_training(samples_in(batch) or 1, time.perf_counter() - locked_s)
+            if training_pace.get() is not None:  # otherwise, a batch may be any object
+                size = samples_in(batch, is_batch=True) or (len(batch) if isinstance(batch, list) else 1)
+                pace_training(size, time.perf_counter() - locked_s)
             self._computed += 1
             step = self._computed
         self.gradient_computed.emit(args=metrics)

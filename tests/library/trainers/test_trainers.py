@@ -14,6 +14,7 @@ from roleml.library.trainers import gradient
 from roleml.library.trainers.epoch import EpochTrainer, FixedTrainingPlanner, TrainingPlanner
 from roleml.library.trainers.gradient import GradientsTrainer
 from roleml.messaging.cancellation import Cancellation
+from roleml.shared.training_time import training_pace
 from tests.actors import Gate, wait_until
 from tests.library.conftest import Caller
 
@@ -303,6 +304,22 @@ def test_gradients_are_computed_batch_by_batch(trainer: Callable[..., Caller]) -
     computed = [caller.call_task("trainer", "compute-gradients").result(120) for _ in range(4)]
     assert computed == [3, 3, 3, 3]  # 1 + 2, then 3, then again from the start
     assert [caller.next_event()["size"] for _ in range(4)] == [2, 1, 2, 1]
+
+
+def test_each_batch_of_gradients_takes_the_time_of_its_samples(host: Host) -> None:
+    caller, samples = Caller(), []
+
+    def pace(_: Any, work: Callable[[], Any]) -> Any:
+        token = training_pace.set(lambda number, _: samples.append(number))
+        try:
+            return work()
+        finally:
+            training_pace.reset(token)
+
+    host("client", {"trainer": (GradientsTrainer(), elements()), "caller": caller}).pace_with(pace)
+    for _ in range(3):
+        caller.call_task("trainer", "compute-gradients").result(120)
+    assert samples == [2, 1, 2]
 
 
 def test_gradients_are_applied_and_announced(trainer: Callable[..., Caller]) -> None:
