@@ -32,6 +32,7 @@ BENCHMARKS: dict[str, list[str]] = {
     "broker": ["--targets"],
     "reading": [],
     "large_model": [],
+    "week": [],
 }
 WORSE = 1.15
 

@@ -172,6 +172,7 @@ def run(arguments: argparse.Namespace) -> int:
 def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
     """Run an experiment, show its progress, report and result, and return the exit code."""
     from roleml.simulation.launching import begin, launch
+    from roleml.simulation.virtual.caller import suggestion
 
     folder = overview = None
     broker, hint = _broker(arguments.broker)
@@ -186,6 +187,8 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
                 say=_say,
                 broker=broker,
             )
+            if not arguments.quiet and (faster := suggestion(experiment, broker)):
+                _say(f"note: {faster}")
             folder = None if own is None else announce(own)
             with (
                 own or nullcontext(),

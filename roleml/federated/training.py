@@ -24,6 +24,7 @@ from roleml.runs.statistics.result import Statistics
 from roleml.shared.named import as_named, as_plain
 from roleml.shared.output import fitted, showing_progress
 from roleml.simulation import Experiment, Outcome, run
+from roleml.simulation.virtual.caller import require_clock, suggestion
 
 __all__ = ["Trained", "experiment_of", "statistics", "train"]
 
@@ -113,7 +114,10 @@ def _carry_out(
         if not quiet:
             print(fitted(str(text), sys.stdout), flush=True)  # noqa: T201  # for people, unlike the log
 
+    require_clock(experiment)
     say(overview.understood)
+    if faster := suggestion(experiment):
+        say(f"note: {faster}")
     if quiet:
         overview.warn()
     display = (lambda _: None) if quiet else None if in_notebook() else PlainDisplay(sys.stdout)

@@ -19,7 +19,7 @@ from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
 from roleml.simulation import session
 from roleml.simulation.apart import require_separable, run_apart
-from roleml.simulation.virtual.caller import require_virtual
+from roleml.simulation.virtual.caller import require_clock
 
 __all__ = ["begin", "choose_device", "launch", "read_experiment"]
 
@@ -65,8 +65,7 @@ def begin(
         choose_device(device)
     if processes:
         require_separable(experiment)
-    if experiment.clock == "virtual":
-        require_virtual(broker)
+    require_clock(experiment, broker)
     try:
         require_writable(folder or RUNS)
     except OSError as error:

@@ -33,7 +33,7 @@ from roleml.shared.importing import importing_from
 from roleml.shared.interruptions import Interruptions
 from roleml.shared.waiting import take
 from roleml.simulation.hosts import Hosts
-from roleml.simulation.virtual.caller import require_virtual, run_virtually
+from roleml.simulation.virtual.caller import require_clock, run_virtually
 
 __all__ = [
     "Outcome",
@@ -84,8 +84,7 @@ def run(
     """
     if workers is not None:
         experiment = experiment.changed(workers=workers)
-    if experiment.clock == "virtual":
-        require_virtual(broker)
+    require_clock(experiment, broker)
     carry_out = partial(
         _carry_out, broker=broker, on_progress=on_progress, keep_metrics=keep_metrics, verbose=verbose
     )

@@ -19,6 +19,9 @@ from typing import Any
 from roleml import virtual
 from roleml.core.role.exceptions import RemoteTraceback
 from roleml.experiments.checkpoints import Start
+from roleml.experiments.device_profiles import keys_of
+from roleml.experiments.short_form.options import FEDERATED
+from roleml.shared.collections.nested import value_at
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.notebook import in_notebook
 from roleml.experiments.outcome import Outcome
@@ -35,7 +38,7 @@ from roleml.shared.usage import CommandError
 from roleml.simulation.virtual.messages import News, Setup
 from roleml.simulation.workers import EXIT_S, LAST_S, WorkerEndedError
 
-__all__ = ["require_virtual", "run_virtually"]
+__all__ = ["require_clock", "run_virtually", "suggestion"]
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -47,12 +50,37 @@ _COMMAND = (
 )
 
 
-def require_virtual(broker: str | None) -> None:
-    """Raise CommandError if a run at this broker cannot have a virtual clock on this machine."""
-    if broker and not broker.startswith("embedded:"):
-        raise CommandError("RabbitMQ needs real time; use the embedded broker, or the real clock")
+def require_clock(experiment: Experiment, broker: str | None = None) -> None:
+    """Raise CommandError if an experiment has the virtual clock, and cannot run with it here."""
+    if experiment.clock != "virtual":
+        return
+    if obstacle := _obstacle(experiment, broker):
+        raise CommandError(f"{obstacle} real time, and the run has the virtual clock; remove one of the two")
     if not all(map(importlib.util.find_spec, ("gevent", "cloudpickle"))):
         raise CommandError("the virtual clock needs an extra: pip install 'roleml[virtual]'")
+
+
+def suggestion(experiment: Experiment, broker: str | None = None) -> str:
+    """Return a sentence for a run whose devices would not need real time, or else an empty string."""
+    devices = [keys_of(each) for each in experiment.devices.values()]
+    is_declared = all("speed" not in each or "seconds_per_sample" in each for each in devices)
+    in_one_process = experiment.workers + experiment.remote_workers == 1
+    if experiment.clock == "real" and any(devices) and is_declared and in_one_process:
+        if not _obstacle(experiment, broker):
+            return "the delays of the devices take real time; 'clock: virtual' or --clock virtual skips them"
+    return ""
+
+
+def _obstacle(experiment: Experiment, broker: str | None) -> str:
+    """Name the part of a run that is outside of its process, with the verb `need`."""
+    if broker and not broker.startswith("embedded:"):
+        return "RabbitMQ needs"
+    if value_at(experiment.short, FEDERATED, "script"):
+        return "the processes of 'script' need"
+    actors = [experiment.actor, *(() if experiment.conducted else experiment.config["profiles"])]
+    if any(each.get("tracing") for each in actors):
+        return "'tracing' needs"
+    return ""
 
 
 def run_virtually(

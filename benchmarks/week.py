@@ -1,0 +1,103 @@
+"""A week of 500 phones on the virtual clock, beside a plain loop with the same trainings.
+
+Each phone is online for an hour a day on average, and a training takes it about an hour. The server is
+FedBuff. Two more runs have one round, which begins at once, or after all phones were offline for 1,000 days.
+
+    python benchmarks/week.py [--quick] [--json FILE]
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+
+import numpy as np
+from rows import Row, report, write
+
+from roleml.library.models.sklearn import MLPClassifierModel
+from roleml.shared.named import as_named
+from roleml.simulation import Experiment, Outcome, run
+
+DAY_S, HOUR_S, IDLE_DAYS = 86_400, 3600, 1000
+#: the training samples of a phone, their size, and the size of a batch
+SAMPLES, FEATURES, CLASSES, BATCH = 64, 64, 10, 32
+#: at the mean speed of the profile, a training takes an hour
+PHONE = {"profile": "phone", "seconds_per_sample": 35}
+DAILY = {**PHONE, "mean_on_s": HOUR_S, "mean_off_s": DAY_S - HOUR_S, "random_start": True}
+
+
+def samples(number: int) -> tuple[Any, Any]:
+    draws = np.random.default_rng(0)
+    x = draws.normal(size=(number, FEATURES)).astype(np.float32)
+    return x, (x @ draws.normal(size=(FEATURES, CLASSES))).argmax(axis=1)
+
+
+def simulated(phones: int, device: dict[str, Any], max_seconds: float) -> tuple[Outcome, float]:
+    """Return the outcome of a recorded run, and its real seconds with the checks and the process's start."""
+    options = {
+        "model": "mlp",
+        "data": as_named(samples(phones * SAMPLES * 5 // 4)),
+        "validation": 0.2,
+        "test": 0,
+        "clients": phones,
+        "rounds": 1000,
+        "architecture": "async",
+        "devices": device,
+        "clock": "virtual",
+    }
+    roles = {"server": {"coordinator": {"options": {"max_seconds": max_seconds}}}}
+    with TemporaryDirectory() as folder:
+        began_s = time.perf_counter()
+        experiment = Experiment(Path(folder, "week.yaml"), {"federated": options, "roles": roles})
+        outcome = run(experiment.quieter(), record=Path(folder, "run"))
+        return outcome, time.perf_counter() - began_s
+
+
+def plain_loop(trainings: int) -> float:
+    """Return the seconds for this number of epochs of one phone."""
+    model, (x, y) = MLPClassifierModel(FEATURES, CLASSES), samples(SAMPLES)
+    batches = [(x[i : i + BATCH], y[i : i + BATCH]) for i in range(0, SAMPLES, BATCH)]
+    began_s = time.perf_counter()
+    for _ in range(trainings):
+        model.train(batches)
+    return time.perf_counter() - began_s
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--quick", action="store_true", help="20 phones")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the rows to this file")
+    options = parser.parse_args()
+    phones = 20 if options.quick else 500
+    week, week_s = simulated(phones, DAILY, 7 * DAY_S)
+    trainings = sum(row["role"] == "trainer" for row in week.metrics)
+    loop_s = plain_loop(trainings)
+    _, at_once_s = simulated(phones, PHONE, 1)
+    _, idle_s = simulated(phones, {**PHONE, "online": [[IDLE_DAYS * DAY_S, None]]}, 1)
+    rows = [
+        Row(
+            f"a week of {phones} phones: seconds beyond the training",
+            week_s - loop_s,
+            "at most 60",
+            week_s - loop_s <= 60,
+            f"{week_s:.1f} s for {week.seconds / DAY_S:.1f} days; {loop_s:.1f} s for their {trainings:,} trainings",
+            comparable=False,
+        ),
+        Row(
+            f"a round after {IDLE_DAYS:,} idle days / a round at once",
+            idle_s / at_once_s,
+            absolute=f"{idle_s:.1f} s / {at_once_s:.1f} s",
+        ),
+    ]
+    report(rows, "week")
+    write(rows, options.json)
+
+
+if __name__ == "__main__":
+    main()
