@@ -21,6 +21,7 @@ from roleml.cli.new.project import create
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.keys import ELEMENT_IMPLEMENTATION, json_schema
 from roleml.experiments.checks.files import check_file
+from roleml.experiments.device_profiles import PROFILES
 from roleml.experiments.short_form.options import TRAINING
 from roleml.hub.settings import DEVICE_FILE, HUB_FILE
 from roleml.library.conductor.fleet import FLEET
@@ -271,7 +272,7 @@ def test_parts_of_configurations_in_the_manual_are_yaml(page: Path, tmp_path: Pa
         elif page.name in ("standing-devices.md", "site-rules.md"):
             (HUB_FILE if "users" in content else DEVICE_FILE).check(content, (), problems)
             problems.raise_if_any()
-        elif all(isinstance(value, dict) for value in content.values()):
+        elif all(isinstance(value, dict) or value in list(PROFILES) for value in content.values()):
             check_devices(content)
         elif page.name != "configuration.md":  # that page has an invalid example, see below
             assert set(content) <= known

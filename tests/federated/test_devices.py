@@ -16,6 +16,8 @@ from roleml.federated.training import experiment_of
 from roleml.runs.compare.differences import differences, relevant
 from roleml.runs.options import compared_options
 from roleml.runs.run import Run
+from roleml.shared.usage import CommandError
+from roleml.simulation.sweep.plan import PlannedRun, planned
 from roleml.simulation.timeline import Timeline
 
 #: two clients with 40 samples each
@@ -117,3 +119,16 @@ def test_a_run_from_before_the_virtual_clock_compares_as_equal_and_resumes() -> 
     assert differences([relevant(old.settings), relevant(virtual)]) == {"clock": ["default", "virtual"]}
     resumed = federated.train(**{**options, "rounds": 2}, resume=True, clock="real")
     assert [row["round"] for row in resumed.metrics] == [2]
+
+
+def test_a_run_of_a_sweep_without_the_new_keys_is_complete_on_the_real_clock() -> None:
+    def plan(**options: Any) -> PlannedRun:
+        return planned(experiment_of(model="mlp", **SMALL, **options), {}, 1, Path("sweep"))[0]
+
+    (old := plan()).prepare()
+    assert old.config == without_new_keys(old.config)
+    assert main(["simulate", str(old.folder / "config.yaml"), "-q", "-o", str(old.folder)]) == 0
+    (same := plan(clock="real", seeded_noise=False)).refuse_other_results()
+    assert same.done
+    with pytest.raises(CommandError, match="clock was default"):
+        plan(clock="virtual").refuse_other_results()

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from roleml.core.builders.errors import Problems
+from roleml.core.builders.errors import ConfigError, Problem, Problems
 from roleml.experiments.device_profiles import DEVICE, DEVICES, PROFILES, absolute_traces, check_devices
 from roleml.library.conductor.clients import ClientNames
 from roleml.shared.usage import CommandError, reading
@@ -47,13 +47,12 @@ def devices_section(value: Any, folder: Path, path: KeyPath) -> dict[str, Any]:
         return dict(absolute_traces({ClientNames.ALL: value} if _is_one_device(value) else value, folder))
     from roleml.shared.yaml_files import load_yaml_with_marks
 
-    file, problems = folder / Path(value).expanduser(), Problems()
+    file = folder / Path(value).expanduser()
     try:
         with reading(file):
             devices, marks = load_yaml_with_marks(file)
     except CommandError as error:
-        problems.add(path, str(error), cause=error)
-        problems.raise_if_any()
+        raise ConfigError(Problem(path, str(error), ConfigError, None, error)) from error
     check_devices(devices or {}, marks)
     return dict(absolute_traces(devices or {}, file.parent, marks))
 
