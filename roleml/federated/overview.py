@@ -327,7 +327,7 @@ class Overview:
         nbytes = outcome.total_bytes
         yield (
             "cost",
-            f"{size(outcome.bytes_sent if nbytes is None else nbytes)} sent, {outcome.seconds:.1f} s",
+            f"{size(outcome.bytes_sent if nbytes is None else nbytes)} sent, {outcome.took}",
         )
         if outcome.why_separate:
             yield "actors", f"one for each client, which is slower, since {outcome.why_separate}"
@@ -353,7 +353,7 @@ class Overview:
             more = {"start_from": saved, **({"output": f"{folder}-more"} if self._output else {})}
         if not options.epsilon:  # more rounds would exceed the budget
             yield "continue", _with_options(command, more)
-        if outcome.seconds >= SLOW_S and (stack := self._suggested_stack()):
+        if (outcome.real_seconds or outcome.seconds) >= SLOW_S and (stack := self._suggested_stack()):
             yield "faster", f"{_with_options(command, {'stack': stack})}; the result differs by rounding"
         others = RUNS if Path(folder).parent == RUNS else f"{shlex.quote(folder)} OTHER_RUN"
         yield "compare", f"roleml compare {others}"
