@@ -23,7 +23,7 @@ from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.errors import ConfigError
 from roleml.core.builders.value_types import without_empty
 from roleml.experiments.configs import CONDUCTOR, MANAGER, DeployedConfigs
-from roleml.experiments.device_profiles import check_devices
+from roleml.experiments.device_profiles import absolute_traces, check_devices, with_absolute_traces
 from roleml.experiments.keys import (
     DEFAULT_CONDUCTOR,
     SECTION,
@@ -96,22 +96,23 @@ class Experiment:
         conductor: Any = None,
         commands: Sequence[str] | None = None,
         seed: int | None = None,
-        devices: Mapping[str, Mapping[str, Any]] | None = None,
+        devices: Mapping[str, Any] | None = None,
         actor: Mapping[str, Any] | None = None,
         short: Mapping[str, Any] | None = None,
     ) -> None:
         refuse_misplaced(config, marks)
+        config = with_absolute_traces(config, path.parent, marks)
         settings = {
             "conductor": conductor,
             "commands": commands,
             "seed": seed,
-            "devices": devices,
+            "devices": absolute_traces(devices, path.parent),
             "actor": actor,
         }
         if pending := is_short(config):
             check_options(config, marks)
             config = _own_copy(config)  # the caller may change it before it is expanded
-            short, usual = config, {"experiment": run_section(config[form_of(config).name])}
+            short, usual = config, {"experiment": run_section(config[form_of(config).name], path.parent)}
             section = changed(usual, {"experiment": config.get("experiment")})["experiment"]
             section = _with_values(section, settings)
         else:
@@ -257,7 +258,7 @@ class Experiment:
         return self._options.separate_actors
 
     @property
-    def devices(self) -> Mapping[str, Mapping[str, Any]]:
+    def devices(self) -> Mapping[str, Any]:
         return self._options.devices
 
     @property
@@ -298,7 +299,7 @@ class Experiment:
         workers: int | None = None,
         remote_workers: int | None = None,
         batch: int | None = None,
-        devices: Mapping[str, Mapping[str, Any]] | None = None,
+        devices: Mapping[str, Any] | None = None,
         device_marks: Marks | None = None,
         actor: Mapping[str, Any] | None = None,
         settings: Mapping[str, Any] | None = None,
@@ -318,6 +319,7 @@ class Experiment:
             SettingError: the name of a setting fits no place in the configuration, or several.
         """
         if devices is not None:
+            devices = absolute_traces(devices, self.path.parent, device_marks)
             check_devices(devices, device_marks)
         settings = dict(settings or {})
         for name in list(filter(self._means_run_seed, settings)):
