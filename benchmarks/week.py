@@ -2,6 +2,7 @@
 
 Each phone is online for an hour a day on average, and a training takes it about an hour. The server is
 FedBuff. Two more runs have one round, which begins at once, or after all phones were offline for 1,000 days.
+A small run on both clocks shows how well they agree.
 
     python benchmarks/week.py [--quick] [--json FILE]
 """
@@ -59,6 +60,15 @@ def simulated(phones: int, device: dict[str, Any], max_seconds: float) -> tuple[
         return outcome, time.perf_counter() - began_s
 
 
+def small_run_s(clock: str) -> float:
+    """Return the duration of five rounds of four slow clients, by a clock."""
+    device = {"seconds_per_sample": [0.002, 0.005], "up_mbps": 1, "down_mbps": 2, "latency_ms": [20, 80]}
+    options = {"model": "mlp", "data": "digits", "clients": 4, "rounds": 5, "devices": device, "clock": clock}
+    with TemporaryDirectory() as folder:
+        experiment = Experiment(Path(folder, "small.yaml"), {"federated": options})
+        return run(experiment.quieter(), record=Path(folder, "run")).seconds
+
+
 def plain_loop(trainings: int) -> float:
     """Return the seconds for this number of epochs of one phone."""
     model, (x, y) = MLPClassifierModel(FEATURES, CLASSES), samples(SAMPLES)
@@ -70,7 +80,9 @@ def plain_loop(trainings: int) -> float:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--quick", action="store_true", help="20 phones")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the rows to this file")
     options = parser.parse_args()
@@ -80,19 +92,27 @@ def main() -> None:
     loop_s = plain_loop(trainings)
     _, at_once_s = simulated(phones, PHONE, 1)
     _, idle_s = simulated(phones, {**PHONE, "online": [[IDLE_DAYS * DAY_S, None]]}, 1)
+    virtual_s, real_s = small_run_s("virtual"), small_run_s("real")
     rows = [
         Row(
             f"a week of {phones} phones: seconds beyond the training",
             week_s - loop_s,
             "at most 60",
             week_s - loop_s <= 60,
-            f"{week_s:.1f} s for {week.seconds / DAY_S:.1f} days; {loop_s:.1f} s for their {trainings:,} trainings",
+            f"{week_s:.1f} s for {week.seconds / DAY_S:.1f} days; {loop_s:.1f} s for {trainings:,} trainings",
             comparable=False,
         ),
         Row(
             f"a round after {IDLE_DAYS:,} idle days / a round at once",
             idle_s / at_once_s,
             absolute=f"{idle_s:.1f} s / {at_once_s:.1f} s",
+        ),
+        Row(
+            "four slow clients, seconds: virtual clock / real clock",
+            virtual_s / real_s,
+            "0.9 to 1.1",
+            abs(virtual_s / real_s - 1) <= 0.1,
+            f"{virtual_s:.2f} s / {real_s:.2f} s",
         ),
     ]
     report(rows, "week")

@@ -116,8 +116,10 @@ def _submission(
         logger.warning(
             "%r has no effect on a submitted run; each device trains alone", "stack" if short else "batch"
         )
-    if experiment.devices or experiment.clock != "real":
-        logger.warning("simulated devices and the virtual clock have no effect on a submitted run")
+    if experiment.devices:
+        logger.warning("simulated devices have no effect on a submitted run")
+    if experiment.clock != "real":
+        raise CommandError("a submitted run has real devices, and so real time; remove 'clock: virtual'")
     if experiment.seed == -1:  # all machines need the same one
         experiment = experiment.changed(seed=secrets.randbits(31))
     with importing_from(experiment.sources):

@@ -23,7 +23,7 @@ _ASKING = {"ctypes", "platform", "joblib", "threadpoolctl"}
 
 
 def refuse_outside() -> None:
-    """Raise `VirtualClockError` from now on where code opens a socket or starts a process, except in imports."""
+    """From now on, raise `VirtualClockError` for a new socket or process, except during an import."""
     sys.addaudithook(_audit)
     BaseProcess.start = lambda self: refuse(f"{_PROCESS}, as for the workers of a DataLoader")  # type: ignore[method-assign]  # it has no event
 

@@ -21,9 +21,9 @@ def watch(
 ) -> None:
     """Look at the present turn a few times per second, in a real thread.
 
-    `is_due` gets the processor time since `World.position` has changed, and must not use a lock. If it returns true, `act` is
-    called in the middle of the turn, with that time and the frame. If the parent process ends, this one gets
-    SIGTERM.
+    `is_due` gets the processor time since `World.position` has changed, and must not use a lock. If it
+    returns true, `act` is called in the middle of the turn, with that time and the frame. If the parent
+    process ends, this one gets SIGTERM.
     """
     parent, busy_s = os.getppid(), 0.0
 

@@ -26,6 +26,7 @@ from roleml.hub.use import Use
 from roleml.library.analytics.search import blurred
 from roleml.library.statistics.roles import StatisticsClient
 from roleml.library.trainers.epoch import EpochTrainer
+from roleml.shared.usage import CommandError
 from tests.hub.sites import (
     NAMES,
     Sites,
@@ -339,3 +340,9 @@ def test_the_time_of_a_run_counts_from_its_first_process(
     with pytest.raises(SystemExit):
         process._Process._end_after(part, 60)
     assert "its rule 'max_seconds' has ended the run" in part._reporter.leave.call_args[1]["error"]
+
+
+def test_a_submission_refuses_the_virtual_clock(sites):
+    (sites.folder / "study.yaml").write_text(yaml.safe_dump(network_run(clock="virtual", seeded_noise=True)))
+    with pytest.raises(CommandError, match="remove 'clock: virtual'"):
+        read_submission(sites.folder / "study.yaml")

@@ -20,17 +20,17 @@ from roleml import virtual
 from roleml.core.role.exceptions import RemoteTraceback
 from roleml.experiments.checkpoints import Start
 from roleml.experiments.device_profiles import keys_of
-from roleml.experiments.short_form.options import FEDERATED
-from roleml.shared.collections.nested import value_at
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.notebook import in_notebook
 from roleml.experiments.outcome import Outcome
+from roleml.experiments.short_form.options import FEDERATED
 from roleml.library.data.told import told_warnings
 from roleml.library.recorder.progress import OnProgress, Progress
 from roleml.library.recorder.record import SHOW_S
 from roleml.messaging.link import ObjectSocket
 from roleml.runs.settings import replaced, settings
 from roleml.shared.children import Children, signal_name
+from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import importing_from, load_definition
 from roleml.shared.interruptions import Interruptions
 from roleml.shared.named import Named
@@ -65,9 +65,9 @@ def suggestion(experiment: Experiment, broker: str | None = None) -> str:
     devices = [keys_of(each) for each in experiment.devices.values()]
     is_declared = all("speed" not in each or "seconds_per_sample" in each for each in devices)
     in_one_process = experiment.workers + experiment.remote_workers == 1
-    if experiment.clock == "real" and any(devices) and is_declared and in_one_process:
-        if not _obstacle(experiment, broker):
-            return "the delays of the devices take real time; 'clock: virtual' or --clock virtual skips them"
+    fits = is_declared and in_one_process and not _obstacle(experiment, broker)
+    if experiment.clock == "real" and any(devices) and fits:
+        return "the delays of the devices take real time; 'clock: virtual' or --clock virtual skips them"
     return ""
 
 

@@ -103,11 +103,15 @@ class _Record(Record):
         self.began_s = supervisor.world.real_s()
 
     def _begin_watching(self, actors: int, survey: Callable[[], object], look: Callable[[], object]) -> None:
+        def show() -> None:
+            look()
+            self.show()
+
         self.began_s = self._supervisor.world.real_s()
         self._supervisor.repeat(survey, max(SURVEY_S, SURVEY_EACH_S * actors))
         if self.on_progress is not None:
             self.show()
-            self._supervisor.repeat(lambda: (look(), self.show()), SHOW_S)
+            self._supervisor.repeat(show, SHOW_S)
 
     def stop_watching(self) -> None:
         self._supervisor.stop_repeating()

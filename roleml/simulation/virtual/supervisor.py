@@ -110,9 +110,9 @@ class Supervisor:
 
     def clock_creeps(self) -> None:
         text = (
-            f"handlers have woken each other {self._loop.free_turns:,} times while no simulated time has passed, so each "
-            f"further time counts as {TURN_S * 1000:g} ms; give the devices a cost, such as 'seconds' or "
-            "'latency_ms'"
+            f"handlers have woken each other {self._loop.free_turns:,} times while no simulated time has "
+            f"passed, so each further time counts as {TURN_S * 1000:g} ms; give the devices a cost, such as "
+            "'seconds' or 'latency_ms'"
         )
         gevent.spawn_raw(warn_once, logger, text)  # the log may have to wait
 

@@ -9,7 +9,7 @@ import time
 import traceback
 from collections.abc import Iterator
 from types import FrameType
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from greenlet import greenlet
 
@@ -42,7 +42,8 @@ class _Stack(NamedTuple):
     def held(self, kind: type[T], name: str = "self") -> Iterator[tuple[T, FrameType]]:
         """Yield the values of a variable that have a type, from the outermost frame on."""
         for frame in self.frames:
-            if issubclass(type(value := frame.f_locals.get(name)), kind):
+            value: Any = frame.f_locals.get(name)
+            if issubclass(type(value), kind):
                 yield value, frame
 
     @property
@@ -72,9 +73,7 @@ def describe_turn(frame: FrameType | None) -> list[str]:
 def describe_waits(hosts: Hosts | None) -> list[str]:
     """Return lines about each thread that waits within a role or the application. Equal waits are joined."""
     gc.unfreeze()
-    stacks = [
-        _Stack.of(each.gr_frame) for each in gc.get_objects() if type(each) is not type and _is_thread(each)
-    ]
+    stacks = [_Stack.of(each.gr_frame) for each in gc.get_objects() if _is_thread(each)]
     waits: dict[tuple[str, ...], list[str]] = {}
     for stack in stacks:
         if (lines := stack.lines) or stack.who:

@@ -1,0 +1,71 @@
+"""The short form on the virtual clock."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+
+from roleml import federated
+from roleml.library.recorder.entries import read_record
+from roleml.shared.usage import CommandError
+from roleml.shared.waiting import VIRTUAL_EPOCH_S
+
+#: the slower client needs an hour for its 100 samples
+DEVICES = {"client1": {"seconds_per_sample": 9, "speed": 0.25}, "client2": {"seconds_per_sample": 9}}
+X = np.random.default_rng(0).normal(size=(200, 4)).astype(np.float32)
+OPTIONS = {"clients": 2, "test": 0, "validation": 0, "devices": DEVICES, "clock": "virtual"}
+
+
+@pytest.fixture(autouse=True)
+def _in_a_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def train(**options):
+    return federated.train("mlp", (X, (X[:, 0] > 0).astype(int)), **{**OPTIONS, **options})
+
+
+def round_hours(trained):
+    entries = [each for each in read_record(trained.folder) if each.participants]
+    return [(each.time - VIRTUAL_EPOCH_S) / 3600 for each in entries]
+
+
+def weights(trained):
+    return [each.tobytes() for each in trained.model.get_params().values()]
+
+
+def test_a_round_takes_as_long_as_its_slowest_client_and_has_the_usual_weights(capsys):
+    trained = train(rounds=3)
+    assert round_hours(trained) == pytest.approx([1, 2, 3], abs=1e-6)
+    assert "3.0 h simulated in " in capsys.readouterr().out
+    assert weights(trained) == weights(train(rounds=3, devices=None, clock=None))
+
+
+def test_a_resumed_run_continues_at_its_simulated_time():
+    devices = {**DEVICES, "client2": {"seconds_per_sample": 9, "online": [[0, 7200.5], [36_000, None]]}}
+    train(rounds=2, checkpoint="saved", devices=devices)
+    resumed = train(rounds=4, checkpoint="saved", resume=True, devices=devices)
+    assert round_hours(resumed) == pytest.approx([1, 2, 10, 11], abs=1e-3)
+    assert weights(resumed) == weights(train(rounds=4, devices=None, clock=None))
+
+
+def test_the_noise_for_privacy_repeats_only_on_request():
+    def noisy(**options):
+        return weights(train(rounds=1, epsilon=8, quiet=True, **options))
+
+    assert noisy() != noisy()
+    assert noisy(seeded_noise=True) == noisy(seeded_noise=True)
+
+
+def test_slow_devices_on_the_real_clock_suggest_the_virtual_one(capsys):
+    train(rounds=1, clock=None, devices={"latency_ms": 1})
+    assert "--clock virtual skips them" in capsys.readouterr().out
+    train(rounds=1, clock=None, devices=None)
+    assert "virtual" not in capsys.readouterr().out
+
+
+def test_a_script_is_refused(tmp_path):
+    (tmp_path / "loop.py").write_text("from roleml import federated\nfor _ in federated.rounds(None): pass\n")
+    with pytest.raises(CommandError, match="the processes of 'script' need real time"):
+        federated.train(script="loop.py", clients=2, clock="virtual")
+    assert not (tmp_path / "runs").exists()
