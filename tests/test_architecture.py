@@ -62,7 +62,8 @@ HEAVY = {
     "wandb": ("roleml/library/",),
     "optuna": ("roleml/simulation/sweep/search.py",),
     "tensorboardX": ("roleml/library/",),
-    "cloudpickle": ("roleml/messaging/", "roleml/shared/named.py"),
+    "cloudpickle": ("roleml/messaging/", "roleml/shared/named.py", "roleml/simulation/virtual/"),
+    "gevent": ("roleml/virtual/", "roleml/simulation/virtual/supervisor.py"),
     "numpy": ("roleml/library/", "roleml/experiments/short_form/", "roleml/messaging/codec", "roleml/cli/"),
 }
 

@@ -123,6 +123,7 @@ RML-B019 certificate
 NOT_SEEN = {
     "FilteredOut": "a filter rejects a value with it",
     "Interruption": "a signal interrupts the main thread with it",
+    "Halt": "it stops a run with the virtual clock, which then fails with another error",
     "MalformedError": "a message from outside that is rejected, logged and counted",
     "UnreadableError": "an image file is named, left out and counted",
     "NoSampleError": "`roleml submit` asks the devices for the schema",

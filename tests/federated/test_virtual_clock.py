@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from roleml import federated
-from roleml.library.recorder.entries import read_record
+from roleml.library.recorder.entries import RECORD, read_record
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
 
@@ -26,7 +26,7 @@ def train(**options):
 
 
 def round_hours(trained):
-    entries = [each for each in read_record(trained.folder) if each.participants]
+    entries = [each for each in read_record(trained.folder / RECORD) if each.participants]
     return [(each.time - VIRTUAL_EPOCH_S) / 3600 for each in entries]
 
 
