@@ -201,7 +201,7 @@ def check_section(section: Any, marks: Marks | None) -> None:
 
 
 def _check_clock(section: Mapping[str, Any], problems: Problems) -> None:
-    if value_of(section, "clock") != "virtual":
+    if str(value_of(section, "clock")).lower() != "virtual":
         for key in ("seeded_noise", "max_busy_s"):
             if value_of(section, key) != SECTION.fields[key].default:
                 problems.add(("experiment", key), f"{key!r} needs the virtual clock; add 'clock: virtual'")

@@ -16,10 +16,13 @@ from roleml.federated.training import experiment_of
 from roleml.runs.compare.differences import differences, relevant
 from roleml.runs.options import compared_options
 from roleml.runs.run import Run
+from roleml.shared.usage import CommandError
+from roleml.simulation.sweep.plan import PlannedRun, planned
 from roleml.simulation.timeline import Timeline
 
 #: two clients with 40 samples each
 SMALL = {"data": "t.csv", "target": "label", "clients": 2, "rounds": 1, "test": 0, "validation": 0}
+LINEAR = {"model": "torch.nn.Linear", "model_args": {"in_features": 2, "out_features": 2}}
 NEW_KEYS = ("clock", "seeded_noise", "max_busy_s")
 
 
@@ -40,7 +43,7 @@ def pauses(in_own_folder: None, monkeypatch: pytest.MonkeyPatch) -> list[float]:
         ({"architecture": "gossip"}, 2),
         ({"architecture": "local"}, 2),
         ({"model": "trees", "model_args": {"max_depth": 1}}, 2),
-        pytest.param({"epsilon": 8, "of": "records"}, 2, marks=pytest.mark.extra),
+        pytest.param({**LINEAR, "epsilon": 8, "of": "records"}, 2, marks=pytest.mark.extra),
     ],
 )
 def test_each_epoch_of_a_client_takes_the_cost_of_its_samples(
@@ -88,7 +91,7 @@ def test_a_wrong_option_is_refused(option: Any, complaint: str) -> None:
 
 def test_the_command_shows_the_devices_and_records_their_trace(capsys: pytest.CaptureFixture[str]) -> None:
     Path("week.csv").write_text("a,0,\n")
-    words = "train t.csv --model mlp --target label --clients 2 --rounds 1 --dev cpu --clock real -o run"
+    words = "train t.csv --model mlp --target label --clients 2 --rounds 1 --clock real -o run"
     assert main([*words.split(), "--devices", "{profile: phone, trace: week.csv}"]) == 0
     shown = " ".join("".join(capsys.readouterr()).split())
     assert "devices clients: {profile: phone, trace: " in shown
@@ -116,3 +119,16 @@ def test_a_run_from_before_the_virtual_clock_compares_as_equal_and_resumes() -> 
     assert differences([relevant(old.settings), relevant(virtual)]) == {"clock": ["default", "virtual"]}
     resumed = federated.train(**{**options, "rounds": 2}, resume=True, clock="real")
     assert [row["round"] for row in resumed.metrics] == [2]
+
+
+def test_a_run_of_a_sweep_without_the_new_keys_is_complete_on_the_real_clock() -> None:
+    def plan(**options: Any) -> PlannedRun:
+        return planned(experiment_of(model="mlp", **SMALL, **options), {}, 1, Path("sweep"))[0]
+
+    (old := plan()).prepare()
+    assert old.config == without_new_keys(old.config)
+    assert main(["simulate", str(old.folder / "config.yaml"), "-q", "-o", str(old.folder)]) == 0
+    (same := plan(clock="real", seeded_noise=False)).refuse_other_results()
+    assert same.done
+    with pytest.raises(CommandError, match="clock was default"):
+        plan(clock="virtual").refuse_other_results()
