@@ -29,6 +29,7 @@ NOT_RUN = {
     "downloads a model": r"^fine-tuning\.md: roleml train ",
     "needs Docker's registry": r": (docker compose |brokers/make-env\.sh)",
     "needs the machines of a hub and its devices": r"^(standing-devices|site-record)\.md: ",
+    "fails on purpose, as in test_sweep_faults.py": r"^sweeps\.md: roleml sweep bank\.yaml ",
     "is run by test_readme.py": r"^README\.md: make demo",
     "is run by test_examples.py": r"^examples\.md: python examples/tutorial/fedavg\.py$",
 }
@@ -37,6 +38,7 @@ SHORTER = {
     r"(sweep examples/drift/.*),scaffold,.*": r"\1' --seeds 1 --set num_epochs=1 -c 'start --num_rounds 1'",
     r"(examples/updates/.*updates=\[\w*\]),.*(,\[delta.*)": r"\1\2 -c 'call coordinator run num_rounds=1'",
     r"(sweep examples/fedavg/.*)": r"\1 --seeds 1 -c 'start --num_rounds 2'",
+    r"(sweep \S*stragglers\.yaml --set architecture=)\S*,(\w+ .*)": r"\1\2 --seeds 1 --set rounds=2",
     r"(sweep study\.yaml .*)": r"\1 --set rounds=2",
     r"(simulate study\.yaml)$": r"\1 --set rounds=2",
     r"(simulate examples/gossip/.*)": r"\1 -c 'start --num_rounds 2'",

@@ -222,7 +222,7 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     from roleml.simulation.launching import read_experiment
     from roleml.simulation.sweep.earlier import experiment_of_run
     from roleml.simulation.sweep.plan import number_of_runs, planned
-    from roleml.simulation.virtual.caller import require_virtual
+    from roleml.simulation.virtual.caller import require_clock
 
     is_run = Path(options.config).is_dir()
     changes = {"commands": arguments.instructions, "track": arguments.track, "seed": arguments.seed}
@@ -253,7 +253,7 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     except (ValueError, TypeError) as error:
         raise CommandError(str(error), of=error) from error
     if any(each.is_virtual for each in runs):
-        require_virtual(chosen_broker(None, ""))  # once, instead of in each run
+        require_clock(experiment, chosen_broker(None, ""))  # once, instead of in each run
     changed: set[str] = set()
     for each in () if arguments.again else runs:
         each.refuse_other_results()
