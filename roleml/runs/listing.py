@@ -14,7 +14,6 @@ from roleml.runs.place import with_places
 from roleml.runs.report.data import Reader
 from roleml.runs.run import Run
 from roleml.shared.printable import printable
-from roleml.shared.units import duration
 from roleml.shared.usage import CommandError
 
 __all__ = ["table"]
@@ -52,7 +51,7 @@ def _simulated(run: Run) -> str:
     if not run.is_virtual:
         return ""
     try:
-        return duration(Reader(run.folder).read().seconds)
+        return Reader(run.folder).read().simulated
     except (OSError, ValueError):
         return "unknown"
 

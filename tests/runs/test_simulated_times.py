@@ -69,6 +69,13 @@ def test_a_report_has_the_real_date_and_simulated_times(capsys):
     assert capsys.readouterr().out == "+1d 18:00:00.000 client INFO [x] done\n"
 
 
+def test_a_record_without_an_end_gives_a_lower_bound_of_the_time():
+    folder = record("stuck", HOUR_S, state="failed").folder
+    (folder / "actors.json").write_text(json.dumps({"began": VIRTUAL_EPOCH_S}))
+    (folder / "outcome.json").unlink()
+    assert " at least 4.0 h simulated " in words(html(Reader(folder).read()))
+
+
 def test_nobody_is_missing_in_rounds_that_take_no_time():
     (share,) = Reader(record("instant", 0).folder).read().shares()
     assert (share.asked, share.missing) == (4, 0)

@@ -19,6 +19,7 @@ from roleml.runs.report.curves import Curve, in_order
 from roleml.runs.report.digest import Digest, Digester, Share, Span
 from roleml.runs.run import Run as Description
 from roleml.runs.statistics.result import Statistics
+from roleml.shared.units import duration
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
 
@@ -82,6 +83,11 @@ class Run:
     def is_virtual(self) -> bool:
         """True if `began`, `ended`, and the times of entries, logs and reports are simulated."""
         return self.description is not None and self.description.is_virtual
+
+    @property
+    def simulated(self) -> str:
+        """The time of a virtual clock. If the record has no end, that of its last line is a lower bound."""
+        return ("" if self.complete else "at least ") + duration(self.seconds)
 
     @property
     def state(self) -> str:

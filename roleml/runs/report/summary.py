@@ -68,7 +68,7 @@ def _durations(run: Run, *, live: bool) -> list[str]:
         left_s = run.digest.progress.left_s if live else None
         return [f"duration {clock(run.seconds)}", "" if left_s is None else f"{clock(left_s)} left"]
     real_s = None if run.description.resumed else run.real_seconds
-    return [f"{duration(run.seconds)} simulated" + ("" if real_s is None else f" in {duration(real_s)}")]
+    return [f"{run.simulated} simulated" + ("" if real_s is None else f" in {duration(real_s)}")]
 
 
 def _privacy(run: Run) -> str:
