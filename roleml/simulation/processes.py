@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import os
+import queue
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping
@@ -20,12 +21,13 @@ from roleml.core.builders.value_types import without_empty
 from roleml.core.context import ActorProfile, Contacts, Context, Relationships, RoleInstanceID, as_instance
 from roleml.core.role.metrics import METRICS
 from roleml.core.role.types import Message, as_message
+from roleml.library.conductor.base import Conductor
 from roleml.library.recorder.entries import Entry
 from roleml.messaging.server import Pace, Request
 from roleml.messaging.stats import Sent
 from roleml.messaging.transport import Transport, wrapped_transports
 from roleml.shared.executors import shared_pool
-from roleml.shared.waiting import is_clock_virtual
+from roleml.shared.waiting import is_clock_virtual, take
 from roleml.simulation.devices import Device
 from roleml.simulation.feed import Feed
 from roleml.simulation.groups.client import Surroundings
@@ -81,6 +83,9 @@ class SimulatedProcess:
         self.paced: set[str] = set()
         #: the role that stands for clients, if this is the actor of a group
         self.group: GroupTrainer | None = None
+        self._crashes_not_awaited = 0
+        #: for each crash, whether a restart has followed
+        self._restarts: queue.SimpleQueue[bool] = queue.SimpleQueue()
         self.actor = self._build(config)
 
     @property
@@ -115,6 +120,11 @@ class SimulatedProcess:
 
     def begin(self) -> None:
         """Begin to crash and restart the process at the times of its device."""
+        for role in self.actor.roles.values():
+            if isinstance(role, Conductor):
+                Conductor.await_restart.put(role, self._timeline.await_restart)
+        if self.device.crashes and self._config.get("checkpoint") is not None:
+            self._timeline.restarts[self._config["name"]] = self._await_restart
         now_s = self._timeline.now_s if is_clock_virtual() else 0.0  # a resumed run keeps its virtual time
         begin_s, end_s = self.device.running.interval(now_s)
         self._at(now_s if begin_s > now_s else end_s, self._crash)
@@ -126,6 +136,12 @@ class SimulatedProcess:
         self.actor.stop(timeout_s)
         if self.group is not None:
             self.group.close(timeout_s)
+
+    def _await_restart(self) -> bool:
+        if not self._crashes_not_awaited:
+            return False
+        self._crashes_not_awaited -= 1
+        return take(self._restarts)
 
     def _at(self, time_s: float, action: Callable[[float], None]) -> None:
         """Run an action at this time, in a thread that may block, unless the simulation has ended."""
@@ -142,6 +158,7 @@ class SimulatedProcess:
         logger.info("%s crashes", name)
         self._last_report = self.actor.report()
         self._sent, self._running = self.sent, False
+        self._crashes_not_awaited += 1
         if self._transport is not None:
             self._transport.crash()
         roles = list(self.actor.roles)
@@ -149,6 +166,7 @@ class SimulatedProcess:
         begin_s, _ = self.device.running.interval(time_s)
         self._at(begin_s, self._start_again)
         if begin_s == math.inf:
+            self._restarts.put(False)
             for told in self._last_report["roles"].values():
                 told.pop("run", None)
             for role in roles:
@@ -160,6 +178,7 @@ class SimulatedProcess:
             self.actor = self._build({**self._config, "resume": resume})
             self.actor.start()
         self._running = True
+        self._restarts.put(True)
         logger.info("restarting %s", self.actor.profile.name)
         _, end_s = self.device.running.interval(time_s)
         self._at(end_s, self._crash)

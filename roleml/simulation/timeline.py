@@ -31,6 +31,8 @@ class Timeline:
         self._hurrying = threading.Event()
         self._pauses: set[threading.Event] = set()
         self._stopped = False
+        #: for each actor that crashes and has checkpoints, a function that waits for its next restart
+        self.restarts: dict[str, Callable[[], bool]] = {}
         self._thread = threading.Thread(target=self._run, name="roleml-simulated-links", daemon=True)
         self._thread.start()
 
@@ -81,6 +83,10 @@ class Timeline:
             over.wait(min(seconds, threading.TIMEOUT_MAX))
         with self._condition:
             self._pauses.remove(over)
+
+    def await_restart(self, actor: str) -> bool:
+        """Wait until a crashed actor continues from its checkpoint. Return False if it never will."""
+        return actor in self.restarts and self.restarts[actor]()
 
     def _run(self) -> None:
         while True:

@@ -10,7 +10,7 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, cast
 
@@ -23,6 +23,7 @@ from roleml.core.role.types import TaskInvocation
 from roleml.library.conductor.deployment import Deployment, DeploymentError
 from roleml.library.conductor.expansion import expand
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
+from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.added import Added
 from roleml.shared.cli import CommandLineError, RuntimeCLI
 from roleml.shared.interfaces import Runnable
@@ -62,6 +63,8 @@ class Conductor(Role, Runnable):
     """True if `run` has no work of its own."""
     measured_bytes = Added(0)
     """The bytes that this role has fetched only to measure them. A run's `bytes_sent` leaves them out."""
+    await_restart: Added[Callable[[str], bool] | None] = Added(None)
+    """In a simulation, waits for a crashed actor. Returns False if it will not continue from a checkpoint."""
 
     def __init__(self, name: str = "RoleML") -> None:
         super().__init__()
@@ -131,10 +134,24 @@ class Conductor(Role, Runnable):
             raise CommandLineError(f"call: unrecognized arguments: {' '.join(unknown)}; write NAME=VALUE")
         target = RoleInstanceID.of(words.target) if "/" in words.target else words.target
         key = self.key_of(" ".join([words.target, words.channel, *words.arguments]))
-        result = self.call_task(target, words.channel, named_values(words.arguments), key=key).result()
+        result = self._result_of(target, words.channel, named_values(words.arguments), key)
         if (self.takes_input or self.cli.reads_input) and result is not None:
             print(printable(str(result), indent=""))  # noqa: T201  # the answer to the command
         return result
+
+    def _result_of(self, target: str | RoleInstanceID, channel: str, args: Mapping[str, Any], key: str) -> Any:
+        """Call a task, and again after a simulated crash: unlike RabbitMQ, the embedded broker loses it."""
+        await_restart = Conductor.await_restart.of(self)
+        while True:
+            try:
+                return self.call_task(target, channel, args, key=key).result()
+            except HandlerError as error:
+                if not (key and await_restart and isinstance(error.__cause__, MsgConnectionError)):
+                    raise
+                actor = (min(self.ctx.members(target)) if isinstance(target, str) else target).actor_name
+                if not await_restart(actor):
+                    raise
+            self.on_actor_back(RoleInstanceID(actor, NATIVE_ROLE_NAME), "back")  # it may lack its roles
 
     def key_of(self, command: str) -> str:
         """Return the key for the task of a command.
