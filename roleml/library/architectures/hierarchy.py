@@ -198,6 +198,8 @@ class Root(Coordinator):
     def train_round(self, this: Round) -> None:
         first, rounds = this.number, min(self.every, this.cohort.rounds - this.number)
         this.number += rounds - 1
+        if not self._waits:
+            self.upper.pool.wait_for(1)
         total = _ask_aggregators(
             self.upper,
             self.model(),

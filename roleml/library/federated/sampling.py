@@ -6,8 +6,10 @@ from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.library.federated.server_roles import ServerRoles
+from roleml.library.rounds.presence import LOOK_EVERY_S
 from roleml.library.rounds.quorum import Quorum
 from roleml.shared.deadline import Deadline
+from roleml.shared.waiting import poll_s
 
 __all__ = ["select_clients"]
 
@@ -46,4 +48,5 @@ def select_clients(roles: ServerRoles, quorum: Quorum, *, waits: bool) -> list[R
                 return []  # the others have no samples
             raise this.failure(len(pool.all())) from this.first_error
         deadline.report(roles.role.logger, "round %d is waiting for clients to return", this.shown)
-        pool.wait(arrivals)
+        needs_arrival = not (waits or quorum.late.open.missing) and pool.all() - done <= pool.away()
+        pool.wait(arrivals, poll_s(LOOK_EVERY_S) if needs_arrival else LOOK_EVERY_S)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import queue
 import time
 from collections.abc import Iterator, Mapping
@@ -17,9 +16,11 @@ from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Message, TaskInvocation
 from roleml.library.rounds.groups import GroupCall, Outcome, by_group
+from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import Instant, waiting
+from roleml.shared.waiting import poll_s
 
 __all__ = ["Answer", "Answers", "messages_for"]
 
@@ -94,6 +95,7 @@ class Answers:
         self._absent: dict[RoleInstanceID, _Call] = {}
         self._arrived: queue.SimpleQueue[tuple[RoleInstanceID, _News, float]]
         self._arrived = queue.SimpleQueue()
+        self._follows_cancellation = False
 
     def __enter__(self) -> Answers:
         return self
@@ -138,7 +140,7 @@ class Answers:
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Record a change that was reported to a member handler. May be called from any thread."""
-        if not self._waits and change != "joined":
+        if change == "back" or not (self._waits or change == "joined"):
             self._put(client, change)
 
     def _put(self, client: RoleInstanceID, news: _News) -> None:
@@ -154,7 +156,7 @@ class Answers:
         `needed` has no effect. Released programs may pass it.
         """
         while self._calls:
-            wait_s = min(deadline.next_wait_s(), ASK_AGAIN_S if self._lost or self._return_by_s else math.inf)
+            wait_s = min([deadline.next_wait_s(), *self._due_in_s()])
             try:
                 with waiting():
                     client, news, at_s = self._arrived.get(timeout=wait_s)
@@ -179,6 +181,17 @@ class Answers:
                 yield from self._take_outcome(client, news, at_s)
             del news  # an answer may be large, and the next one far away
 
+    def _due_in_s(self) -> Iterator[float]:
+        """Yield the seconds until a lost client is given up, and until lost clients are called again."""
+        if self._return_by_s:
+            yield max(0.0, min(self._return_by_s.values()) - time.monotonic())
+        if self._lost:
+            yield poll_s(ASK_AGAIN_S) if self._lost.keys() <= self._known_away() else ASK_AGAIN_S
+
+    def _known_away(self) -> set[RoleInstanceID]:
+        """Return the clients whose return will be reported to `record`."""
+        return set()
+
     def _take_reply(self, call: GroupCall, at_s: float) -> None:
         for outcome in call.read():
             self._arrived.put((outcome.client, outcome, at_s))
@@ -190,6 +203,8 @@ class Answers:
         if call is not None and call.since_s <= at_s:  # otherwise, it concerns an earlier call
             if change == "back":
                 self._return_by_s.pop(client, None)
+                if client in self._lost:
+                    self.ask({client: self._lost.pop(client)})
             elif change == "lost" and at_s - call.since_s >= MAYBE_BUSY_S:
                 self._return_by_s[client] = at_s + RETURN_S
                 self._role.logger.info("%s is offline or busy; waiting up to %.0f s for it", client, RETURN_S)
@@ -215,6 +230,9 @@ class Answers:
         lost = error is not None and isinstance(error.__cause__, MsgConnectionError)
         if lost and self._waits:
             self._lost[client] = call.message
+            if not self._follows_cancellation and (own := current_cancellation.get()) is not None:
+                self._follows_cancellation = True  # no call may be open, whose end would tell of it
+                own.when_cancelled(partial(self._arrived.put, (client, "left", at_s)))
             return
         del calls[client]
         self._return_by_s.pop(client, None)

@@ -107,3 +107,6 @@ class _PoolAnswers(Answers):
         super().ask(self._pool._adapt(messages) if self._pool._adapt else messages)
         for client in self._pool.away() & messages.keys():  # offline since it was selected
             self.lose(client)
+
+    def _known_away(self) -> set[RoleInstanceID]:
+        return self._pool.away()

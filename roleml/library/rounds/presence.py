@@ -10,8 +10,11 @@ import time
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange
+from roleml.core.role.helpers import check_cancelled
+from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import waiting
+from roleml.shared.waiting import poll_s
 
 __all__ = ["CLIENT", "Clients"]
 
@@ -21,7 +24,7 @@ CLIENT = "client"
 START_S = 10.0
 #: the interval at which those who wait for clients check whether their own actor still runs
 LOOK_EVERY_S = 1.0
-#: the same while the state of some clients is still unknown; dormant ones do not announce it
+#: the first interval while the state of some clients is still unknown; dormant ones do not announce it
 UNKNOWN_EVERY_S = 0.05
 
 
@@ -33,6 +36,9 @@ class Clients:
         self._lock = threading.Condition()
         self._away: set[RoleInstanceID] = set()
         self._joined_s = -math.inf
+        self._departures = 0
+        #: the task whose cancellation ends a wait
+        self._waiter: Cancellation | None = None
         #: the number of times that a client joined or came back
         self.arrivals = 0
 
@@ -50,6 +56,9 @@ class Clients:
         with self._lock:
             if change in ("lost", "left"):
                 self._away.add(client)
+                if change == "left":
+                    self._departures += 1
+                    self._lock.notify_all()
                 return
             self._away.discard(client)
             self.arrivals += 1
@@ -58,9 +67,27 @@ class Clients:
             self._lock.notify_all()
 
     def wait(self, arrivals: int, timeout_s: float = LOOK_EVERY_S) -> None:
-        """Wait until there are more than this number of arrivals, but at most `timeout_s`."""
+        """Wait until there are more than this number of arrivals, but at most `timeout_s`.
+
+        The wait also ends if a client leaves the relationship.
+
+        Raises:
+            TaskCancelledError: the waiting task was cancelled.
+        """
+        departures, task = self._departures, current_cancellation.get()
+        if task is not None and task is not self._waiter:
+            self._waiter = task
+            task.when_cancelled(self._wake)
         with waiting(), self._lock:
-            self._lock.wait_for(lambda: self.arrivals > arrivals, timeout_s)
+            self._lock.wait_for(
+                lambda: self.arrivals > arrivals or self._departures > departures or (task and task.cancelled),
+                timeout_s,
+            )
+        check_cancelled()
+
+    def _wake(self) -> None:
+        with self._lock:
+            self._lock.notify_all()
 
     def wait_for(self, number: int | None = None, logger: logging.Logger | None = None) -> None:
         """Wait until this many clients are online; by default all, except those that start too late."""
@@ -71,10 +98,12 @@ class Clients:
             there = len(clients - away - unknown)
             wanted = len(clients) if number is None else number
             since_s = max(self._joined_s, began_s) if unknown else self._joined_s
-            if there >= wanted or (number is None and time.monotonic() > since_s + START_S):
+            left_s = since_s + START_S - time.monotonic() if number is None else math.inf
+            if there >= wanted or left_s <= 0:
                 return
             deadline.report(
                 logger or self._role.logger, "waiting for clients: %d of %d are online", there, wanted
             )
+            look_s = max(UNKNOWN_EVERY_S, deadline.waited_s / 4) if unknown else math.inf
             # each client that is missing has to arrive
-            self.wait(arrivals + wanted - there - 1, UNKNOWN_EVERY_S if unknown else LOOK_EVERY_S)
+            self.wait(arrivals + wanted - there - 1, min(left_s, look_s, poll_s(LOOK_EVERY_S)))
