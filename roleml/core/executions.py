@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from contextvars import ContextVar, Token
 
 from roleml.shared.deadline import Deadline
@@ -97,7 +98,7 @@ class ExecutionTicket:
     object is pausing. Pausing or terminating the object from there is an error instead of a deadlock.
     """
 
-    __slots__ = ("_token", "control", "is_stopped", "should_stop", "worker_id")
+    __slots__ = ("_token", "control", "is_stopped", "on_stopping", "should_stop", "worker_id")
 
     def __init__(self, control: Executions, worker_id: object = None) -> None:
         self.control = control
@@ -105,11 +106,15 @@ class ExecutionTicket:
         self.worker_id = worker_id
         #: True if the execution was asked to end early. The execution has to check this itself.
         self.should_stop = False
+        #: Called when `should_stop` becomes true, to end a wait. It must not block.
+        self.on_stopping: Callable[[], object] | None = None
         self.is_stopped = False
         self._token: Token[tuple[ExecutionTicket, ...]] | None = None
 
     def ask_for_stopping(self) -> None:
         self.should_stop = True
+        if self.on_stopping is not None:
+            self.on_stopping()
 
     def stop(self) -> None:
         """Mark the execution as finished. Further calls have no effect."""

@@ -10,11 +10,14 @@ from roleml.core.actor.group.makers import Relationship
 from roleml.core.context import RoleInstanceID
 from roleml.library.conductor.base import Conductor
 from roleml.messaging.codec import Codec
+from roleml.shared.waiting import is_clock_virtual
 
 __all__ = ["PeersConductor"]
 
 #: The interval at which the models are compared.
 LOOKS_EVERY_S = 0.5
+#: With a virtual clock, the interval doubles at this number of comparisons, and every second one is dropped.
+MOST_LOOKS = 201
 
 
 class PeersConductor(Conductor):
@@ -50,8 +53,11 @@ class PeersConductor(Conductor):
             self.subscribe(coordinator, self.done_event, self._note_end)
         self.spreads.append(self._spread())
         self.call_task_group(self.starting(), "start", {"num_rounds": num_rounds})
-        while not self._all_done(len(coordinators)):
+        look_s = LOOKS_EVERY_S
+        while not self._all_done(len(coordinators), look_s):
             self.spreads.append(self._spread())
+            if is_clock_virtual() and len(self.spreads) >= MOST_LOOKS:
+                self.spreads, look_s = self.spreads[::2], 2 * look_s
         self.spreads.append(self._spread())
         self.finish()
         accuracies = [result["accuracy"] for result in self._results.values()]
@@ -75,9 +81,9 @@ class PeersConductor(Conductor):
             self._results[source] = args["result"]
             self._news.notify_all()
 
-    def _all_done(self, number: int) -> bool:
+    def _all_done(self, number: int, look_s: float) -> bool:
         with self._news:
-            self._news.wait_for(lambda: len(self._results) == number or self._ended, LOOKS_EVERY_S)
+            self._news.wait_for(lambda: len(self._results) == number or self._ended, look_s)
             if self._ended:
                 raise RuntimeError("the actor stopped before all peers had finished")
             return len(self._results) == number

@@ -13,8 +13,10 @@ from roleml.core.role.channels import MemberChange, MemberHandler, Service
 from roleml.core.role.exceptions import CallerError, ChannelNotFoundError
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import ErrorHandlingStrategy, Message
+from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.shared.deadline import Deadline
-from roleml.shared.executors import waiting
+from roleml.shared.executors import shared_pool, waiting
+from roleml.shared.waiting import poll_s
 
 __all__ = ["Peers"]
 
@@ -33,6 +35,8 @@ class Peers(Role):
         self._lost: set[RoleInstanceID] = set()
         #: The executions whose end also ends this role's work; () means those of the calling code.
         self._executions: tuple[ExecutionTicket, ...] = ()
+        #: The task whose cancellation ends a wait.
+        self._waiter: Cancellation | None = None
 
     def others(self) -> list[RoleInstanceID]:
         """Return the other peers that are online, sorted by name."""
@@ -141,11 +145,18 @@ class Peers(Role):
             RuntimeError: the waiting task must stop, because its role stops.
             TaskCancelledError: the waiting task was cancelled.
         """
-        deadline = Deadline()
+        deadline, task = Deadline(), current_cancellation.get()
+        for execution in self._executions or executions_here():
+            execution.on_stopping = self._wake
+        if task is not None and task is not self._waiter:
+            self._waiter = task
+            task.when_cancelled(self._wake)
         while True:
             check_cancelled()
             with waiting(), self.changed:
-                self.changed.wait_for(lambda: ready() or self.is_stopped(), LOOKS_EVERY_S)
+                self.changed.wait_for(
+                    lambda: ready() or self.is_stopped() or (task and task.cancelled), poll_s(LOOKS_EVERY_S)
+                )
                 if self._stopped:
                     raise SystemExit  # ends the thread without a traceback
                 if self.is_stopped():
@@ -154,3 +165,10 @@ class Peers(Role):
                     return
                 missing = whom()
             deadline.report(self.logger, "waiting for %s", missing)
+
+    def _wake(self) -> None:
+        def notify() -> None:
+            with self.changed:
+                self.changed.notify_all()
+
+        shared_pool().submit(notify)  # the caller may hold a lock that `ready()` needs
