@@ -12,10 +12,12 @@ from roleml.core.role.elements import Element
 from roleml.core.role.metrics import Metrics
 from roleml.core.role.types import Stateful
 from roleml.library.data.bases import IterableDataset
+from roleml.library.data.counting import samples_in
 from roleml.library.data.views import DatasetViewFactory
 from roleml.library.models.bases import GradientsOperableModel
 from roleml.library.rounds.seeding import seeded_training
 from roleml.library.trainers.base import BaseModelMaintainer
+from roleml.shared.training_time import pace_training, training_pace
 
 __all__ = ["GradientTrainer", "GradientsTrainer"]
 
@@ -61,8 +63,12 @@ class GradientsTrainer(BaseModelMaintainer):
         """Return the gradients of the next batch. Raises ValueError if the dataset is empty."""
         began_s = time.perf_counter()
         with self.lock:
+            locked_s = time.perf_counter()
             with seeded_training(self, self._computed, self.model(), self.dataset()):
-                metrics, gradients = self.model().compute_gradients(self._next_batch())
+                metrics, gradients = self.model().compute_gradients(batch := self._next_batch())
+            if training_pace.get() is not None:  # otherwise, a batch may be any object
+                size = samples_in(batch, is_batch=True) or (len(batch) if isinstance(batch, list) else 1)
+                pace_training(size, time.perf_counter() - locked_s)
             self._computed += 1
             step = self._computed
         self.gradient_computed.emit(args=metrics)
