@@ -106,7 +106,7 @@ class ExecutionTicket:
         self.worker_id = worker_id
         #: True if the execution was asked to end early. The execution has to check this itself.
         self.should_stop = False
-        #: Called when `should_stop` becomes true, to end a wait. It must not block.
+        #: Called when `should_stop` becomes true, to end a wait. It runs under a lock, and must not block.
         self.on_stopping: Callable[[], object] | None = None
         self.is_stopped = False
         self._token: Token[tuple[ExecutionTicket, ...]] | None = None

@@ -29,7 +29,7 @@ class Timeline:
         self._due: list[tuple[float, int, Callable[[], object]]] = []
         self._numbers = itertools.count()
         self._hurrying = threading.Event()
-        self._pauses: set[threading.Event] = set()
+        self._pauses: dict[threading.Event, None] = {}  # a set would have the order of their addresses
         self._stopped = False
         #: for each actor that crashes and has checkpoints, a function that waits for its next restart
         self.restarts: dict[str, Callable[[], bool]] = {}
@@ -76,13 +76,13 @@ class Timeline:
         with self._condition:
             if self._hurrying.is_set():
                 return
-            self._pauses.add(over)
+            self._pauses[over] = None
         if cancellation is not None:
             cancellation.when_cancelled(over.set)
         with waiting():
             over.wait(min(seconds, threading.TIMEOUT_MAX))
         with self._condition:
-            self._pauses.remove(over)
+            del self._pauses[over]
 
     def await_restart(self, actor: str) -> bool:
         """Wait until a crashed actor continues from its checkpoint. Return False if it never will."""

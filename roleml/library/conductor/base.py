@@ -139,7 +139,9 @@ class Conductor(Role, Runnable):
             print(printable(str(result), indent=""))  # noqa: T201  # the answer to the command
         return result
 
-    def _result_of(self, target: str | RoleInstanceID, channel: str, args: Mapping[str, Any], key: str) -> Any:
+    def _result_of(
+        self, target: str | RoleInstanceID, channel: str, args: Mapping[str, Any], key: str
+    ) -> Any:
         """Call a task, and again after a simulated crash: unlike RabbitMQ, the embedded broker loses it."""
         await_restart = Conductor.await_restart.of(self)
         while True:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
@@ -38,7 +38,8 @@ class ClientPool(Clients):
         """`adapt` gets all messages before they are sent, and returns those to send instead."""
         super().__init__(role, relationship)
         self._adapt = adapt
-        self._open: WeakSet[Answers] = WeakSet()
+        #: ordered by age, and not by address, so that a run with the virtual clock repeats
+        self._open: WeakKeyDictionary[Answers, None] = WeakKeyDictionary()
         self._open_lock = threading.Lock()
 
     def online(self) -> list[RoleInstanceID]:
@@ -94,7 +95,7 @@ class ClientPool(Clients):
         """
         answers = _PoolAnswers(self, channel, key, waits)
         with self._open_lock:
-            self._open.add(answers)
+            self._open[answers] = None
         return answers
 
 

@@ -80,7 +80,9 @@ class Clients:
             task.when_cancelled(self._wake)
         with waiting(), self._lock:
             self._lock.wait_for(
-                lambda: self.arrivals > arrivals or self._departures > departures or (task and task.cancelled),
+                lambda: (
+                    self.arrivals > arrivals or self._departures > departures or (task and task.cancelled)
+                ),
                 timeout_s,
             )
         check_cancelled()
