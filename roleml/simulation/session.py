@@ -1,24 +1,12 @@
-"""A run of an experiment, with all actors in this process."""
+"""A run of an experiment, from this process or on a virtual clock."""
 
 from __future__ import annotations
 
-import logging
-import os
-import threading
-import time
-import uuid
-from collections.abc import Callable, Collection
-from contextlib import AbstractContextManager, ExitStack
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from roleml.core.actor import rng_state
-from roleml.core.builders.errors import ConfigError, Problem
-from roleml.core.builders.role import RoleBuilder
-from roleml.core.logs import logged_warnings
 from roleml.experiments.commands import conduct, conductor_of
-from roleml.experiments.experiment import CONDUCTOR, Experiment
+from roleml.experiments.experiment import Experiment
 from roleml.experiments.lifecycle import as_run
 from roleml.experiments.notebook import in_notebook, progress_in_notebook
 from roleml.experiments.outcome import Outcome, total
@@ -26,13 +14,8 @@ from roleml.experiments.unfinished import RunEndedError
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.record import Record
 from roleml.library.recorder.recording import Unrecorded, recorded
-from roleml.messaging.stats import Sent
 from roleml.runs.run import Run
-from roleml.shared.executors import shared_pool
-from roleml.shared.importing import importing_from
-from roleml.shared.interruptions import Interruptions
-from roleml.shared.waiting import take
-from roleml.simulation.hosts import Hosts
+from roleml.simulation.execution import execute, run_until_returned
 from roleml.simulation.virtual.caller import require_clock, run_virtually
 
 __all__ = [
@@ -44,10 +27,9 @@ __all__ = [
     "execute",
     "recorded",
     "run",
+    "run_until_returned",
     "total",
 ]
-
-logger = logging.getLogger("roleml.simulation")
 
 
 def run(
@@ -108,111 +90,3 @@ def _carry_out(
     if experiment.clock == "virtual":
         return run_virtually(experiment, record, on_progress=on_progress, keep_metrics=keep_metrics)
     return execute(experiment, Record(record, on_progress=on_progress), broker, keep_metrics=keep_metrics)
-
-
-def execute(
-    experiment: Experiment,
-    record: Record,
-    broker: str | None = None,
-    *,
-    keep_metrics: bool,
-    on_hosts: Callable[[Hosts], object] = lambda hosts: None,
-) -> Outcome:
-    """Run the actors of a prepared experiment from this process, by its present clock."""
-    logged_warnings.clear()
-    url = broker or f"embedded://simulation-{uuid.uuid4().hex}"
-    with (
-        Interruptions() as interruptions,
-        importing_from(experiment.sources),
-        _Restored(),
-        record as written,
-        Hosts(experiment, url, written, keep_metrics=keep_metrics) as hosts,
-        ExitStack() as before_cleanup,
-    ):
-        before_cleanup.callback(interruptions.hold)
-        on_hosts(hosts)
-        if experiment.conducted:
-            conductor = conductor_of(hosts.here.processes[CONDUCTOR].actor)
-            hosts.start()
-            logger.info("all %d actors have started", len(hosts.names))
-            if hosts.bare:
-                conductor.take_charge()
-                conductor.deploy(experiment.run_spec())
-            hosted = hosts.roles()
-            roles = sum(map(len, hosted.values())) - 1  # without the Conductor
-            runners = [name for name, own in hosted.items() if any(own.values())]
-            del hosted  # it has an entry for each client
-            hosts.begin()
-            if hosts.why_separate:
-                logger.info("each client is a separate actor, since %s", hosts.why_separate)
-            wait = partial(_wait_for_runs, hosts) if experiment.clock == "virtual" else None
-            outcome = hosts.watch(
-                lambda: conduct(
-                    experiment, conductor, roles, hosts.sent, ask=hosts.reports_of, actors=runners, wait=wait
-                )
-            )
-        else:
-            outcome = hosts.watch(lambda: run_until_returned(hosts, hosts.begin, hosts.sent))
-        entries = sorted(hosts.metrics(), key=lambda entry: entry.time)
-        rows = [entry.to_row() for entry in entries]
-    return replace(outcome, metrics=rows, warnings=hosts.warnings(), why_separate=hosts.why_separate)
-
-
-def _wait_for_runs(hosts: Hosts, awaited: Collection[tuple[str, str]]) -> None:
-    """Return when `run()` of these roles has returned, or one has failed. A poll would hide a deadlock."""
-    left = set(awaited)
-    while left:
-        name, role, error = take(hosts.returned)
-        if error is not None:
-            return
-        left.discard((name, role))
-
-
-class _Restored(AbstractContextManager[None]):
-    """Restore what runs and their actors change in this process, after the last of simultaneous runs."""
-
-    _lock = threading.Lock()
-    _runs = 0
-    _before = ExitStack()
-
-    def __enter__(self) -> None:
-        with _Restored._lock:
-            _Restored._runs += 1
-            if _Restored._runs == 1:
-                _Restored._before.callback(os.chdir, os.getcwd())
-                _Restored._before.callback(rng_state.restore, rng_state.capture())
-                _Restored._before.callback(setattr, shared_pool(), "limit", shared_pool().limit)
-                _Restored._before.enter_context(RoleBuilder.restoring_presets())
-
-    def __exit__(self, *_: object) -> None:
-        with _Restored._lock:
-            _Restored._runs -= 1
-            if _Restored._runs == 0:
-                _Restored._before.close()
-
-
-def run_until_returned(hosts: Hosts, begin: Callable[[], object], end: Callable[[], Sent]) -> Outcome:
-    """Start actors in order, and return when ``run()`` of all ``Runnable`` roles has. Raises errors of `run`.
-
-    If one role fails, the others continue.
-    """
-    roles = hosts.roles()
-    running = {(name, role) for name, own in roles.items() for role, runs in own.items() if runs}
-    if not running:
-        text = "no role of any of these actors is Runnable, so the experiment would never end"
-        raise ConfigError(Problem((), text, ConfigError))
-    begin()
-    began_s = time.monotonic()
-    hosts.start()
-    failure: tuple[str, BaseException] | None = None
-    while running:
-        name, role, error = take(hosts.returned)
-        running.discard((name, role))
-        if error is not None and failure is None:
-            failure = f"{name}/{role}", error
-    if failure is not None:
-        who, error = failure
-        raise RunEndedError(f"run() of {who} failed: {type(error).__name__}: {error}") from error
-    seconds = time.monotonic() - began_s
-    messages, nbytes = end()
-    return Outcome(None, seconds, len(roles), sum(map(len, roles.values())), nbytes, messages)

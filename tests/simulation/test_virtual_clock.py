@@ -109,7 +109,7 @@ def test_code_may_divide_by_the_duration_of_a_computation():
     assert all(rate > 0 for rate in metrics("measures_a_rate")[0]["rates"])
 
 
-def test_a_deadlock_names_who_waits_for_whom():
+def test_a_deadlock_names_who_waits_for_whom(capsys):
     with pytest.raises(DeadlockError) as raised:
         metrics("holds_a_lock_during_a_call")
     text = str(raised.value)
@@ -118,6 +118,7 @@ def test_a_deadlock_names_who_waits_for_whom():
     assert "a1/script.peek waits for a lock that a1/script.run() holds\n" in text
     assert "# the line of the first wait" in text
     assert "# the line of the second wait" in text
+    assert capsys.readouterr() == ("", "")
 
 
 def test_a_wait_for_a_device_that_never_returns_is_a_deadlock():

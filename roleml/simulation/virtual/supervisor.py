@@ -95,6 +95,8 @@ class Supervisor:
             self._count_work()
         if self._halts and self._error is not None:
             self._halts = False
+            if isinstance(self._error, Exception):
+                logging.disable()  # the stop breaks off each wait, and their errors would bury the reason
             self._main.throw(Halt(self._error))
         now_s = self.world.real_s()
         for job in self._jobs:
