@@ -24,7 +24,6 @@ __all__ = [
     "Unrecorded",
     "conduct",
     "conductor_of",
-    "execute",
     "recorded",
     "run",
     "run_until_returned",
