@@ -224,6 +224,67 @@ print(run(Experiment(Path("app.yaml").absolute(), config).quieter()).seconds)
     assert printed == "3600.0\n"
 
 
+CELL = """
+import dataclasses, enum, threading
+import roleml.essentials as rml
+from pathlib import Path
+from roleml.simulation import DeadlockError, Experiment, run
+
+class Color(enum.Enum):
+    RED = 1
+
+@rml.register_dataclass
+@dataclasses.dataclass
+class Answer:
+    color: Color
+    made = []
+
+    def scale(self):
+        return SCALE
+
+class Worker(rml.Role):
+    @rml.Task(expand=True)
+    def answer(self, _):
+        Answer.made.append(1)
+        return Answer(Color.RED)
+
+    @rml.Task(expand=True)
+    def hang(self, _):
+        threading.Event().wait()
+
+def call(channel):
+    config = {
+        "profiles": [{"name": "a"}],
+        "roles": {"a": {"worker": {"class": Worker}}},
+        "experiment": {"clock": "virtual", "commands": [f"call a/worker {channel}"]},
+    }
+    return run(Experiment(Path("app.yaml").absolute(), config).quieter())
+
+SCALE = 1
+outcome = call("answer")
+SCALE = 2
+print(outcome.result == Answer(Color.RED), outcome.result.scale(), Answer.made, list(outcome.warnings))
+try:
+    call("hang")
+except DeadlockError as error:
+    print(error)
+"""
+
+
+def test_classes_of_a_cell_keep_their_lines_and_registration_and_stay_as_they_were(tmp_path):
+    kernel = f"""
+import linecache
+linecache.cache["/cells/1.py"] = (0, None, {CELL.splitlines(keepends=True)!r}, "/cells/1.py")
+exec(compile({CELL!r}, "/cells/1.py", "exec"))
+"""
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+    printed = subprocess.check_output(
+        [sys.executable, "-c", kernel], cwd=tmp_path, env=environment, text=True
+    )
+    assert printed.startswith("True 2 [] []\n")
+    assert "1.py, line 27, in hang\n      threading.Event().wait()" in printed
+
+
 @pytest.mark.parametrize(
     ("section", "text"),
     [

@@ -14,7 +14,7 @@ import time
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from roleml import virtual
 from roleml.core.role.exceptions import RemoteTraceback
@@ -37,6 +37,9 @@ from roleml.shared.named import Named
 from roleml.shared.usage import CommandError
 from roleml.simulation.virtual.messages import News, Setup
 from roleml.simulation.workers import EXIT_S, LAST_S, WorkerEndedError
+
+if TYPE_CHECKING:
+    from roleml.simulation.virtual.copies import Copies
 
 __all__ = ["require_clock", "run_virtually", "suggestion"]
 
@@ -87,12 +90,15 @@ def run_virtually(
     experiment: Experiment, record: Path | None, *, on_progress: OnProgress | None, keep_metrics: bool
 ) -> Outcome:
     """Run the actors of an experiment in a new process. Raises the errors of `session.run`."""
+    from roleml.simulation.virtual.copies import Copies  # it needs the extra
+
+    copies = Copies()
     with importing_from(experiment.sources), Interruptions() as interruptions, ExitStack() as stack:
         resumes = Start(experiment, record).resumes
         setup = Setup(
             _portable(experiment), record, bool(on_progress), keep_metrics, resumes, told_warnings()
         )
-        pickled, children = _pickled(setup), Children()
+        pickled, children = _pickled(setup, copies), Children()
         here, there = socket.socketpair()
         control = ObjectSocket(stack.enter_context(here))
         stack.callback(children.stop, LAST_S)
@@ -113,7 +119,7 @@ def run_virtually(
             children.wait_for(lambda: not children.running, EXIT_S)
             raise WorkerEndedError(_reason(process.exit_code or 0)) from None
         children.wait_for(lambda: not children.running, EXIT_S)
-        result: Any = pickle.loads(value)
+        result = copies.unpack_answer(value)
     if news is News.ERROR:
         raise result from RemoteTraceback(vars(result).get("remote_traceback", ""))
     assert isinstance(result, Outcome)
@@ -156,11 +162,9 @@ def _portable(experiment: Experiment) -> Experiment:
     return experiment.with_config(config)
 
 
-def _pickled(setup: Setup) -> bytes:
-    import cloudpickle
-
+def _pickled(setup: Setup, copies: Copies) -> bytes:
     try:
-        return bytes(cloudpickle.dumps(setup))
+        return copies.pack(setup)
     except (pickle.PicklingError, TypeError, RuntimeError) as error:
         raise CommandError(
             f"the virtual clock needs a process of its own, which cannot get an object of the configuration: "

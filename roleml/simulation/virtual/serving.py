@@ -15,8 +15,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import cloudpickle
-
 from roleml.experiments.outcome import Outcome
 from roleml.library.data.told import not_warning
 from roleml.library.recorder.entries import RECORD, RecordReader
@@ -26,6 +24,7 @@ from roleml.messaging.link import ObjectSocket
 from roleml.shared.importing import importing_from
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
 from roleml.simulation.execution import execute
+from roleml.simulation.virtual.copies import Copies
 from roleml.simulation.virtual.messages import News, Setup
 from roleml.simulation.virtual.supervisor import Halt, Supervisor
 from roleml.simulation.worker import leave, portable_error
@@ -42,16 +41,14 @@ NO_PRIVACY = "with 'seeded_noise', the noise follows the seed: the model has no 
 def serve(world: World, descriptor: str) -> None:
     """Run the experiment that arrives on a socket, send its outcome, and end the process."""
     control = ObjectSocket(socket.socket(fileno=int(descriptor)))
-    supervisor = Supervisor(world)
+    supervisor, copies = Supervisor(world), Copies()
     _use_terminal_of_caller(control)
     with suppress(EOFError, OSError):  # the caller has left
         sources, pickled = control.receive()
         with importing_from(sources):
             try:
-                news = (
-                    News.OUTCOME,
-                    cloudpickle.dumps(_run(pickle.loads(pickled), world, supervisor, control)),
-                )
+                outcome = _run(copies.unpack(pickled), world, supervisor, control)
+                news = News.OUTCOME, copies.pack_answer(outcome)
             except Halt as halt:
                 news = News.ERROR, pickle.dumps(halt.error)
             except BaseException as error:  # noqa: BLE001  # it is raised in the caller's process
