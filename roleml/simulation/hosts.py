@@ -329,6 +329,8 @@ class Hosts:
     def _stop(self, *, failed: bool) -> None:
         self._rescue.is_running = False
         timeout_s = BROKEN_OFF_S if failed else STOP_TIMEOUT_S
+        if failed and self._experiment.clock == "virtual":
+            timeout_s = 0.0  # computing takes no time, so all remaining rounds would fit into any other
         with self._stack as steps:  # in reverse order; each runs even if the one before was interrupted
             # The Conductor is last. Actors that wait for others end, since these have left.
             steps.callback(lambda: self._stopped.update({None: self.here.stop(timeout_s)}))

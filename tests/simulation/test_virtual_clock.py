@@ -202,6 +202,12 @@ def test_a_run_that_never_waits_ends_with_its_caller(tmp_path, number, code):
         time.sleep(0.05)
 
 
+def test_an_interrupted_run_does_not_finish_its_work_in_no_time(capsys):
+    with pytest.raises(KeyboardInterrupt):
+        metrics("calls_on_after_a_signal")
+    assert "all calls are done" not in capsys.readouterr().out
+
+
 def test_roles_of_a_script_reach_the_process(tmp_path):
     script = """
 import time

@@ -7,6 +7,7 @@ import multiprocessing
 import os
 import queue
 import random
+import signal
 import socket
 import subprocess
 import sys
@@ -169,6 +170,12 @@ class Script(rml.Role, rml.Runnable):
 
     def _exits(self):
         os._exit(3)
+
+    def _calls_on_after_a_signal(self):
+        os.kill(os.getpid(), signal.SIGTERM)
+        for _ in range(1000):
+            self.call("store", "get")
+        print("all calls are done")  # noqa: T201
 
     def _shows_its_pid(self):
         print(os.getpid(), flush=True)  # noqa: T201
