@@ -29,7 +29,7 @@ GROUPS = {
     "reading the data": "task classes schema normalize",
     "tables": "columns ignore types rename text files header delimiter decimal dates encoding missing sheet",
     "images": "size grey pixel_range keep augment transforms",
-    "simulated devices": "devices seeded_noise",
+    "simulated devices": "devices seeded_noise max_busy_s",
     "running": "device workers stack separate_actors prefetch checkpoint resume",
     "output": "track",
 }

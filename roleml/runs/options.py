@@ -16,7 +16,7 @@ OPTIONS = "options"
 #: the name of the position of a run's combination in its sweep, in the same place
 IN_SWEEP = "position_in_sweep"
 #: the options that do not change a result, and the seed, in which repetitions differ
-_NOT_COMPARED = ("seed", "device", "workers", "stack", "separate_actors", "track", "checkpoint", "resume")
+_NOT_COMPARED = "seed device workers stack separate_actors track checkpoint resume max_busy_s".split()
 #: the options that the runs of earlier versions lack, with the values that they stand for
 _ADDED = {"architecture": "server", "baselines": False, "clock": "real", "seeded_noise": False}
 

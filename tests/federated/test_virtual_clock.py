@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import numpy as np
 import pytest
 
@@ -9,6 +11,7 @@ from roleml import federated
 from roleml.library.recorder.entries import RECORD, read_record
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
+from roleml.simulation import Experiment
 
 #: the slower client needs an hour for its 100 samples
 DEVICES = {"client1": {"seconds_per_sample": 9, "speed": 0.25}, "client2": {"seconds_per_sample": 9}}
@@ -69,3 +72,8 @@ def test_a_script_is_refused(tmp_path):
     with pytest.raises(CommandError, match="the processes of 'script' need real time"):
         federated.train(script="loop.py", clients=2, clock="virtual")
     assert not (tmp_path / "runs").exists()
+
+
+def test_the_short_form_sets_the_limit_for_one_training():
+    section = {"model": "mlp", "data": "digits", "clock": "virtual", "max_busy_s": 7200}
+    assert Experiment(Path("app.yaml").absolute(), {"federated": section}).max_busy_s == 7200

@@ -160,6 +160,12 @@ class Training(DataOptions):
     seeded_noise: Annotated[
         bool, "with the virtual clock: the noise for privacy follows the seed, and so protects nothing"
     ] = False
+    max_busy_s: Annotated[
+        float | None,
+        Field(
+            _POSITIVE, "with the virtual clock: the most processor time for one training; by default 600 s"
+        ),
+    ] = None
 
 
 #: the options that are passed to the data; the simulation gives them the seed
@@ -265,7 +271,7 @@ def run_section(options: Mapping[str, Any], folder: Path = Path()) -> dict[str, 
     """
     given = without_empty(options)
     section: dict[str, Any] = {"commands": ["call coordinator run"]}
-    same = ("seed", "workers", "separate_actors", "track", "clock", "seeded_noise")
+    same = ("seed", "workers", "separate_actors", "track", "clock", "seeded_noise", "max_busy_s")
     section |= {key: given[key] for key in same if key in given}
     if "devices" in given:
         section["devices"] = devices_section(given["devices"], folder, (FEDERATED, "devices"))

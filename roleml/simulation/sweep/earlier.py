@@ -18,7 +18,7 @@ from roleml.simulation.launching import read_experiment
 __all__ = ["experiment_of_run"]
 
 #: Options that are not taken over. The run's section `experiment` has the values that were really used.
-_LEFT_OUT = ("resume", "seed", "devices", "clock", "seeded_noise")
+_LEFT_OUT = ("resume", "seed", "devices", "clock", "seeded_noise", "max_busy_s")
 
 
 def experiment_of_run(path: str, **changes: Any) -> Experiment:
