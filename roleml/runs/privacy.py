@@ -48,8 +48,11 @@ class Guarantee:
 
 
 def record_guarantee(run: Run) -> None:
-    """If a finished run names an epsilon and began with a saved model, add that of the whole model to it."""
-    if _own(run) is not None and _first_model(run) is not None:
+    """Add the epsilon of the whole model to a finished run, if the run's own one does not hold for it.
+
+    That is so if it began with a saved model, or if its noise was not secret.
+    """
+    if _own(run) is not None and (_first_model(run) is not None or _has_seeded_noise(run)):
         whole = _whole(run)
         run.details[_DETAIL] = asdict(whole)
         run.result = {**run.result, MODEL_EPSILON: math.inf if whole.epsilon is None else whole.epsilon}
@@ -67,6 +70,8 @@ def _whole(run: Run) -> Guarantee:
     if own is None:
         lack = "had no noise" if run.state == "complete" else "is not complete, and its cost is unknown"
         return Guarantee(reason=f"the earlier run {run.folder.name} {lack}")
+    if _has_seeded_noise(run):
+        return Guarantee(reason=f"the noise of the run {run.folder.name} followed its seed")
     if file is None:
         return own
     if (earlier := _run_of(file, before=run)) is None:
@@ -79,6 +84,10 @@ def _whole(run: Run) -> Guarantee:
     return replace(
         own, epsilon=own.epsilon + spent.epsilon, delta=own.delta + spent.delta, runs=spent.runs + 1
     )
+
+
+def _has_seeded_noise(run: Run) -> bool:
+    return bool(value_at(run.settings, "experiment", "seeded_noise"))
 
 
 def _run_of(file: Path, before: Run) -> Run | None:

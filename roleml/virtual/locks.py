@@ -45,6 +45,9 @@ def replace_locks() -> None:
 def _kind(make: Callable[[], Any]) -> type:
     class Lock(HeldLock):  # a class, since annotations such as `threading.Lock | None` need one
         def __new__(cls) -> Any:
-            return HeldLock(make()) if is_application(sys._getframe(1)) else make()
+            return super().__new__(cls) if is_application(sys._getframe(1)) else make()
+
+        def __init__(self) -> None:
+            super().__init__(make())
 
     return Lock

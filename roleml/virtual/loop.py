@@ -37,10 +37,10 @@ class Supervisor(Protocol):
 class Watcher:
     """A function that the loop calls once, unless it is stopped before: gevent's timer and callback."""
 
-    __slots__ = ("_after_s", "_loop", "args", "callback", "number")
+    __slots__ = ("_loop", "after_s", "args", "callback", "number")
 
     def __init__(self, loop: Loop, after_s: float) -> None:
-        self._loop, self._after_s = loop, after_s
+        self._loop, self.after_s = loop, after_s
         self.callback: Callable[..., object] | None = None
         self.args: tuple[Any, ...] | None = None
         #: tells the entries of the loop apart, if it was stopped and started again
@@ -48,7 +48,7 @@ class Watcher:
 
     def start(self, callback: Callable[..., object], *args: Any, **_: object) -> None:
         self.callback, self.args = callback, args
-        self._loop.add(self, self._after_s)
+        self._loop.add(self, self.after_s)
 
     def stop(self) -> None:
         self.callback = self.args = None
@@ -87,6 +87,8 @@ class Loop:
         self.supervisor: Supervisor
         self.turns = 0
         self.free_turns = math.inf
+        #: tests of what the loop cannot see, made before each jump; the first success calls the value
+        self.conditions: dict[Callable[[], object], Callable[[], object]] = {}
         self._ready: list[tuple[float, int, Watcher]] = []
         self._timers: list[tuple[float, int, Watcher]] = []
         self._numbers = itertools.count()
@@ -106,17 +108,18 @@ class Loop:
                 self._timers = sorted(each for each in self._timers if each[1] == each[2].number)
                 self._most_timers = 2 * len(self._timers) + 1000
 
-    def last_timer_s(self) -> float:
-        """Return the time of the latest timer, or the present one if there is none."""
-        return max(
-            (due_s for due_s, number, each in self._timers if number == each.number), default=self.now()
-        )
+    def longest_timer_s(self) -> float:
+        """Return the whole length of the longest timer that is under way, or 0."""
+        return max((each.after_s for _, number, each in self._timers if number == each.number), default=0.0)
 
     def run(self, **_: object) -> None:
         """Give turns for ever."""
         ready, draw = self._ready, self.order.random
         while True:
             self.supervisor.between_turns()
+            if self.conditions and not ready:
+                for test in [each for each in self.conditions if each()]:
+                    self.conditions.pop(test)()
             if not ready and not self._jump():
                 self.supervisor.all_wait()
                 continue

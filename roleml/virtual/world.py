@@ -51,17 +51,21 @@ class World:
         gevent.config.track_greenlet_tree = False
         unchanged = ("socket", "dns", "select", "os", "ssl", "subprocess", "signal", "queue")
         monkey.patch_all(**dict.fromkeys(unchanged, False))
-        vars(queue)["SimpleQueue"] = (
-            SimpleQueue  # the other queues are made of locks, and keep their attributes
-        )
+        # The other queues are made of locks. A pickle names this one by the module that defines it.
+        for module in (sys.modules[queue.SimpleQueue.__module__], queue):
+            vars(module)["SimpleQueue"] = SimpleQueue
+        self._ids = random.Random()
+        uuid.uuid4 = self._uuid4  # now, since modules may import this name before the seed is known
         self.loop: Loop = gevent.get_hub().loop
 
         from roleml.shared import waiting
         from roleml.virtual.locks import replace_locks
+        from roleml.virtual.pipes import replace_pipe_wait
         from roleml.virtual.torch_modes import separate_torch_modes
 
         self._replace_clocks(waiting.VIRTUAL_EPOCH_S)
         replace_locks()
+        replace_pipe_wait(self.loop)
         separate_torch_modes()
         waiting.use_virtual_clock()
 
@@ -70,16 +74,23 @@ class World:
 
         Args:
             names: the seed of `uuid.uuid4`.
-            secrets: whether `os.urandom` and `random.SystemRandom` follow the seed, too.
+            secrets: whether `os.urandom` and `random.SystemRandom` follow that seed, too.
         """
         self._now_s[0] = time_s
         self.loop.order.seed(f"{seed}/order")
-        ids = random.Random(f"{names}/uuid")
-        uuid.uuid4 = lambda: uuid.UUID(int=ids.getrandbits(128), version=4)
+        self._ids.seed(f"{names}/uuid")
         if secrets:
-            draws = random.Random(f"{seed}/secrets")
-            vars(os)["urandom"] = draws.randbytes
+            draws, real, hub = random.Random(f"{names}/secrets"), os.urandom, gevent.get_hub()
+
+            def urandom(size: int) -> bytes:
+                # The supervisor's jobs follow real time, so they must not take any of these draws.
+                return real(size) if gevent.getcurrent() is hub else draws.randbytes(size)
+
+            vars(os)["urandom"] = urandom
             vars(random)["SystemRandom"] = lambda: random.Random(draws.getrandbits(128))
+
+    def _uuid4(self) -> uuid.UUID:
+        return uuid.UUID(int=self._ids.getrandbits(128), version=4)
 
     def _replace_clocks(self, epoch_s: float) -> None:
         clocks = {

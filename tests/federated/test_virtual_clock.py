@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import numpy as np
 import pytest
 
@@ -55,6 +57,14 @@ def test_the_noise_for_privacy_repeats_only_on_request():
 
     assert noisy() != noisy()
     assert noisy(seeded_noise=True) == noisy(seeded_noise=True)
+
+
+def test_seeded_noise_leaves_no_guarantee_for_its_model_or_a_later_one():
+    seeded = train(rounds=1, epsilon=8, seeded_noise=True, output="seeded", quiet=True)
+    later = train(rounds=1, epsilon=1, start_from=seeded, clock=None, devices=None, quiet=True)
+    for each in (seeded, later):
+        assert each.result["model_epsilon"] == math.inf
+        assert "no guarantee, since the noise of the run seeded followed its seed" in str(each)
 
 
 def test_slow_devices_on_the_real_clock_suggest_the_virtual_one(capsys):

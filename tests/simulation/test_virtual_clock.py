@@ -105,6 +105,23 @@ def test_secrets_follow_the_seed_only_on_request(capsys):
     assert "the model has no privacy" in capsys.readouterr().err
 
 
+def test_seeded_secrets_do_not_depend_on_the_surveys_of_a_record(tmp_path):
+    quick, slow = (
+        run(experiment(does, seeded_noise=True), record=tmp_path / does).metrics[0]
+        for does in ("draws_secrets", "draws_secrets_after_computing")
+    )
+    assert slow["secret"] == quick["secret"]
+
+
+def test_a_pool_of_threads_and_a_pipe_follow_the_clock():
+    (row,) = metrics("uses_a_pool_of_threads")
+    assert (row["polls"], row["now"]) == ([False, False, True], 4 * DAY_S)
+
+
+def test_a_lock_has_the_type_that_made_it():
+    assert metrics("checks_the_type_of_a_lock")[0]["is_lock"]
+
+
 def test_code_may_divide_by_the_duration_of_a_computation():
     assert all(rate > 0 for rate in metrics("measures_a_rate")[0]["rates"])
 
@@ -129,6 +146,10 @@ def test_a_wait_for_a_device_that_never_returns_is_a_deadlock():
 def test_a_poll_does_not_hide_a_deadlock():
     with pytest.raises(DeadlockError, match=r"(?s)no handler has finished.*# the line of the poll"):
         metrics("polls_for_ever")
+
+
+def test_a_poll_near_the_end_of_a_long_sleep_is_no_deadlock():
+    assert run(experiment("polls_during_a_long_sleep")).seconds == pytest.approx(210_000, abs=1)
 
 
 @pytest.mark.parametrize(
@@ -189,9 +210,11 @@ def test_the_end_of_the_process_is_an_error():
         metrics("exits")
 
 
-@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGKILL, -signal.SIGKILL)])
-def test_a_run_that_never_waits_ends_with_its_caller(tmp_path, number, code):
-    (tmp_path / "app.yaml").write_text(yaml.safe_dump(config("shows_its_pid")))
+@pytest.mark.parametrize(
+    ("number", "code", "scripts"), [(signal.SIGINT, 130, 1), (signal.SIGKILL, -signal.SIGKILL, 2)]
+)
+def test_a_run_that_never_waits_ends_with_its_caller(tmp_path, number, code, scripts):
+    (tmp_path / "app.yaml").write_text(yaml.safe_dump(config("spins_later", scripts)))
     command = [sys.executable, "-m", "roleml", "simulate", "app.yaml", "-q"]
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
     with subprocess.Popen(command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE) as caller:
@@ -222,6 +245,33 @@ print(run(Experiment(Path("app.yaml").absolute(), config).quieter()).seconds)
         [sys.executable, "-c", script], cwd=tmp_path, env=environment, text=True
     )
     assert printed == "3600.0\n"
+
+
+def test_names_that_a_script_has_imported_are_replaced_too(tmp_path):
+    script = """
+import threading
+import roleml.essentials as rml
+from pathlib import Path
+from queue import SimpleQueue
+from uuid import uuid4
+from roleml.simulation import Experiment, run
+
+class Waiter(rml.Role, rml.Runnable):
+    def run(self):
+        ids = SimpleQueue()
+        threading.Timer(3600, ids.put, [uuid4()]).start()
+        print(ids.get())
+
+config = {"profiles": [{"name": "a", "roles": {"a": {"class": Waiter}}}], "experiment": {"clock": "virtual"}}
+for _ in range(2):
+    run(Experiment(Path("app.yaml").absolute(), config).quieter())
+"""
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+    printed = subprocess.check_output(
+        [sys.executable, "-c", script], cwd=tmp_path, env=environment, text=True
+    )
+    first, second = printed.split()
+    assert first == second
 
 
 @pytest.mark.parametrize(

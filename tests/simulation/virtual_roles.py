@@ -14,9 +14,12 @@ import threading
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta, timezone
+from multiprocessing.pool import ThreadPool
 
 import roleml.essentials as rml
 from roleml.core.role.exceptions import RoleInteractionError
+from roleml.library.recorder.record import SURVEY_S
 
 DAY_S = 86_400
 
@@ -124,6 +127,33 @@ class Script(rml.Role, rml.Runnable):
 
     def _draws_secrets(self):
         self._tell(secret=f"{os.urandom(8).hex()} {random.SystemRandom().random()}")
+
+    def _draws_secrets_after_computing(self):
+        began = datetime.now(timezone.utc)
+        while datetime.now(timezone.utc) - began < timedelta(seconds=1.1 * SURVEY_S):
+            pass
+        time.sleep(1)
+        self._draws_secrets()
+
+    def _uses_a_pool_of_threads(self):
+        with ThreadPool(2) as pool:
+            pool.map(time.sleep, [DAY_S, 2 * DAY_S])
+        pool.join()
+        reader, writer = multiprocessing.Pipe(duplex=False)
+        threading.Timer(2 * DAY_S, writer.send, ["news"]).start()
+        self._tell(polls=[reader.poll(), reader.poll(DAY_S), reader.poll(5 * DAY_S)])
+
+    def _checks_the_type_of_a_lock(self):
+        self._tell(is_lock=isinstance(self.lock, threading.Lock))
+
+    def _polls_during_a_long_sleep(self):
+        sleeping = ThreadPoolExecutor(1).submit(time.sleep, 1.05 * 200_000)
+        while not sleeping.done():
+            time.sleep(1)
+
+    def _spins_later(self):
+        time.sleep(1)
+        self._shows_its_pid()
 
     def _measures_a_rate(self):
         clocks = (time.time, time.perf_counter, time.process_time)

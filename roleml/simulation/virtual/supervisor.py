@@ -29,6 +29,8 @@ logger = logging.getLogger("roleml.simulation")
 
 #: The processor time of one turn after which a note says who computes.
 LONG_TURN_S = 60.0
+#: The processor time that a turn may take while the run stops. Further handlers may be in endless loops.
+LAST_TURN_S = 3.0
 #: The numbers of turns at one moment that take no time: a base, and more for each actor.
 FREE_TURNS, FREE_TURNS_EACH = 20_000, 200
 #: The numbers of turns without any finished work after which a run is stuck: a base, and more for each actor.
@@ -124,7 +126,7 @@ class Supervisor:
         done, actors = (0, 0) if self._hosts is None else (self._hosts.here.work_done, len(self._hosts.names))
         self._count_at = self._loop.turns + STUCK_TURNS + STUCK_TURNS_EACH * actors
         self._counted = done, now_s
-        awaits_more = self._loop.last_timer_s() - now_s > (now_s - since_s) / 10
+        awaits_more = self._loop.longest_timer_s() > (now_s - since_s) / 10
         if done == work and now_s > since_s and not awaits_more:
             idle = duration(now_s - since_s)
             self._halt(self._deadlock(f"for {idle}, no handler has finished, and no metric was logged"))
@@ -142,6 +144,8 @@ class Supervisor:
             self._error, self._halts = error, True
 
     def _is_turn_long(self, busy_s: float) -> bool:
+        if self._error is not None and busy_s > LAST_TURN_S:
+            return True
         return self._halts or busy_s > self.max_busy_s or (busy_s > LONG_TURN_S and not self._has_noted)
 
     def _on_long_turn(self, busy_s: float, frame: FrameType | None) -> None:
@@ -152,7 +156,9 @@ class Supervisor:
         if busy_s > self.max_busy_s:
             remedy = "if it waits in a loop, add a sleep; if it needs that long, raise 'max_busy_s'"
             self._halt(VirtualClockError("\n  ".join([f"{text}; {remedy}", *lines])))
-        elif not self._halts:
+        elif self._error is not None and not self._halts and gevent.getcurrent() is self._main:
+            return  # it stops the run, or sends the outcome
+        elif self._error is None:
             self._has_noted = True
             os.write(2, ("\n  ".join([f"note: {text}", *lines]) + "\n").encode(errors="replace"))
             return
