@@ -7,6 +7,7 @@ import os
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from os import urandom  # the real one: a simulation may replace it to seed its noise
 from pathlib import Path
 
 __all__ = ["replace_text", "replacing"]
@@ -39,7 +40,7 @@ def replacing(
     """
     target = Path(os.path.realpath(file))
     name = os.fsencode(Path(file).name)[-_LONGEST_NAME_BYTES:].decode(errors="ignore")
-    hidden = target.parent / f".new{'' if only_writer else os.urandom(4).hex()}-{name}"
+    hidden = target.parent / f".new{'' if only_writer else urandom(4).hex()}-{name}"
     draft = hidden / Path(file).name if same_name else hidden
     try:
         if not _can_be_replaced(file, target.parent):

@@ -8,7 +8,7 @@ __all__ = ["DeadlockError", "VirtualClockError"]
 
 
 class DeadlockError(RoleMLError, RuntimeError):
-    """The run can never end, because all of its handlers wait."""
+    """The run gets nowhere, because all of its handlers wait or poll."""
 
     code = "RML-D006"
 

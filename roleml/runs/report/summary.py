@@ -77,7 +77,7 @@ def _privacy(run: Run) -> str:
         return ""
     sentence = f"{str(whole)[0].upper()}{str(whole)[1:]}."
     return (
-        _alarm("Epsilon covers only this run", sentence)
+        _alarm("The model has no guarantee", sentence)
         if whole.epsilon is None
         else f"<p>{text(sentence)}</p>"
     )
