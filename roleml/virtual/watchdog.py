@@ -29,7 +29,7 @@ def watch(
 
     def look() -> None:
         nonlocal parent, busy_s
-        position, began_s = -1, 0.0
+        turn, position, began_s = -1, -1, 0.0
         while True:
             world.real_sleep(LOOK_S)
             if os.getppid() != parent:
@@ -37,6 +37,8 @@ def watch(
                 os.kill(os.getpid(), signal.SIGTERM)
             if position != world.position():
                 position, began_s = world.position(), world.processor_s()
+            if turn != world.loop.turns:
+                turn = world.loop.turns
             elif is_due(busy_s := world.processor_s() - began_s):
                 signal.pthread_kill(main, signal.SIGUSR1)
 
