@@ -35,6 +35,14 @@ class Client(rml.Role):
         self.done.emit({"tasks": self.tasks})
         return self.tasks
 
+    @rml.Task(expand=True)
+    def outlive(self, _):
+        if not self.tasks:
+            self.tasks = 1
+            self.save_checkpoint()
+            self.hang(self.id, {}, {})
+        return "continued"
+
     @rml.Service(expand=True)
     def download(self, _):
         return bytes(100_000)
@@ -167,6 +175,11 @@ def test_roles_are_deployed_again_to_a_crashed_actor_in_a_new_process(
     assert "actor c left before c/client.hang answered" in outcome.result["failure"]
     assert outcome.roles == 2
     assert 100_000 < outcome.bytes_sent < 200_000, "the download before the crash counts once"
+
+
+def test_a_command_continues_when_its_crashed_actor_has_its_roles_again(folder: Path) -> None:
+    changed = experiment(folder, CONDUCTED).changed(commands=["call c/client outlive"])
+    assert run(changed.changed(actor={"checkpoint": "saved"})).result == "continued"
 
 
 def test_a_crashed_actor_with_its_own_roles_returns(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -97,7 +97,7 @@ def test_a_crash_ends_the_run_if_the_server_cannot_continue(train, running, chec
     ("name", "away", "checkpoints"),
     [
         ("server", "client1", True),
-        ("server", "client.*", False),
+        pytest.param("server", "client.*", False, id="a server does not ask lost clients in a busy loop"),
         ("async", "client.*", False),
         ("hierarchy", "aggregator.*", False),
         ("gossip", "client1", True),
@@ -105,7 +105,8 @@ def test_a_crash_ends_the_run_if_the_server_cannot_continue(train, running, chec
 )
 def test_a_day_of_waiting_for_crashed_devices_takes_few_turns(train, name, away, checkpoints):
     work = {"seconds": {"train2": 10}}
-    devices = {away: {**work, "running": [[0, 15], [DAY_S, None]]}, r"client\d": work}
+    devices = {away: {**work, "running": [[0, 15], [DAY_S, None]]}}
+    devices.setdefault("client.*", work)
     outcome = train(name, devices, checkpoints=checkpoints)
     assert DAY_S < outcome.seconds < DAY_S + 60
     assert 0 < max(row.get("turns", 0) for row in outcome.metrics) < 3000

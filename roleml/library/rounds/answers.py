@@ -234,6 +234,8 @@ class Answers:
                 self._follows_cancellation = True  # no call may be open, whose end would tell of it
                 own.when_cancelled(partial(self._arrived.put, (client, "left", at_s)))
             return
+        if lost:
+            time.sleep(0)  # let the member handler run, or the caller may ask the same client again and again
         del calls[client]
         self._return_by_s.pop(client, None)
         if calls is self._calls or not lost:  # a loss is yielded once

@@ -8,11 +8,13 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from roleml.core.role.exceptions import TaskCancelledError
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.evaluation import Evaluation
 from roleml.library.rounds.local_training import LocalTrainer
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.updates.step import Cohort
+from roleml.messaging.cancellation import Cancellation
 from tests.actors import DEADLINE_S, Gate, wait_until
 from tests.library.federated.test_rounds import Client, Endless, Vector, client, fail, plus, waiting_for
 
@@ -58,6 +60,14 @@ def test_the_server_of_the_manual_survives_lost_and_broken_clients(start, host):
     host("client0", {"trainer": Client(plus(7.0))})
     server.pool.wait_for(4)
     assert server.call_task("server", "train", {"rounds": 1}).result(DEADLINE_S) == {"accuracy": 4 + 15 / 5}
+
+
+def test_a_wait_for_clients_ends_with_its_task(start):
+    server, _ = start(Client(plus(1.0)))
+    task = Cancellation(("a", "caller"), ("server", "server"), "train", "")
+    task.cancel()
+    with task.here(), pytest.raises(TaskCancelledError):
+        server.pool.wait_for(2)
 
 
 def test_a_quorum_counts_no_failures_and_cancels_the_other_clients(start):
