@@ -10,6 +10,7 @@ from roleml.library.recorder.entries import RECORD
 from roleml.simulation import DeadlockError, Experiment, run
 from tests.faults.resumable import Numbers
 
+TURNS = "tests.simulation.virtual_turns"
 ROUNDS, DAY_S = 4, 86_400
 ARCHITECTURES = {
     **{name: name for name in ("server", "hierarchy", "async", "gossip", "local", "pooled")},
@@ -33,7 +34,7 @@ def train(tmp_path):
     def trained(name, devices=None, *, seed=0, checkpoints=False, on_progress=None):
         folder = next(folders)
         options = {
-            "model": "tests.simulation.virtual_model.CountingModel",
+            "model": f"{TURNS}.CountingModel",
             "data": "numbers.csv",
             "seed": seed,
         }
@@ -116,3 +117,18 @@ def test_a_round_that_waits_for_a_client_that_never_returns_is_a_deadlock(train)
     devices = {"client1": {"seconds": {"train2": 10}, "running": [[0, 15]]}}
     with pytest.raises(DeadlockError, match=r"(?s)all handlers wait.*client1 stays crashed for ever"):
         train("server", devices, checkpoints=True)
+
+
+def test_a_day_of_waiting_for_a_peer_takes_few_turns(tmp_path):
+    profiles = [
+        {
+            "name": name,
+            "roles": {"peer": {"class": f"{TURNS}.LatePeer", "options": {"late_s": late_s}}},
+            "relationships": {"peer": ["a/peer", "b/peer"]},
+        }
+        for name, late_s in (("a", 0), ("b", DAY_S))
+    ]
+    config = {"profiles": profiles, "experiment": {"clock": "virtual"}}
+    outcome = run(Experiment(tmp_path / "peers.yaml", config).quieter())
+    assert outcome.seconds == pytest.approx(DAY_S, abs=1)
+    assert [row["turns"] < 1000 for row in outcome.metrics] == [True, True]
