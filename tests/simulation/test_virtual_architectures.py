@@ -83,6 +83,16 @@ def test_without_checkpoints_the_rounds_outlast_crashes_below_the_server(train, 
     assert complete_rounds(train(name, unreliable(OUTAGES), seed=seed)) == {1, 2, 3, 4}
 
 
+def test_a_peer_averages_once_if_a_restarted_observer_asks_while_it_waits_for_its_neighbours(train):
+    devices = {"client.*": {"seconds": {"get-offer": 20}}, "observer": {"running": [[0, 5], [8, None]]}}
+    assert weights(train("gossip", devices, checkpoints=True)) == weights(train("gossip"))
+
+
+def test_an_observer_that_crashes_after_the_last_round_still_writes_the_own_models(train):
+    devices = {"observer": {"seconds": {"run": 100}, "running": [[0, 50], [60, None]]}}
+    assert weights(train("local", devices, checkpoints=True)) == weights(train("local"))
+
+
 @pytest.mark.parametrize(
     ("running", "checkpoints"),
     [([[0, 15], [18, None]], False), ([[0, 15], [18, 20]], True)],

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import random
+import threading
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal
@@ -68,6 +69,7 @@ class Peer(Role):
         self.offer: tuple[int, Any] = (-1, None)
         #: the last round in which this peer has averaged, and the bytes that it has received for that
         self.mixed = (-1, 0)
+        self._mixing = threading.Lock()
         self.inbox: dict[RoleInstanceID, Any] = {}
 
     @MemberHandler(PEER)
@@ -122,8 +124,10 @@ class Peer(Role):
             offers = {peer: each for peer, each in answers.items() if isinstance(each, Mapping)}
             updates = {peer: each["update"] for peer, each in offers.items()}
             weights = {peer: 1 / (1 + max(len(neighbours), each["degree"])) for peer, each in offers.items()}
-            self._merge(number, updates, weights, 1 - math.fsum(weights.values()))
-            self.mixed = number, sum(map(size_of_update, updates.values()))
+            with self._mixing:  # a restarted observer asks again, and the later task may have finished first
+                if self.mixed[0] != number and self.offer[0] <= number:
+                    self._merge(number, updates, weights, 1 - math.fsum(weights.values()))
+                    self.mixed = number, sum(map(size_of_update, updates.values()))
         return {"model": self.params, "nbytes": self.mixed[1]}
 
     # without rounds

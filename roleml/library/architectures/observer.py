@@ -34,7 +34,7 @@ class OwnModels(dict[RoleInstanceID, Any]):
         """Return all entries under names such as `client1/weight`, for a file."""
         return {
             f"{client.actor_name}/{name}": value
-            for client, params in self.items()
+            for client, params in sorted(self.items())
             for name, value in (named(params) or {"params": params}).items()
         }
 
@@ -58,6 +58,8 @@ class Observer(Coordinator):
         """The parameters with which the run has begun."""
         #: the models of the last round, and of those that may become the result
         self.__candidates: dict[int, dict[RoleInstanceID, Any]] = {}
+        #: the round of the candidates that were last put into `models`
+        self.__used: int | None = None
 
     @classmethod
     def configured(cls, setup: Setup, **options: Any) -> dict[str, Any]:
@@ -68,11 +70,13 @@ class Observer(Coordinator):
         return role
 
     def state_dict(self) -> dict[str, Any]:
-        return {**super().state_dict(), "first": self.first_params, "candidates": dict(self.__candidates)}
+        own = {"first": self.first_params, "candidates": dict(self.__candidates), "used": self.__used}
+        return {**super().state_dict(), **own}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         super().load_state_dict(state_dict)
         self.first_params, self.__candidates = state_dict["first"], dict(state_dict["candidates"])
+        self.__use(state_dict.get("used"))  # a complete run does not begin again, but writes its models
 
     def _before_rounds(self) -> None:
         super()._before_rounds()
@@ -80,7 +84,7 @@ class Observer(Coordinator):
         if not self._progress.rounds_done:
             self.first_params = copy.deepcopy(self.aggregation.sent(self.model().get_params()))
             self.__candidates.clear()
-        self.__use(self.__candidates.get(self._progress.rounds_done - 1, {}))
+        self.__use(self._progress.rounds_done - 1)
 
     def _test(self, this: Round) -> None:
         total = self.__means.begin(self.model(), this.number)
@@ -97,7 +101,7 @@ class Observer(Coordinator):
         assert self._progress is not None
         rounds = [each.round for each in (self._progress.best, self._progress.runner_up) if each is not None]
         self.__candidates = {number: each for number, each in self.__candidates.items() if number in rounds}
-        self.__candidates[this.number] = dict(self.models())
+        self.__candidates[this.number], self.__used = dict(self.models()), this.number
         super()._tell(this)
 
     def _test_on(self, dataset: Any, part: str | None) -> dict[str, Any]:
@@ -114,7 +118,7 @@ class Observer(Coordinator):
 
     def _test_chosen(self, progress: Progress) -> dict[str, Any]:
         if progress.best is not None:
-            self.__use(self.__candidates[progress.best.round])
+            self.__use(progress.best.round)
         tested = super()._test_chosen(progress)
         if self.scores_own_models or not self.models():
             return tested
@@ -144,16 +148,16 @@ class Observer(Coordinator):
         return {name: each for name, each in found.items() if name.count(".") < 2}  # no spread of an interval
 
     def __distance(self) -> float:
-        models = (
-            self.aggregation.entries.trained(named(each) or {"": each}) for each in self.models().values()
-        )
+        in_order = (each for _, each in sorted(self.models().items()))  # the last bits depend on it
+        models = (self.aggregation.entries.trained(named(each) or {"": each}) for each in in_order)
         return spread([{name: as_array(v) for name, v in each.items() if is_numeric(v)} for each in models])
 
     def _leave_best_so_far(self) -> dict[str, Any] | None:
         if (result := super()._leave_best_so_far()) is not None:
-            self.__use(self.__candidates[result.get("round", max(self.__candidates))])
+            self.__use(result.get("round", max(self.__candidates)))
         return result
 
-    def __use(self, models: Mapping[RoleInstanceID, Any]) -> None:
+    def __use(self, number: int | None) -> None:
+        self.__used = number
         self.models().clear()
-        self.models().update(models)
+        self.models().update({} if number is None else self.__candidates.get(number, {}))
