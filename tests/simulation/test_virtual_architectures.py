@@ -10,6 +10,7 @@ from roleml.library.recorder.entries import RECORD
 from roleml.simulation import DeadlockError, Experiment, run
 from tests.faults.resumable import Numbers
 
+TURNS = "tests.simulation.virtual_turns"
 ROUNDS, DAY_S = 4, 86_400
 ARCHITECTURES = {
     **{name: name for name in ("server", "hierarchy", "async", "gossip", "local", "pooled")},
@@ -33,7 +34,7 @@ def train(tmp_path):
     def trained(name, devices=None, *, seed=0, checkpoints=False, on_progress=None):
         folder = next(folders)
         options = {
-            "model": "tests.simulation.virtual_model.CountingModel",
+            "model": f"{TURNS}.CountingModel",
             "data": "numbers.csv",
             "seed": seed,
         }
@@ -82,6 +83,16 @@ def test_without_checkpoints_the_rounds_outlast_crashes_below_the_server(train, 
     assert complete_rounds(train(name, unreliable(OUTAGES), seed=seed)) == {1, 2, 3, 4}
 
 
+def test_a_peer_averages_once_if_a_restarted_observer_asks_while_it_waits_for_its_neighbours(train):
+    devices = {"client.*": {"seconds": {"get-offer": 20}}, "observer": {"running": [[0, 5], [8, None]]}}
+    assert weights(train("gossip", devices, checkpoints=True)) == weights(train("gossip"))
+
+
+def test_an_observer_that_crashes_after_the_last_round_still_writes_the_own_models(train):
+    devices = {"observer": {"seconds": {"run": 100}, "running": [[0, 50], [60, None]]}}
+    assert weights(train("local", devices, checkpoints=True)) == weights(train("local"))
+
+
 @pytest.mark.parametrize(
     ("running", "checkpoints"),
     [([[0, 15], [18, None]], False), ([[0, 15], [18, 20]], True)],
@@ -97,7 +108,7 @@ def test_a_crash_ends_the_run_if_the_server_cannot_continue(train, running, chec
     ("name", "away", "checkpoints"),
     [
         ("server", "client1", True),
-        ("server", "client.*", False),
+        pytest.param("server", "client.*", False, id="a server does not ask lost clients in a busy loop"),
         ("async", "client.*", False),
         ("hierarchy", "aggregator.*", False),
         ("gossip", "client1", True),
@@ -105,7 +116,8 @@ def test_a_crash_ends_the_run_if_the_server_cannot_continue(train, running, chec
 )
 def test_a_day_of_waiting_for_crashed_devices_takes_few_turns(train, name, away, checkpoints):
     work = {"seconds": {"train2": 10}}
-    devices = {away: {**work, "running": [[0, 15], [DAY_S, None]]}, r"client\d": work}
+    devices = {away: {**work, "running": [[0, 15], [DAY_S, None]]}}
+    devices.setdefault("client.*", work)
     outcome = train(name, devices, checkpoints=checkpoints)
     assert DAY_S < outcome.seconds < DAY_S + 60
     assert 0 < max(row.get("turns", 0) for row in outcome.metrics) < 3000
@@ -115,3 +127,18 @@ def test_a_round_that_waits_for_a_client_that_never_returns_is_a_deadlock(train)
     devices = {"client1": {"seconds": {"train2": 10}, "running": [[0, 15]]}}
     with pytest.raises(DeadlockError, match=r"(?s)all handlers wait.*client1 stays crashed for ever"):
         train("server", devices, checkpoints=True)
+
+
+def test_a_day_of_waiting_for_a_peer_takes_few_turns(tmp_path):
+    profiles = [
+        {
+            "name": name,
+            "roles": {"peer": {"class": f"{TURNS}.LatePeer", "options": {"late_s": late_s}}},
+            "relationships": {"peer": ["a/peer", "b/peer"]},
+        }
+        for name, late_s in (("a", 0), ("b", DAY_S))
+    ]
+    config = {"profiles": profiles, "experiment": {"clock": "virtual"}}
+    outcome = run(Experiment(tmp_path / "peers.yaml", config).quieter())
+    assert outcome.seconds == pytest.approx(DAY_S, abs=1)
+    assert [row["turns"] < 1000 for row in outcome.metrics] == [True, True]
