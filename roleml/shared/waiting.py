@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import queue
 import threading
+from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
@@ -19,6 +20,8 @@ __all__ = [
     "LOOK_S",
     "VIRTUAL_EPOCH_S",
     "Milestone",
+    "Pause",
+    "around_waits",
     "first_result",
     "is_clock_virtual",
     "poll_s",
@@ -33,22 +36,32 @@ LOOK_S = 1.0
 #: The value of `time.time()` at the start of a virtual clock: Monday, 1 January 2001, 0:00 UTC.
 VIRTUAL_EPOCH_S = 978_307_200.0
 
-_virtual = False
+#: Returns the context for one wait.
+Pause = Callable[[], contextlib.AbstractContextManager[object]]
+_AroundWaits = Callable[[Pause], contextlib.AbstractContextManager[None]]
+
+_around_waits: _AroundWaits | None = None
 
 
-def use_virtual_clock() -> None:
+def use_virtual_clock(around_waits: _AroundWaits) -> None:
     """Record that the clock of this process is virtual: see `roleml.virtual`."""
-    global _virtual
-    _virtual = True
+    global _around_waits
+    _around_waits = around_waits
 
 
 def is_clock_virtual() -> bool:
-    return _virtual
+    return _around_waits is not None
+
+
+def around_waits(pause: Pause) -> contextlib.AbstractContextManager[None]:
+    """Return a block in which each wait of this thread has a context. This needs a virtual clock."""
+    assert _around_waits is not None
+    return _around_waits(pause)
 
 
 def poll_s(interval_s: float) -> float:
     """Return the timeout for a wait that needs none to be correct. With a virtual clock, it never passes."""
-    return threading.TIMEOUT_MAX if _virtual else interval_s
+    return threading.TIMEOUT_MAX if is_clock_virtual() else interval_s
 
 
 def take(items: queue.SimpleQueue[T]) -> T:

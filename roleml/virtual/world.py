@@ -61,13 +61,13 @@ class World:
         from roleml.shared import waiting
         from roleml.virtual.locks import replace_locks
         from roleml.virtual.pipes import replace_pipe_wait
-        from roleml.virtual.torch_modes import separate_torch_modes
+        from roleml.virtual.switches import around_waits, follow_switches
 
         self._replace_clocks(waiting.VIRTUAL_EPOCH_S)
         replace_locks()
         replace_pipe_wait(self.loop)
-        separate_torch_modes()
-        waiting.use_virtual_clock()
+        follow_switches()
+        waiting.use_virtual_clock(around_waits)
 
     def begin(self, time_s: float, seed: str, *, names: str, secrets: bool) -> None:
         """Set the clock, and seed the order of turns.

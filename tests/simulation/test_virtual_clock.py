@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import io
 import os
+import random
 import signal
 import subprocess
 import sys
 import threading
 import time
 import uuid
+import zlib
 from pathlib import Path
 
 import pytest
@@ -94,6 +96,14 @@ def test_the_seed_decides_the_order_the_ids_and_the_draws(tmp_path):
     assert (len(first), first) == (12, watched)
     for key in ("who", "id", "draw"):
         assert [row[key] for row in first] != [row[key] for row in other]
+
+
+def test_seeded_blocks_wait_side_by_side_and_keep_their_draws():
+    outcome = run(experiment("draws_between_waits", 3))
+    assert (outcome.seconds, len(outcome.metrics), outcome.warnings) == (21, 3, [])
+    for row in outcome.metrics:
+        alone = random.Random(zlib.crc32(row["actor"].encode()))
+        assert row["draws"] == [alone.random() for _ in range(3)]
 
 
 def test_secrets_follow_the_seed_only_on_request(capsys):

@@ -19,6 +19,7 @@ from datetime import datetime, timedelta, timezone
 from multiprocessing.pool import ThreadPool
 
 import roleml.essentials as rml
+from roleml.core.actor import rng_state
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.library.recorder.record import SURVEY_S
 
@@ -125,6 +126,11 @@ class Script(rml.Role, rml.Runnable):
     def _notes(self):
         for _ in ("a", "b", "c"):
             self.call("store", "note")
+
+    def _draws_between_waits(self):
+        with rng_state.seeded(self.id.actor_name):
+            draws = [(time.sleep(7), random.random())[1] for _ in range(3)]
+        self._tell(draws=draws)
 
     def _draws_secrets(self):
         self._tell(secret=f"{os.urandom(8).hex()} {random.SystemRandom().random()}")

@@ -15,6 +15,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from roleml.core.logs import warn_once
+from roleml.shared.waiting import around_waits, is_clock_virtual
 
 __all__ = ["capture", "exclusive", "own_seed", "preserved", "restore", "seed", "seeded"]
 
@@ -86,8 +87,13 @@ def exclusive() -> Iterator[bool]:
     """Run a block that changes the generators. All threads share them, so such blocks run one at a time.
 
     If another block waits instead of computing, perhaps for this one, this block runs anyway. It then gets
-    False, and a warning says so.
+    False, and a warning says so. With a virtual clock, others run only while a block waits, so it just gets
+    its generators back after each wait.
     """
+    if is_clock_virtual():
+        with around_waits(_kept):
+            yield True
+        return
     used_s = time.process_time()
     while not _in_use.acquire(timeout=IDLE_S):
         before_s, used_s = used_s, time.process_time()
@@ -101,6 +107,13 @@ def exclusive() -> Iterator[bool]:
         yield True
     finally:
         _in_use.release()
+
+
+@contextmanager
+def _kept() -> Iterator[None]:
+    own = capture()
+    yield
+    restore(own)
 
 
 @contextmanager
