@@ -55,7 +55,9 @@ class Server:
 def server(monkeypatch: pytest.MonkeyPatch) -> Server:
     server = Server()
     for module in (answers_module, clients_module):
-        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: server.now))
+        monkeypatch.setattr(
+            module, "time", SimpleNamespace(monotonic=lambda: server.now, sleep=lambda _: None)
+        )
     return server
 
 
@@ -230,7 +232,7 @@ def test_a_client_is_away_until_it_arrives(server: Server, changes: Any, away: A
 
 @pytest.mark.parametrize(
     ("number", "change", "since_s", "waits"),
-    [(None, "joined", 10, True), (None, "joined", 11, False), (None, "back", 0, False),
+    [(None, "joined", 9, True), (None, "joined", 10, False), (None, "back", 0, False),
      (1, "joined", 0, False), (2, "joined", 99, True), (3, "back", 99, True)],
 )  # fmt: skip
 def test_a_run_waits_for_a_given_number_or_for_ten_seconds_after_the_last_start(
