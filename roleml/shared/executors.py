@@ -127,7 +127,7 @@ class ElasticPool:
         grow_after_s: float | None = None,
     ) -> None:
         self._name = name
-        self._idle_s = idle_s
+        self._idle_s = poll_s(idle_s)
         self._limit = limit
         self._grow_after_s = grow_after_s
         self._lock = threading.Lock()
@@ -229,7 +229,7 @@ class ElasticPool:
                     continue
                 self._computing.discard(worker)
                 self._idle.append(worker)
-            if not worker.wake.acquire(timeout=poll_s(self._idle_s)):
+            if not worker.wake.acquire(timeout=self._idle_s):
                 with self._lock:
                     if worker in self._idle:
                         self._idle.remove(worker)

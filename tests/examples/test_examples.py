@@ -305,8 +305,11 @@ def test_no_update_is_lost_while_an_edge_moves() -> None:
 def test_the_models_that_a_conductor_measures_are_not_in_the_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     gossip = next(each for each in EXAMPLES if each.path.parent.name == "gossip")
     measure = PeersConductor._spread
-    monkeypatch.setattr(PeersConductor, "_spread", lambda self: max(measure(self) for _ in range(100)))
-    often = carry_out(gossip.config, gossip.short).bytes_sent
-    monkeypatch.setattr(PeersConductor, "_spread", lambda _: 0.0)
-    # timing may double what the peers exchange; the 2,000 measured models would be far more
-    assert often < 6 * carry_out(gossip.config, gossip.short).bytes_sent
+
+    def only_first(self: PeersConductor) -> float:
+        """Measure before the peers begin: they would pass on more models while the Conductor is busy."""
+        return 0.0 if self.spreads else max(measure(self) for _ in range(200))
+
+    monkeypatch.setattr(PeersConductor, "_spread", only_first)
+    fetched_bytes = 200 * 10 * 10_000  # ten models of more than 10 kB
+    assert 0 < carry_out(gossip.config, gossip.short).bytes_sent < fetched_bytes

@@ -51,6 +51,8 @@ def outcome(result: Any = None, folder: str = "runs/r", warnings: Any = ()) -> A
         bytes_sent=0,
         total_bytes=None,
         seconds=1.0,
+        real_seconds=None,
+        took="1.0 s",
         why_separate="",
     )
 
