@@ -197,7 +197,7 @@ class Run:
     @property
     def is_virtual(self) -> bool:
         """True if the times in the record and in the logs are simulated. Those of this class are real."""
-        return bool(value_at(self.settings, "experiment", "clock") == "virtual")
+        return str(value_at(self.settings, "experiment", "clock")).lower() == "virtual"
 
     @property
     def code_hash(self) -> str | None:

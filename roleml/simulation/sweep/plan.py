@@ -85,7 +85,7 @@ class PlannedRun:
     @property
     def is_virtual(self) -> bool:
         """True if the run has the virtual clock, so that its configuration repeats it exactly."""
-        return (self.config.get("experiment") or {}).get("clock") == "virtual"
+        return str((self.config.get("experiment") or {}).get("clock")).lower() == "virtual"
 
     def refuse_other_results(self) -> None:
         """Raise CommandError if the folder has the results of another configuration, or of other data."""
