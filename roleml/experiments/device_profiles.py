@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.value_types import (
@@ -35,12 +35,23 @@ __all__ = [
     "ONLINE",
     "PROFILES",
     "RUNNING",
+    "ClockKey",
     "DeviceOptions",
+    "SeededNoiseKey",
     "absolute_traces",
     "check_devices",
     "check_simulated",
     "keys_of",
     "with_absolute_traces",
+]
+
+#: Two keys that the section `experiment` and the short form share.
+ClockKey = Annotated[
+    Literal["real", "virtual"],
+    "with 'virtual', waiting takes no real time, and the same seed gives the same run",
+]
+SeededNoiseKey = Annotated[
+    bool, "with the virtual clock: the noise for privacy follows the seed, and so protects nothing"
 ]
 
 # The manual has the sources of these figures, in the section "Ready devices" of simulation.md.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any
 
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.keys import ACTOR, ROLE
@@ -22,7 +22,7 @@ from roleml.core.builders.value_types import (
     Text,
     without_empty,
 )
-from roleml.experiments.device_profiles import DEVICES, check_simulated
+from roleml.experiments.device_profiles import DEVICES, ClockKey, SeededNoiseKey, check_simulated
 from roleml.library.conductor.helpers import repeated
 from roleml.runs.defaults import with_defaults
 from roleml.runs.folder import TRACKERS
@@ -106,13 +106,8 @@ class ExperimentOptions:
     separate_actors: Annotated[
         bool, "make each simulated client an actor, even if a group trainer could stand for it"
     ] = False
-    clock: Annotated[
-        Literal["real", "virtual"],
-        "with 'virtual', waiting takes no real time, and the same seed gives the same run",
-    ] = "real"
-    seeded_noise: Annotated[
-        bool, "with the virtual clock: the noise for privacy follows the seed, and so protects nothing"
-    ] = False
+    clock: ClockKey = "real"
+    seeded_noise: SeededNoiseKey = False
     max_busy_s: Annotated[
         float,
         Field(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import csv
 import math
 import os
@@ -10,6 +9,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
+
+from roleml.shared.text_files import decoded
 
 __all__ = ["Trace", "read_trace"]
 
@@ -53,9 +54,8 @@ def _read(path: str, *_version: int) -> Trace:
 
 
 def _lines(content: bytes) -> list[str]:
-    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
-        return content.decode("utf-16" if is_wide else "utf-8-sig").splitlines()
+        return decoded(content).splitlines()
     except UnicodeDecodeError as error:
         line = content.count(b"\n", 0, error.start) + 1
         raise ValueError(f"line {line}: this is not text in UTF-8; save the trace as CSV in UTF-8") from error

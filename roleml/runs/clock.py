@@ -3,28 +3,10 @@
 from __future__ import annotations
 
 import time
-from typing import NamedTuple
 
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
 
-__all__ = ["SECOND", "TimeUnit", "log_time", "unit_for"]
-
-
-class TimeUnit(NamedTuple):
-    """A unit of time for an axis or a column."""
-
-    symbol: str
-    plural: str
-    seconds: int
-
-
-SECOND = TimeUnit("s", "seconds", 1)
-_LONGER = TimeUnit("d", "days", 86_400), TimeUnit("h", "hours", 3600), TimeUnit("min", "minutes", 60)
-
-
-def unit_for(seconds: float) -> TimeUnit:
-    """Return the largest unit of which a duration has at least two."""
-    return next((unit for unit in _LONGER if seconds >= 2 * unit.seconds), SECOND)
+__all__ = ["log_time"]
 
 
 def log_time(at: float, *, virtual: bool) -> str:

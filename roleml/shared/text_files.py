@@ -5,7 +5,7 @@ from __future__ import annotations
 import codecs
 from pathlib import Path
 
-__all__ = ["read_text"]
+__all__ = ["decoded", "read_text"]
 
 
 def read_text(file: Path) -> str:
@@ -17,9 +17,13 @@ def read_text(file: Path) -> str:
         OSError: the file cannot be read.
         ValueError: it is not such a text. The message does not show any of it.
     """
-    content = file.read_bytes()
-    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
-        return content.decode("utf-16" if is_wide else "utf-8-sig")
+        return decoded(file.read_bytes())
     except UnicodeDecodeError:
         raise ValueError(f"{file} is not a text file in UTF-8") from None
+
+
+def decoded(content: bytes) -> str:
+    """Work like `read_text` for the content of a file. Raises UnicodeDecodeError, which has the position."""
+    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return content.decode("utf-16" if is_wide else "utf-8-sig")

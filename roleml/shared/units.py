@@ -3,24 +3,37 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
-__all__ = ["ago", "counted", "duration", "size", "some_of"]
+__all__ = ["SECOND", "TimeUnit", "ago", "counted", "duration", "size", "some_of", "unit_for"]
+
+
+class TimeUnit(NamedTuple):
+    """A unit of time for an axis or a column."""
+
+    symbol: str
+    plural: str
+    seconds: int
+
+
+SECOND = TimeUnit("s", "seconds", 1)
+_LONGER = TimeUnit("d", "days", 86_400), TimeUnit("h", "hours", 3600), TimeUnit("min", "minutes", 60)
+
+
+def unit_for(seconds: float) -> TimeUnit:
+    """Return the largest unit of which a duration has at least two."""
+    return next((unit for unit in _LONGER if seconds >= 2 * unit.seconds), SECOND)
 
 
 def ago(seconds: float) -> str:
     """Format a duration in its largest unit, such as ``3 min``."""
-    for unit, length in (("d", 86400), ("h", 3600), ("min", 60)):
-        if seconds >= 2 * length:
-            return f"{seconds / length:.0f} {unit}"
-    return f"{seconds:.0f} s"
+    return duration(seconds, decimals=0)
 
 
-def duration(seconds: float) -> str:
-    """Format a duration with a decimal, such as ``3.5 h``."""
-    for unit, length in (("d", 86400), ("h", 3600), ("min", 60)):
-        if seconds >= 2 * length:
-            return f"{seconds / length:.1f} {unit}"
-    return f"{seconds:.1f} s"
+def duration(seconds: float, decimals: int = 1) -> str:
+    """Format a duration in its largest unit, such as ``3.5 h``."""
+    unit = unit_for(seconds)
+    return f"{seconds / unit.seconds:.{decimals}f} {unit.symbol}"
 
 
 def size(nbytes: float) -> str:

@@ -44,7 +44,7 @@ from roleml.simulation.worker import LOGGED, RETURNED, Setup, hosted_names
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
 
-__all__ = ["Answer", "BaseWorker", "Worker", "WorkerEndedError", "reason", "some_of", "spread"]
+__all__ = ["Answer", "BaseWorker", "Worker", "WorkerEndedError", "ending", "reason", "some_of", "spread"]
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -290,16 +290,19 @@ class Worker(BaseWorker):
 def reason(title: str, names: Sequence[str], code: int) -> str:
     """Return the error message for a worker with these actors that has ended with this exit code."""
     if code >= 0:
-        cause = f"has ended with exit code {code}"
         remedy = "its last output may tell why"
     else:
-        cause = f"was ended by signal {signal_name(code)}"
         remedy = (
             "usually, because memory ran out: use fewer workers, or fewer clients at a time"
             if -code == signal.SIGKILL
             else "a library has crashed: run with one worker to find out where"
         )
-    return f"{title} with {some_of(names)} {cause}; {remedy}"
+    return f"{title} with {some_of(names)} {ending(code)}; {remedy}"
+
+
+def ending(code: int) -> str:
+    """Say how a process with this exit code has ended, without a subject."""
+    return f"has ended with exit code {code}" if code >= 0 else f"was ended by signal {signal_name(code)}"
 
 
 class _Lines:

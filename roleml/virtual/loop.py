@@ -48,7 +48,7 @@ class Watcher:
 
     def start(self, callback: Callable[..., object], *args: Any, **_: object) -> None:
         self.callback, self.args = callback, args
-        self._loop.add(self, self.after_s)
+        self._loop.add(self)
 
     def stop(self) -> None:
         self.callback = self.args = None
@@ -95,9 +95,9 @@ class Loop:
         self._most_timers = 1000
         self._jumped_at_turn = 0
 
-    def add(self, watcher: Watcher, after_s: float) -> None:
-        """Call a watcher after some time."""
-        now_s = self.now_s[0]
+    def add(self, watcher: Watcher) -> None:
+        """Call a watcher after its time."""
+        now_s, after_s = self.now_s[0], watcher.after_s
         watcher.number = number = next(self._numbers)
         if after_s <= 0:
             self._ready.append((now_s, number, watcher))

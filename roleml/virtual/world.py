@@ -80,13 +80,8 @@ class World:
         self.loop.order.seed(f"{seed}/order")
         self._ids.seed(f"{names}/uuid")
         if secrets:
-            draws, real, hub = random.Random(f"{names}/secrets"), os.urandom, gevent.get_hub()
-
-            def urandom(size: int) -> bytes:
-                # The supervisor's jobs follow real time, so they must not take any of these draws.
-                return real(size) if gevent.getcurrent() is hub else draws.randbytes(size)
-
-            vars(os)["urandom"] = urandom
+            draws = random.Random(f"{names}/secrets")
+            vars(os)["urandom"] = draws.randbytes
             vars(random)["SystemRandom"] = lambda: random.Random(draws.getrandbits(128))
 
     def _uuid4(self) -> uuid.UUID:

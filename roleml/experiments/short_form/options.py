@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from roleml.core.builders.errors import Problems, UnknownKeyError
 from roleml.core.builders.keys import ACTOR
 from roleml.core.builders.value_types import Field, Flag, Integer, Number, Record, without_empty
+from roleml.experiments.device_profiles import ClockKey, SeededNoiseKey
 from roleml.experiments.short_form.devices import ClientDevices, devices_section
 from roleml.library.data.options import BatchOptions, DataOptions
 from roleml.library.statistics.options import StatisticsOptions
@@ -153,13 +154,8 @@ class Training(DataOptions):
             "their devices; or a YAML file with such patterns",
         ),
     ] = None
-    clock: Annotated[
-        Literal["real", "virtual"],
-        "with 'virtual', waiting takes no real time, and the same seed gives the same run",
-    ] = "real"
-    seeded_noise: Annotated[
-        bool, "with the virtual clock: the noise for privacy follows the seed, and so protects nothing"
-    ] = False
+    clock: ClockKey = "real"
+    seeded_noise: SeededNoiseKey = False
     max_busy_s: Annotated[
         float | None,
         Field(

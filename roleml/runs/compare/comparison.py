@@ -14,7 +14,6 @@ from typing import Any, NamedTuple, cast
 from roleml.library.recorder.entries import TOTAL_SECONDS
 from roleml.library.rounds.metrics import CLIENTS, MODES, Mode, mode_of, plain_name
 from roleml.library.rounds.metrics import lower_is_better as is_lower_better
-from roleml.runs.clock import SECOND, TimeUnit, unit_for
 from roleml.runs.code import module_names
 from roleml.runs.compare.costs import ROUNDS, SECONDS, Target, against, aligned, spent
 from roleml.runs.compare.differences import differences, identity, relevant, without_seeds
@@ -26,7 +25,7 @@ from roleml.runs.privacy import MODEL_EPSILON
 from roleml.runs.run import Run
 from roleml.shared.intervals import ENDS, SHARES, Interval, over_seeds
 from roleml.shared.suggestions import did_you_mean
-from roleml.shared.units import some_of
+from roleml.shared.units import SECOND, TimeUnit, some_of, unit_for
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml
 

@@ -10,11 +10,10 @@ from collections.abc import Iterable, Sequence
 from html import escape
 from itertools import count, takewhile
 
-from roleml.runs.clock import unit_for
 from roleml.runs.report.curves import Curve, Points, in_order
 from roleml.runs.report.digest import MOST_BARS, Span
 from roleml.shared.printable import printable
-from roleml.shared.units import counted
+from roleml.shared.units import counted, unit_for
 
 __all__ = ["MOST_BARS", "MOST_ROWS", "curve", "lines", "log_button", "number", "table", "text", "timeline"]
 

@@ -15,7 +15,7 @@ from typing import Any
 from roleml.library.recorder.entries import OF_THE_WORK, TOTAL_SECONDS
 from roleml.library.recorder.logs import LOGS, LogLine
 from roleml.runs.baselines import baselines_in
-from roleml.runs.clock import SECOND, TimeUnit, log_time, unit_for
+from roleml.runs.clock import log_time
 from roleml.runs.folder import PAGE
 from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, curve, log_button, number, table, text, timeline
 from roleml.runs.report.data import Curve, Reader, Run, in_order
@@ -25,7 +25,7 @@ from roleml.runs.statistics.page import body as figures
 from roleml.runs.topology import Edge, Group, Topology
 from roleml.shared.printable import printable
 from roleml.shared.replacing import replace_text
-from roleml.shared.units import ago, size
+from roleml.shared.units import SECOND, TimeUnit, ago, size, unit_for
 
 __all__ = ["PAGE", "POLICY", "html", "write"]
 

@@ -29,14 +29,14 @@ from roleml.library.recorder.progress import OnProgress, Progress
 from roleml.library.recorder.record import SHOW_S
 from roleml.messaging.link import ObjectSocket
 from roleml.runs.settings import replaced, settings
-from roleml.shared.children import Children, signal_name
+from roleml.shared.children import Children
 from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import importing_from, load_definition
 from roleml.shared.interruptions import Interruptions
 from roleml.shared.named import Named
 from roleml.shared.usage import CommandError
 from roleml.simulation.virtual.messages import News, Setup
-from roleml.simulation.workers import EXIT_S, LAST_S, WorkerEndedError
+from roleml.simulation.workers import EXIT_S, LAST_S, WorkerEndedError, ending
 
 if TYPE_CHECKING:
     from roleml.simulation.virtual.copies import Copies
@@ -117,7 +117,8 @@ def run_virtually(
             news, value = _follow(control, here, _Display(on_progress))
         except (EOFError, ConnectionError):
             children.wait_for(lambda: not children.running, EXIT_S)
-            raise WorkerEndedError(_reason(process.exit_code or 0)) from None
+            text = f"the process with the virtual clock {ending(process.exit_code or 0)}"
+            raise WorkerEndedError(f"{text}; its last output may tell why") from None
         children.wait_for(lambda: not children.running, EXIT_S)
         result = copies.unpack_answer(value)
     if news is News.ERROR:
@@ -180,11 +181,6 @@ def _environment() -> dict[str, str]:
         "PYTHONHASHSEED": "0",  # for the order of sets
         "PYTHONIOENCODING": "utf-8:replace",
     }
-
-
-def _reason(code: int) -> str:
-    cause = f"has ended with exit code {code}" if code >= 0 else f"was ended by signal {signal_name(code)}"
-    return f"the process with the virtual clock {cause}; its last output may tell why"
 
 
 class _Output:

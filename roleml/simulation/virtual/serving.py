@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import builtins
 import io
-import logging
 import os
 import pickle
 import socket
@@ -32,8 +31,6 @@ from roleml.virtual.outside import refuse_outside
 from roleml.virtual.world import World
 
 __all__ = ["serve"]
-
-logger = logging.getLogger("roleml.simulation")
 
 NO_PRIVACY = "with 'seeded_noise', the noise follows the seed: the model has no privacy, whatever its epsilon"
 

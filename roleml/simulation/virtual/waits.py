@@ -59,15 +59,11 @@ class _Stack(NamedTuple):
             return f"{role.id}.{frame.f_code.co_name}()"
         return ""
 
-    @property
-    def lines(self) -> list[str]:
-        return [f"  {line}" for line in own_frames_of(self.frames)]
-
 
 def describe_turn(frame: FrameType | None) -> list[str]:
     """Return who runs in a frame, or here, followed by its lines of the application."""
     stack = _Stack.of(frame or sys._getframe())
-    return [stack.who or "a thread", *(line.removeprefix("  ") for line in stack.lines)]
+    return [stack.who or "a thread", *own_frames_of(stack.frames)]
 
 
 def describe_waits(hosts: Hosts | None) -> list[str]:
@@ -76,7 +72,8 @@ def describe_waits(hosts: Hosts | None) -> list[str]:
     stacks = [_Stack.of(each.gr_frame) for each in gc.get_objects() if _is_thread(each)]
     waits: dict[tuple[str, ...], list[str]] = {}
     for stack in stacks:
-        if (lines := stack.lines) or stack.who:
+        lines = [f"  {line}" for line in own_frames_of(stack.frames)]
+        if lines or stack.who:
             waits.setdefault((_awaited(stack, hosts), *lines), []).append(stack.who or "a thread")
     found = sorted((not lines, sorted(who), what, lines) for (what, *lines), who in waits.items())
     described = [
