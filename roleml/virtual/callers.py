@@ -1,4 +1,4 @@
-"""Whose code a frame belongs to."""
+"""The origin of the code in a frame: the application, RoleML or Python."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ COLLECTIONS = (50, 1000, 50_000)
 
 
 class Supervisor(Protocol):
-    """What the loop tells its owner. These methods run outside of all threads, and must not wait."""
+    """The owner of a loop. Its methods run outside of all threads, and must not wait."""
 
     def between_turns(self) -> None: ...
 
@@ -145,7 +145,7 @@ class Loop:
             watcher.stop()
 
     def _jump(self) -> bool:
-        """Move the clock to the next timer. Return false if there is none."""
+        """Move the clock to the next timer. Return false if no timer is left."""
         timers = self._timers
         while timers and timers[0][1] != timers[0][2].number:
             heapq.heappop(timers)

@@ -1,4 +1,4 @@
-"""The state that a thread keeps while it waits, although all threads here share the place of it."""
+"""Shared state, such as the modes of torch, that each thread gets back after a wait."""
 
 from __future__ import annotations
 

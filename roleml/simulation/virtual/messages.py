@@ -1,4 +1,4 @@
-"""What the caller of a run with a virtual clock and the process of that run tell each other."""
+"""The messages between the caller of a run with a virtual clock and the process of that run."""
 
 from __future__ import annotations
 

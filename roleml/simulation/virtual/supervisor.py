@@ -1,4 +1,4 @@
-"""What ends a run with a virtual clock from the outside: a deadlock, a loop that never waits, or a signal."""
+"""The supervisor of a run with a virtual clock. It ends the run at a deadlock, a busy loop, or a signal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who waits for whom in a run with a virtual clock, with the lines of the application."""
+"""Descriptions of the waiting threads in a run with a virtual clock, with the lines of the application."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 #: The number of different waits that an error lists.
 MOST_WAITS = 12
-#: What a thread waits for within a module, if nothing more is known. The first match counts.
+#: Words for the objects that a thread waits for, by a part of their class name. The first match counts.
 _KINDS = {"Queue": "a queue", "Event": "an event", "Semaphore": "a semaphore", "Condition": "a condition"}
 
 
