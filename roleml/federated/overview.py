@@ -120,13 +120,13 @@ class Overview:
             yield (
                 "note",
                 "the model learns standardised numbers, and its outputs are converted back; if it is trained "
-                "already, write 'scale_target: false'",
+                "already, or scales its own outputs, write 'scale_target: false'",
             )
         elif "scale" not in arguments and self.plan.earlier is None and not own_training(self.plan):
             yield (
                 "note",
-                "the model predicts the target already, so its outputs are not scaled; otherwise write "
-                "'scale_target: true'",
+                "the model predicts the target already, or scales its own outputs, so RoleML does not scale "
+                "them; otherwise write 'scale_target: true'",
             )
 
     def warn(self) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 
 from roleml.experiments.short_form.plan import Plan
-from roleml.experiments.short_form.scaling import predicts_target, scale_of
+from roleml.experiments.short_form.scaling import predicts_target, scale_of, scales_own_outputs
 from roleml.library.data.data import Data
 from roleml.library.data.schema import moments
 from roleml.library.data.sources import blocks
@@ -141,6 +141,9 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
             "has no effect on a model that predicts images, or ends with a function of "
             "limited range such as ReLU; remove it",
         )
+    is_guess = plan.options.scale_target is None and plan.earlier is None and not is_converted
+    if scale and is_guess and scales_own_outputs(plan, build_model(raw)) and build_model(found).scales_target:
+        return raw
     return found
 
 

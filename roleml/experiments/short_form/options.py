@@ -134,7 +134,7 @@ class Training(DataOptions):
 
     scale_target: Annotated[
         bool | None,
-        "let a regression learn standardised numbers; by default it does, unless the model is trained",
+        "let a regression learn standardised numbers; default: unless the model is trained or scales itself",
     ] = None
 
     architecture: Annotated[

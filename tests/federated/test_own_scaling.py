@@ -1,0 +1,121 @@
+"""A module that converts its outputs to the target's unit is not scaled a second time."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import torch
+from torch import nn
+
+from roleml import federated
+from roleml.experiments.short_form.models import model_of
+from roleml.experiments.short_form.plan import Plan
+from roleml.library.data.data import read
+from roleml.shared.named import as_named
+
+pytestmark = pytest.mark.usefixtures("in_own_folder")
+
+PAST, FUTURE = 12, 3
+#: the offset and the amplitude of a time series
+UNITS = [(5, 10), (0, 50), (0, 0.001), (1, 0.01), (-300, 4), (1e5, 2e3), (0.02, 0.01)]
+
+
+def series(offset, amplitude, period=31.0):
+    values = offset + amplitude * torch.sin(torch.arange(200) * 2 * torch.pi / period)
+    windows = values.unfold(0, PAST + FUTURE, 1)
+    return windows[:, :PAST].clone(), windows[:, PAST:].clone()
+
+
+class Forecaster(nn.Module):
+    """Layers, and a function that gets the module and the past values."""
+
+    def __init__(self, compute, offset=0.0, amplitude=1.0):
+        super().__init__()
+        torch.manual_seed(0)
+        self.compute = compute
+        self.layer = nn.Linear(PAST, FUTURE)
+        self.unbiased = nn.Linear(PAST, FUTURE, bias=False)
+        self.deep = nn.Sequential(nn.Linear(PAST, 8), nn.LayerNorm(8), nn.ReLU(), nn.Linear(8, FUTURE))
+        self.heads = nn.ModuleList(nn.Linear(PAST, FUTURE) for _ in range(6))
+        self.gain = nn.Parameter(torch.ones(1))
+        self.register_buffer("mean", torch.tensor(float(offset)))
+        self.register_buffer("scale", torch.tensor(float(amplitude)))
+
+    def forward(self, past):
+        return self.compute(self, past)
+
+
+def revin(module, past):
+    mean, deviation = past.mean(1, keepdim=True), past.std(1, keepdim=True)
+    return module.layer((past - mean) / deviation) * deviation + mean
+
+
+def affine_revin(module, past):
+    mean, deviation = past.mean(1, keepdim=True), past.std(1, keepdim=True)
+    return module.deep((past - mean) / deviation * module.gain) / module.gain * deviation + mean
+
+
+SELF_SCALING = {
+    "revin": revin,
+    "affine revin": affine_revin,
+    "last value": lambda module, past: past[:, -1:] + module.layer(past),
+    "differences": lambda module, past: past[:, -1:] + module.deep(past - past[:, -1:]),
+    "buffers": lambda module, past: (
+        module.deep((past - module.mean) / module.scale) * module.scale + module.mean
+    ),
+    "no bias": lambda module, past: (
+        module.unbiased((past - module.mean) / module.scale) * module.scale + module.mean
+    ),
+}
+PLAIN = {
+    "linear": lambda module, past: module.layer(past),
+    "deep": lambda module, past: module.deep(past),
+    "sum of heads": lambda module, past: sum(head(past) for head in module.heads),
+    "mean of heads": lambda module, past: sum(head(past) for head in module.heads) / len(module.heads),
+    "gate": lambda module, past: module.layer(past) * module.deep(past).sigmoid(),
+    "without layers": lambda module, past: past @ module.unbiased.weight.T,
+}
+
+
+def is_scaled(module, data, *, on_devices=False, **options):
+    section = {"model": as_named(module), "data": as_named(data), "clients": 2, **options}
+    schema = read(data).schema.to_dict() if on_devices else None
+    return "scale" in model_of(Plan(section, Path(), schema))["constructor_args"]
+
+
+@pytest.mark.parametrize("on_devices", [False, True], ids=["simulated", "on devices"])
+@pytest.mark.parametrize("name", SELF_SCALING)
+def test_a_module_that_scales_its_outputs_is_recognised_in_any_unit(name, on_devices):
+    for unit in UNITS:
+        for period in (31.0, PAST):  # over a whole period, all windows have the same mean
+            module = Forecaster(SELF_SCALING[name], *unit)
+            assert not is_scaled(module, series(*unit, period), on_devices=on_devices), (unit, period)
+
+
+@pytest.mark.parametrize("name", [*PLAIN, "revin", "differences"])
+def test_a_module_whose_outputs_are_standardised_is_scaled(name):
+    past, future = series(0, 2**0.5)
+    for offset, amplitude in UNITS:
+        module = Forecaster((PLAIN | SELF_SCALING)[name])
+        assert is_scaled(module, (past, future * amplitude + offset)), (offset, amplitude)
+
+
+def test_scale_target_overrides_the_guess():
+    assert is_scaled(Forecaster(revin), series(5, 10), scale_target=True)
+
+
+def test_the_guess_leaves_a_module_as_it_was():
+    module = Forecaster(revin)
+    past, future = series(5, 10)
+    before = module(past)
+    assert not is_scaled(lambda: module, (past, future))
+    assert torch.equal(module(past), before)
+
+
+def test_a_forecaster_with_revin_learns_as_without_scaling(capsys):
+    options = {"optimizer": "adam", "lr": 0.03, "clients": 2, "rounds": 6, "batch_size": 8}
+    guessed = federated.train(Forecaster(revin), series(5, 10), **options)
+    assert "scales its own outputs, so RoleML does not" in " ".join(capsys.readouterr().out.split())
+    unscaled = federated.train(Forecaster(revin), series(5, 10), scale_target=False, quiet=True, **options)
+    assert guessed.result["test_r2"] == unscaled.result["test_r2"] > 0.8
