@@ -1,104 +1,141 @@
-"""Print the public names of a checkout, with their arguments.
+"""Print the names that a release offers, with their arguments.
 
-Use: `python list_names.py CHECKOUT > names/VERSION.txt`.
+Use: `PYTHONPATH=CHECKOUT python list_names.py > names/VERSION.txt`, with all extras installed.
 
-The files are only parsed, so no version needs to be installed.
+A release offers the names that its API reference lists, and those that its manual, examples and templates
+use. Any other name is internal, even if it is in an `__all__`.
 """
 
 from __future__ import annotations
 
-import ast
+import inspect
+import pkgutil
 import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
-#: the packages whose names the manual documents for applications
-PUBLIC = (
-    "essentials",
-    "federated",
-    "kits",
-    "library",
-    "simulation",
-    "core/actor/actor",
-    "core/context",
-    "core/role",
-    "core/status",
-    "core/actor/checkpoints",
-    "core/actor/group/makers",
-    "core/actor/group/util",
-    "core/actor/promise",
-    "core/builders",
-    "core/logs",
-    "extensions",
-    "messaging/exceptions",
-    "messaging/transport",
-    "scripts",
-    "shared/collections",
-    "shared/errors",
-    "shared/executors",
+import roleml
+
+CHECKOUT = Path(roleml.__file__).parents[1]
+#: the files of the manual, the examples and the templates
+TEXTS = (
+    "README.md",
+    "brokers/README.md",
+    "docs/**/*.md",
+    "examples/**/*.md",
+    "examples/**/*.py",
+    "examples/**/*.ipynb",
+    "examples/**/*.yaml",
+    "roleml/cli/explain/pages/*.md",
+    "roleml/cli/new/templates/**/*.tmpl",
 )
+#: the names under which these texts import packages
+ALIASES = {"rml": "roleml.essentials", "federated": "roleml.federated", "runs": "roleml.runs"}
 
-Function = ast.FunctionDef | ast.AsyncFunctionDef
+
+def read_texts() -> str:
+    """Return the manual, the examples and the templates as one string."""
+    files = [file for pattern in TEXTS for file in CHECKOUT.glob(pattern)]
+    return "\n".join(file.read_text(encoding="utf-8") for file in files)
 
 
-def names_of(checkout: Path) -> Iterator[str]:
+def listed_names() -> set[str]:
+    """Return the dotted names in the API reference, which also covers the two packages that it introduces."""
+    found = set()
+    for page in CHECKOUT.glob("docs/api/*.md"):
+        sections = re.findall(r"\n## (\S+)\n\n\[Source\]\S+ (.*)", page.read_text(encoding="utf-8"))
+        for module, names in sections:
+            found.update(f"{module}.{name}" for name in re.findall(r"`(\w+)`", names))
+    for package in ("roleml.essentials", "roleml.federated"):
+        found.update(f"{package}.{name}" for name in pkgutil.resolve_name(package).__all__)
+    return found
+
+
+def used_names(text: str) -> set[str]:
+    """Return the dotted names in a text. Some may be something else, such as the file `roleml.service`."""
+    found = set(re.findall(r"\broleml(?:\.\w+)+", text))
+    for module, names in re.findall(r"from (roleml[\w.]*) import (\([^)]*\)|[\w, ]+)", text):
+        found.update(f"{module}.{name}" for name in re.findall(r"\w+", names))
+    for alias, package in ALIASES.items():
+        found.update(f"{package}.{name}" for name in re.findall(rf"(?<![\w.]){alias}\.(\w+)", text))
+    return found
+
+
+def resolve(names: set[str]) -> dict[str, Any]:
+    """Return the object of each dotted name that exists."""
+    found = {}
+    for name in sorted(names):
+        module, _, attribute = name.rpartition(".")
+        try:
+            pkgutil.resolve_name(name)  # this imports a module
+            found[name] = pkgutil.resolve_name(f"{module}:{attribute}")  # a function can hide that module
+        except (ImportError, AttributeError):
+            continue
+    return found
+
+
+def offered_lines() -> Iterator[str]:
     """Yield a line for each name, such as `roleml.core.role.base:Role.call target channel_name * timeout`.
 
-    The arguments after `*` are keyword-only. The fields of a dataclass are the arguments of the class.
+    A class of the API reference offers all its public members. Any other class offers those that the texts
+    use. A member that comes from a listed base class is only recorded there.
     """
-    for file in sorted((checkout / "roleml").rglob("*.py")):
-        path = file.relative_to(checkout / "roleml").with_suffix("")
-        parts = path.parts[:-1] if path.name == "__init__" else path.parts
-        if not path.as_posix().startswith(PUBLIC) or any(part.startswith("_") for part in parts):
+    text = read_texts()
+    listed = resolve(listed_names())
+    listed_classes = {each for each in listed.values() if inspect.isclass(each)}
+    used_members = set(re.findall(r"(?:\.|def )(\w+)", text))
+    for name, value in sorted((listed | resolve(used_names(text))).items()):
+        if inspect.ismodule(value):
+            yield name
             continue
-        tree = ast.parse(file.read_text(encoding="utf-8"))
-        defined = {node.name: node for node in tree.body if isinstance(node, Function | ast.ClassDef)}
-        module = ".".join(("roleml", *parts))
-        for name in sorted(_exported(tree)):
-            yield from _lines(module, defined[name]) if name in defined else [f"{module}:{name}"]
+        module, _, attribute = name.rpartition(".")
+        yield " ".join([f"{module}:{attribute}", *arguments_of(value)])
+        if not inspect.isclass(value) or (value in listed_classes and name not in listed):
+            continue
+        for member, arguments in members_of(value, listed_classes - {value}):
+            if value in listed_classes or member in used_members:
+                yield " ".join([f"{module}:{attribute}.{member}", *arguments])
 
 
-def _exported(tree: ast.Module) -> set[str]:
-    for node in tree.body:
-        if isinstance(node, ast.Assign) and getattr(node.targets[0], "id", "") == "__all__":
-            return {each.value for each in ast.walk(node.value) if isinstance(each, ast.Constant)}
-    return set()
+def members_of(cls: type, recorded_elsewhere: set[type]) -> Iterator[tuple[str, list[str]]]:
+    """Yield the public members that RoleML defines for a class, each with its arguments without `self`."""
+    for name in sorted(dir(cls)):
+        owner = next((base for base in cls.__mro__ if name in vars(base)), object)
+        if name.startswith("_") or owner in recorded_elsewhere or not owner.__module__.startswith("roleml"):
+            continue
+        if not hasattr(cls, name):  # a descriptor that only instances have
+            continue
+        arguments = arguments_of(getattr(cls, name))
+        if inspect.isfunction(vars(owner)[name]):
+            arguments = arguments[1:]
+        if arguments or not any(hasattr(base, name) for base in cls.__mro__ if base in recorded_elsewhere):
+            yield name, arguments
 
 
-def _lines(module: str, node: Function | ast.ClassDef) -> Iterator[str]:
-    if isinstance(node, Function):
-        yield " ".join([f"{module}:{node.name}", *_arguments(node)])
-        return
-    yield " ".join([f"{module}:{node.name}", *_fields(node)])
-    for member in node.body:
-        if isinstance(member, Function) and (member.name == "__init__" or not member.name.startswith("_")):
-            static = "staticmethod" in map(ast.unparse, member.decorator_list)
-            yield " ".join([f"{module}:{node.name}.{member.name}", *_arguments(member)[not static :]])
+def arguments_of(value: Any) -> list[str]:
+    """Return the names of the arguments of a function or class.
 
-
-def _fields(node: ast.ClassDef) -> list[str]:
-    """Return the arguments of a named tuple, or of a dataclass that inherits none."""
-    decorators, bases = " ".join(map(ast.unparse, node.decorator_list)), list(map(ast.unparse, node.bases))
-    is_dataclass = re.search(r"\bdataclass\b", decorators) and "init=False" not in decorators
-    if bases != ["NamedTuple"] and (bases or not is_dataclass):
+    The arguments after `*` are keyword-only. An argument whose name does not matter is `_`.
+    """
+    function = value.__init__ if inspect.isclass(value) else value
+    is_named_tuple = hasattr(value, "_fields")
+    if not (inspect.isfunction(function) or inspect.ismethod(function) or is_named_tuple):
         return []
-    fields = [each for each in node.body if isinstance(each, ast.AnnAssign)]
-    names = [
-        "*" if "KW_ONLY" in ast.unparse(each) else ast.unparse(each.target)
-        for each in fields
-        if not re.search("ClassVar|init=False", ast.unparse(each))
-    ]
-    return ["*", *names] if "kw_only=True" in decorators else names
-
-
-def _arguments(node: Function) -> list[str]:
-    """Return the names of the arguments. An argument whose name does not matter is `_`."""
-    unnamed = ["_" for _ in node.args.posonlyargs]
-    named = ["_" if each.arg.startswith("_") else each.arg for each in node.args.args]
-    keywords = [each.arg for each in node.args.kwonlyargs if not each.arg.startswith("_")]
-    return [*unnamed, *named, *(["*", *keywords] if keywords else [])]
+    positional, keywords = [], []
+    for each in inspect.signature(value).parameters.values():
+        is_private = each.name.startswith("_")
+        if each.kind is each.POSITIONAL_OR_KEYWORD and not is_private:
+            positional.append(each.name)
+        elif each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD):
+            positional.append("_")
+        elif each.kind is each.KEYWORD_ONLY and not is_private:
+            keywords.append(each.name)
+    if keywords:
+        return [*positional, "*", *keywords]
+    return positional
 
 
 if __name__ == "__main__":
-    sys.stdout.writelines(f"{line}\n" for line in names_of(Path(sys.argv[1])))
+    sys.stdout.writelines(f"{line}\n" for line in offered_lines())

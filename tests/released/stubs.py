@@ -13,7 +13,7 @@ from roleml.legacy import MOVED, RENAMED
 
 HERE = Path(__file__).resolve().parent
 STUBS = HERE.parents[1] / "roleml-stubs"
-#: all modules of f6580d3 and 5c1518a, and those of 33384f8 that its manual named
+#: all modules of f6580d3 and 5c1518a, and those that the manuals of the other releases named
 RELEASED = (HERE / "names/modules.txt").read_text(encoding="utf-8").split()
 
 

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import tarfile
 from contextlib import ExitStack
-from io import BytesIO
 from pathlib import Path
 
 import pytest
 
-from tests.programs import ROOT, Program, run_program
+from tests.programs import Program, run_program
 
-LAST = "5c1518a"
+LAST = "a1609ed9"
 MODULE = """
 import json, pathlib, sys
 import numpy as np
@@ -54,28 +51,6 @@ if __name__ == "__main__":
     finally:
         actor.stop()
 """  # noqa: E501
-
-
-@pytest.fixture(scope="module")
-def package_of(tmp_path_factory):
-    """Return a function that gives the folder with the package of a version. None is this version."""
-    folder = tmp_path_factory.mktemp("released")
-
-    def checkout(version):
-        if version is not None and not (folder / version).exists():
-            done = subprocess.run(
-                ["git", "-C", ROOT, "archive", version, "roleml"], capture_output=True, check=False
-            )
-            assert done.returncode == 0, (
-                f"this test needs the Git history: git fetch --unshallow\n{done.stderr}"
-            )
-            with tarfile.open(fileobj=BytesIO(done.stdout)) as archive:
-                for member in filter(tarfile.TarInfo.isfile, archive):
-                    (file := folder / version / member.name).parent.mkdir(parents=True, exist_ok=True)
-                    file.write_bytes(archive.extractfile(member).read())
-        return str(ROOT if version is None else folder / version)
-
-    return checkout
 
 
 @pytest.fixture
@@ -120,7 +95,10 @@ def run(tmp_path: Path, broker_url: str, package_of):
     return start
 
 
-@pytest.mark.parametrize(("server", "client"), [(None, LAST), (LAST, None), (None, "f6580d3")])
+@pytest.mark.parametrize(
+    ("server", "client"),
+    [(None, LAST), (LAST, None), (None, "5c1518a"), ("5c1518a", None), (None, "f6580d3")],
+)
 def test_clients_of_two_versions_train_together(run, server, client):
     options = {"updates": ["delta", "half"], "deadline_s": 600, "evaluate_every": 1, "at_least": 1.0}
     result = run(server, [(client, "Model"), (server, "Model")], **options)

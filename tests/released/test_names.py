@@ -25,7 +25,7 @@ def missing(line: str, *, in_order: bool) -> str | None:
     module, _, path = where.partition(":")
     try:
         owner, found = None, importlib.import_module(module)
-        for part in path.split("."):
+        for part in filter(None, path.split(".")):
             owner, found = found, getattr(found, part)
     except (ImportError, AttributeError) as error:
         return f"{where}: {error}"
@@ -67,11 +67,12 @@ def actors() -> Iterator[Actors]:
     made.stop()
 
 
-@pytest.mark.parametrize("version", ["33384f8", "f6580d3", "5c1518a"])
+@pytest.mark.parametrize("version", ["33384f8", "f6580d3", "5c1518a", "a1609ed9"])
 def test_the_names_of_released_versions_exist(version: str) -> None:
-    """The first two releases disagree about some positions, so the order is that of the third."""
+    """The first two releases disagree about some positions, so only the later ones fix the order."""
+    in_order = version not in ("33384f8", "f6580d3")
     lines = (NAMES / f"{version}.txt").read_text().splitlines()
-    assert [text for line in lines if (text := missing(line, in_order=version == "5c1518a"))] == []
+    assert [text for line in lines if (text := missing(line, in_order=in_order))] == []
 
 
 @pytest.mark.parametrize(

@@ -75,20 +75,35 @@ class TestSamples:
         assert done.stdout.startswith("weights sum")
 
 
+#: The samples that the program `open.py` of each release checks. Those of one row share a process.
+OPENED = [
+    ("5c1518a", "table images trees statistics listing"),
+    ("5c1518a", "scaffold private sweep keys"),
+    ("5c1518a", "hub"),
+    ("a1609ed", "groups regression hierarchy gossip local pooled"),
+    ("a1609ed", "async virtual"),
+    ("a1609ed", "table peers private listing sweep records"),
+    ("a1609ed", "hub"),
+]
+
+
 @needs_samples
 @pytest.mark.slow
 @pytest.mark.extra
+@pytest.mark.usefixtures("warm_starts")
 @pytest.mark.parametrize(
-    "names",
-    [
-        ["table", "images", "trees", "statistics", "listing"],
-        ["scaffold", "private", "sweep", "keys"],
-        pytest.param(["hub"], marks=pytest.mark.broker),
-    ],
-    ids="-".join,
+    ("version", "names"),
+    [pytest.param(*row, marks=[pytest.mark.broker] if "hub" in row else []) for row in OPENED],
 )
-def test_the_samples_of_the_last_release_give_their_values(names: list[str]) -> None:
+def test_the_samples_of_a_release_give_their_values(version: str, names: str) -> None:
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": "1"}
-    command = [sys.executable, SAMPLES / "5c1518a/open.py", *names]
+    command = [sys.executable, SAMPLES / version / "open.py", *names.split()]
     done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
-    assert done.stdout.splitlines() == [f"{name}: right" for name in names], done.stderr
+    assert done.stdout.splitlines() == [f"{name}: right" for name in names.split()], done.stderr
+
+
+@needs_samples
+@pytest.mark.parametrize("version", sorted({version for version, _ in OPENED}))
+def test_no_sample_of_a_release_is_left_out(version: str) -> None:
+    opened = {name for each, names in OPENED if each == version for name in names.split()}
+    assert opened == set(json.loads((SAMPLES / version / "expected.json").read_text()))
