@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import sys
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -87,7 +88,7 @@ def run_join(arguments: argparse.Namespace) -> int:
 
 def _print_unit(command: str, options: dict[str, Any]) -> int:
     """Check the settings, and print the unit. Everybody can read a unit, so it gets no password."""
-    from roleml.cli.hub.systemd import unit
+    from roleml.cli.hub.systemd import unit, withheld_variables
     from roleml.hub.login import login
     from roleml.hub.settings import DeviceSettings, HubSettings, read_settings
 
@@ -107,7 +108,14 @@ def _print_unit(command: str, options: dict[str, Any]) -> int:
         flag = "--label" if key == "labels" else f"--{key.replace('_', '-')}"
         for each in filter(None, value if isinstance(value, list) else [value]):
             words += [flag, str(each)]
-    print(unit(words), end="")
+    paths = [file, settings.folder, getattr(settings, "script", None), *settings.data.values()]
+    print(unit(words, filter(None, paths)), end="")
+    if withheld := withheld_variables():
+        print(
+            f"warning: everybody can read a unit, so it does not get {', '.join(withheld)}. If runs need "
+            f"such a variable, add it under 'environment' in {file or 'a file of settings'}",
+            file=sys.stderr,
+        )
     return 0
 
 

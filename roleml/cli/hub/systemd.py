@@ -1,4 +1,9 @@
-"""The systemd unit that runs `roleml hub` or `roleml join` as a service."""
+"""The systemd unit that runs `roleml hub` or `roleml join` as a service.
+
+After a reboot, a disk or share may be mounted late. So the unit starts again after every failure, even after
+a usage error such as a missing file. It does not use `RequiresMountsFor`, because systemd never tries a
+service again whose required mount has failed.
+"""
 
 from __future__ import annotations
 
@@ -6,32 +11,52 @@ import getpass
 import os
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from pathlib import Path
 
-from roleml.hosting.foreground import WRONGLY_ASKED
+__all__ = ["unit", "withheld_variables"]
 
-__all__ = ["unit"]
+MOUNT_TABLE = Path("/proc/self/mounts")
 
-#: the variables that change what a machine does, and have no password
-_VARIABLES = ("ROLEML_BROKER_USER", "ROLEML_KEYS", "ROLEML_SHARE", "ROLEML_THRESHOLD", "PYTHONPATH")
+#: The variables that change what a machine does. Each is named in full, so that no secret matches by chance.
+_VARIABLES = (
+    # RoleML and Python. The time zone decides the meaning of `hours`.
+    "ROLEML_BROKER_USER ROLEML_DEVICE ROLEML_KEYS ROLEML_SHARE ROLEML_THRESHOLD PYTHONPATH TMPDIR TZ "
+    # GPUs
+    "CUDA_VISIBLE_DEVICES CUDA_DEVICE_ORDER CUDA_HOME CUBLAS_WORKSPACE_CONFIG LD_LIBRARY_PATH "
+    "HIP_VISIBLE_DEVICES ROCR_VISIBLE_DEVICES HSA_OVERRIDE_GFX_VERSION ZE_AFFINITY_MASK "
+    "PYTORCH_ALLOC_CONF PYTORCH_CUDA_ALLOC_CONF "
+    # threads
+    "OMP_NUM_THREADS OPENBLAS_NUM_THREADS MKL_NUM_THREADS "
+    # downloaded models and data
+    "HF_HOME HF_HUB_CACHE HF_DATASETS_CACHE HF_HUB_OFFLINE HF_DATASETS_OFFLINE TRANSFORMERS_CACHE "
+    "TRANSFORMERS_OFFLINE TORCH_HOME SCIKIT_LEARN_DATA XDG_CACHE_HOME "
+    # the network
+    "SSL_CERT_FILE SSL_CERT_DIR REQUESTS_CA_BUNDLE NO_PROXY no_proxy"
+).split()
+#: The variables with a URL, which is a secret if it has a login or a query.
+_URL_VARIABLES = ("HF_ENDPOINT", "HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy")
+#: The secrets that a run may need.
+_SECRET_VARIABLES = ("HF_TOKEN", "HUGGING_FACE_HUB_TOKEN")
 
 _UNIT = """\
 [Unit]
 Description=RoleML {command}
-After=network-online.target
+After=network-online.target remote-fs.target
 Wants=network-online.target
+StartLimitIntervalSec=0
 
 [Service]
 User={user}
 WorkingDirectory={folder}
-{variables}ExecStart={start}
+{variables}{checks}ExecStart={start}
 SyslogIdentifier=roleml-{command}
 # The program stops the processes of its runs itself.
 KillMode=mixed
 SuccessExitStatus=143
+# Try again after every failure, since the data may be mounted late.
 Restart=always
 RestartSec=10
-RestartPreventExitStatus={wrongly_asked}
 NoNewPrivileges=true
 UMask=0077
 
@@ -40,18 +65,55 @@ WantedBy=multi-user.target
 """
 
 
-def unit(words: Sequence[str]) -> str:
-    """Return a unit that runs this command of `roleml` as the current user, in the current folder."""
-    variables = [f"{name}={os.environ[name]}" for name in _VARIABLES if name in os.environ]
-    arguments = [word.replace("$", "$$") for word in words]
+def unit(words: Sequence[str], paths: Iterable[str | Path] = ()) -> str:
+    """Return a unit that runs this command of `roleml` as the current user, in the current folder.
+
+    The command starts only when the file systems that now hold `paths` and that folder are mounted. On an
+    empty mount point, a device would find no data, and would begin a new privacy budget.
+    """
+    withheld = withheld_variables()
+    names = [name for name in (*_VARIABLES, *_URL_VARIABLES) if name in os.environ and name not in withheld]
+    variables = [_quoted(f"{name}={os.environ[name]}") for name in names]
+    checks = [_command_line(["mountpoint", each]) for each in _mount_points([Path.cwd(), *paths])]
     return _UNIT.format(
         command=words[0],
         user=getpass.getuser(),
         folder=os.getcwd().replace("%", "%%"),
-        variables="".join(f"Environment={_quoted(each)}\n" for each in variables),
-        start=" ".join(map(_quoted, [sys.executable, "-m", "roleml", *arguments])),
-        wrongly_asked=WRONGLY_ASKED,
+        variables=f"Environment={' '.join(variables)}\n" if variables else "",
+        checks="".join(f"ExecStartPre={each}\n" for each in checks),
+        start=_command_line([sys.executable, "-m", "roleml", *words]),
     )
+
+
+def withheld_variables() -> list[str]:
+    """Return the names of the current variables that runs may need, but that are secret."""
+    secrets = [name for name in _SECRET_VARIABLES if os.environ.get(name)]
+    return secrets + [name for name in _URL_VARIABLES if re.search("[@?]", os.environ.get(name, ""))]
+
+
+def _mount_points(paths: Iterable[str | Path]) -> list[str]:
+    """Return the mount points of the file systems with these paths, except for the root's.
+
+    The paths need not exist.
+    """
+    if not MOUNT_TABLE.exists():  # this machine does not run Linux
+        return []
+    mounted = set()
+    for line in MOUNT_TABLE.read_bytes().splitlines():
+        # The table has octal escapes for white space and backslashes.
+        unescaped = re.sub(rb"\\([0-7]{3})", lambda code: bytes([int(code[1], 8)]), line.split(b" ")[1])
+        mounted.add(os.fsdecode(unescaped))
+    found = set()
+    for path in paths:
+        place = Path(path).resolve()
+        found.add(next((str(each) for each in (place, *place.parents) if str(each) in mounted), "/"))
+    return sorted(found - {"/"})
+
+
+def _command_line(words: Sequence[str]) -> str:
+    """Return a command in which systemd expands no variables. It never does so in the program's path."""
+    program, *arguments = words
+    return " ".join([_quoted(program), *(_quoted(each.replace("$", "$$")) for each in arguments)])
 
 
 def _quoted(word: str) -> str:
@@ -59,4 +121,5 @@ def _quoted(word: str) -> str:
     word = word.replace("%", "%%")
     if re.fullmatch(r"[\w@%+=:,./{}-]+", word):
         return word
-    return '"' + word.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n") + '"'
+    escapes = str.maketrans({"\\": "\\\\", '"': '\\"', "\n": "\\n", "\r": "\\r"})
+    return f'"{word.translate(escapes)}"'
