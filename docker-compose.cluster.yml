@@ -6,7 +6,7 @@ x-cookie: &cookie
   RABBITMQ_ERLANG_COOKIE: ${ROLEML_ERLANG_COOKIE:?run brokers/make-env.sh first}
 
 x-broker: &broker
-  image: ${ROLEML_BROKER_IMAGE:-rabbitmq:4-management}
+  image: ${ROLEML_BROKER_IMAGE:-rabbitmq:4.3-management}
   environment:
     <<: *cookie
     RABBITMQ_DEFAULT_USER: roleml

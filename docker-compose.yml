@@ -30,7 +30,7 @@ x-actor: &actor
 
 services:
   broker:
-    image: ${ROLEML_BROKER_IMAGE:-rabbitmq:4-management}
+    image: ${ROLEML_BROKER_IMAGE:-rabbitmq:4.3-management}
     hostname: broker
     environment:
       RABBITMQ_DEFAULT_USER: roleml

@@ -17,7 +17,7 @@ umask 077
 cat > "$file" <<END
 ROLEML_BROKER_PASSWORD=$(random)
 ROLEML_ERLANG_COOKIE=$(random)
-ROLEML_BROKER_IMAGE=rabbitmq:4-management
+ROLEML_BROKER_IMAGE=rabbitmq:4.3-management
 ROLEML_DEVICE_FILE=device.yaml
 ROLEML_UID=$uid
 ROLEML_GID=$gid

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock, call
 
@@ -11,6 +12,7 @@ import pytest
 
 from roleml.cli.broker import provision as module
 from roleml.cli.main import main
+from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from roleml.messaging.rabbitmq.admin.passwords import read_passwords
 from roleml.shared.yaml_files import save_yaml
 
@@ -21,7 +23,13 @@ APPLY = "--apply http://admin@127.0.0.1:1"
 def broker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
     """A broker with the former user `app.old`, and a user of another application."""
     broker = Mock()
-    broker.get.return_value = [{"name": name, "password_hash": ""} for name in ("app.old", "other.x")]
+    names = ("app.old", "other.x")
+    answers = {  # as after RabbitMQ 4.3, only the export has hashes
+        "users": [{"name": name, "has_password": False} for name in names],
+        "definitions": {"users": [{"name": name, "password_hash": ""} for name in names]},
+    }
+    broker.get = answers.__getitem__
+    broker.exported_users = partial(ManagementAPI.exported_users, broker)
     monkeypatch.setattr(module, "administering", lambda _: nullcontext(broker))
     monkeypatch.setattr(module, "apply", broker.apply)
     monkeypatch.chdir(tmp_path)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import re
 from pathlib import Path
 from subprocess import CompletedProcess
 from types import SimpleNamespace
@@ -13,6 +14,7 @@ import pytest
 from roleml.cli.main import main
 from roleml.messaging.rabbitmq.private import container
 from roleml.messaging.rabbitmq.private.broker import ADMIN, PrivateBroker
+from tests.programs import ROOT
 
 
 class Docker:
@@ -151,3 +153,9 @@ def test_the_volume_of_a_container_that_has_ended_is_deleted_with_its_password(
     else:
         docker("down")
     assert docker("down", "--delete") == (0, "rm volume" if has_crashed else "volume")
+
+
+def test_broker_up_and_compose_name_the_same_minor_version_of_rabbitmq() -> None:
+    assert re.fullmatch(r"rabbitmq:\d+\.\d+-management", container.IMAGE)
+    for name in ("docker-compose.yml", "docker-compose.cluster.yml", "brokers/make-env.sh"):
+        assert re.findall(r"rabbitmq:\d[\w.-]*", (ROOT / name).read_text()) == [container.IMAGE], name

@@ -41,9 +41,17 @@ def in_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def users(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
-    """The users of a broker that accepts all definitions and logins. Nothing connects."""
+    """The users of a broker that accepts all definitions and logins. Nothing connects.
+
+    As after RabbitMQ 4.3, only its exported definitions have the hashes of passwords.
+    """
     found: dict[str, Any] = {}
-    monkeypatch.setattr(ManagementAPI, "get", lambda *_: list(found.values()))
+
+    def get(_: ManagementAPI, path: str) -> Any:
+        listed = [{"name": name, "has_password": True} for name in found]
+        return {"users": listed, "definitions": {"users": list(found.values())}}[path]
+
+    monkeypatch.setattr(ManagementAPI, "get", get)
     monkeypatch.setattr(
         ManagementAPI, "post", lambda *_, body: found.update({each["name"]: each for each in body["users"]})
     )

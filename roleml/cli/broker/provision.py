@@ -211,7 +211,7 @@ def users_at_broker(arguments: argparse.Namespace, provision: Provision) -> list
     if arguments.apply is None:
         return []
     with administering(arguments.apply) as api:
-        users = api.get("users")
+        users = api.exported_users()
     rotated = set(map(provision.user_of, arguments.rotate))
     taken = [user for user in provision.taken(users) if user not in rotated]
     if taken:

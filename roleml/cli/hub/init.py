@@ -192,7 +192,7 @@ def _provision(api: ManagementAPI, vhost: str, names: dict[str, list[str]], fold
         provision = Provision(vhost, passwords, observers=names["admins"], standing=actors)
     except ValueError as error:
         raise CommandError(str(error)) from error
-    if taken := provision.taken(api.get("users")):
+    if taken := provision.taken(api.exported_users()):
         raise CommandError(
             f"the broker already has {', '.join(taken)}, but not with the passwords in {file}; nothing was "
             "changed. Name the folder of that hub, or choose another name for this one"

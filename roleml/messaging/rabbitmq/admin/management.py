@@ -102,6 +102,14 @@ class ManagementAPI:
         """
         return self._decode(self._ask("GET", path, None, {"columns": ",".join(columns)} if columns else {}))
 
+    def exported_users(self) -> list[dict[str, Any]]:
+        """Return all users, each with its ``name`` and ``password_hash``. Raises the errors of `get`.
+
+        They come from the exported definitions, since ``/api/users`` has no hashes after RabbitMQ 4.3.
+        """
+        users: list[dict[str, Any]] = self.get("definitions")["users"]
+        return users
+
     def alarms(self) -> list[str]:
         """Return the scarce resources, such as ``memory`` or ``disk``. Until they are free, nobody can send.
 

@@ -117,7 +117,7 @@ class Provision:
     def taken(self, users: Iterable[Mapping[str, Any]]) -> list[str]:
         """Return the existing ``users`` that have our names, but other passwords.
 
-        These belong to somebody else. ``users`` is the list of the management API, with salted hashes.
+        These belong to somebody else. ``users`` are those of the exported definitions, with salted hashes.
         """
         ours = {self.user_of(actor): password for actor, password in self.passwords.items()}
         return [

@@ -18,7 +18,8 @@ from roleml.messaging.rabbitmq.private.node import HERE, speaks_amqp
 
 __all__ = ["IMAGE", "ContainerBroker"]
 
-IMAGE = "rabbitmq:4-management"
+#: A tested minor version. The Compose files and brokers/make-env.sh name the same one.
+IMAGE = "rabbitmq:4.3-management"
 
 START_TIMEOUT_S = 180.0
 DOCKER_TIMEOUT_S = 600.0
