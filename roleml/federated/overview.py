@@ -24,7 +24,7 @@ from roleml.federated.loading import description_in
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.data.baseline import baseline_of, rare_classes
 from roleml.library.data.data import Data, not_warning
-from roleml.library.models.arrays import leaves
+from roleml.library.models.arrays import are_distributions, leaves
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
 from roleml.library.models.parameters import size_of
@@ -191,6 +191,15 @@ class Overview:
     def _of_outputs(self) -> Iterator[Line]:
         """Yield the guesses about the outputs of a torch module, unless they are the usual ones."""
         trial, options = trial_in(self._model.element), self.plan.options
+        if trial.get("one_class"):
+            yield "note", "the labels are one-hot or soft, so the model predicts one class; else set 'task'"
+            return
+        if self._has_one_hot_labels():
+            yield (
+                "note",
+                "each sample has one label, and the model may predict several or none; to predict one "
+                "class, write 'loss: cross-entropy' for a torch module, or 'task: classification'",
+            )
         if not trial or options.evaluate or "failure" in trial:
             return
         if trial["match"] is None:
@@ -209,6 +218,13 @@ class Overview:
             kind = "probability" if trial["last"] == "Sigmoid" else "logit"
             if options.loss is not None and type(self.model.criterion).__name__ != "BCELoss":
                 yield "note", f"the scores take each output for a {kind}; else use 'evaluate'"
+
+    def _has_one_hot_labels(self) -> bool:
+        """Tell whether RoleML has guessed the task `multilabel` for samples that have one label each."""
+        data = self.plan.data
+        if data is None or data.options.task or data.schema.task != "multilabel":
+            return False
+        return are_distributions(data.targets.y[data.indices("train")])
 
     def _of_model(self) -> Iterator[str]:
         options, params = self.plan.options, self.model.get_params()

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 import torch
+from sklearn.metrics import f1_score
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset, default_collate
 
@@ -15,6 +16,8 @@ from roleml.core.builders.errors import ConfigError
 X = torch.randn(80, 4, generator=torch.Generator().manual_seed(0))
 Y = (X[:, 0] > 0).long()
 LOSS = nn.CrossEntropyLoss()
+ONE_HOT = nn.functional.one_hot(X[:, :3].argmax(dim=1)).float()
+SOFT = (3 * X[:, :3]).softmax(dim=1)
 
 
 def train(model: Any, data: Any, **options: Any) -> federated.Trained:
@@ -49,9 +52,52 @@ def test_only_the_training_loader_may_mix_its_labels() -> None:
 
 def test_the_note_on_soft_labels_names_the_softmax(capsys: Any) -> None:
     train(nn.Linear(4, 2), DataLoader(TensorDataset(X, Y), 8, collate_fn=mixup), loss=LOSS)
+    assert "so the model predicts one class" in " ".join(capsys.readouterr().out.split())
+    train(nn.Linear(4, 2), (X, (X[:, :2] > 0).float()), loss=LOSS)
     assert "each class with a softmax above 0.5" in capsys.readouterr().out
+    train(nn.Linear(4, 2), (X, nn.functional.one_hot(Y)))
+    assert "may predict several or none" in " ".join(capsys.readouterr().out.split())
 
 
 def test_parts_with_labels_of_different_shapes_are_refused() -> None:
     with pytest.raises(ConfigError, match=r"the labels have different shapes, \(\), \(2,\)"):
         train(nn.Linear(4, 2), (X, nn.functional.one_hot(Y)), test=(X, Y))
+
+
+def soft_cross_entropy(outputs: Any, y: Any) -> Any:
+    return -(outputs.log_softmax(dim=1) * y).sum(dim=1).mean()
+
+
+@pytest.mark.parametrize(
+    ("labels", "last", "loss", "options"),
+    [
+        (ONE_HOT, nn.Identity(), LOSS, {}),
+        (ONE_HOT.long(), nn.Identity(), "cross-entropy", {}),
+        (ONE_HOT, nn.Identity(), LOSS, {"raw": True}),
+        (ONE_HOT, nn.Softmax(dim=1), "cross-entropy", {}),
+        (ONE_HOT, nn.Identity(), soft_cross_entropy, {}),
+        (SOFT, nn.Identity(), LOSS, {}),
+        (SOFT, nn.LogSoftmax(dim=1), nn.KLDivLoss(reduction="batchmean"), {}),
+    ],
+)
+def test_one_hot_and_soft_labels_give_one_class(labels: Any, last: Any, loss: Any, options: Any) -> None:
+    model = nn.Sequential(nn.Linear(4, 3), last)
+    run = train(model, (X, labels), loss=loss, scores=["f1"], quiet=True, **options)
+    logits = run.model[0](X).detach()
+    for predictor in (run, federated.load(run.folder, model=model)):
+        assert predictor.classes == [0, 1, 2]
+        assert predictor.predict(X) == logits.argmax(dim=1).tolist()
+        assert predictor.predict_proba(X) == pytest.approx(logits.softmax(dim=1).numpy(), abs=1e-6)
+    tested = run.data.indices("test")
+    right = f1_score(labels[tested].argmax(dim=1), logits[tested].argmax(dim=1), average="macro")
+    assert run.result["test_f1"] == pytest.approx(right)
+
+
+def test_a_named_task_keeps_the_probabilities_of_soft_labels() -> None:
+    run = train(nn.Linear(4, 3), (X, SOFT), loss=LOSS, task="regression", quiet=True)
+    assert torch.allclose(torch.tensor(run.predict(X)), run.model(X).softmax(dim=1))
+
+
+def test_raw_one_hot_integers_are_not_taken_for_a_column_of_classes() -> None:
+    with pytest.raises(ConfigError, match="the loss fails"):
+        train(nn.Linear(4, 3), (X, ONE_HOT.long()), loss=LOSS, raw=True)

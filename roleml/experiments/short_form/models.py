@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import itertools
 import math
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -14,6 +15,7 @@ from roleml.experiments.short_form.scaling import predicts_target, scale_of, sca
 from roleml.library.data.data import Data
 from roleml.library.data.schema import moments
 from roleml.library.data.sources import blocks
+from roleml.library.models.arrays import are_distributions
 from roleml.library.models.bases import TrainableModel
 from roleml.library.models.elements import build_model, is_a, with_restoring
 from roleml.library.models.hints import instead_of
@@ -149,24 +151,48 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
 
 def _trial(plan: Plan, data: Data, arguments: Config) -> Config | None:
     """Try a module and its loss with a few real samples, or with a whole batch if they need one."""
+    from roleml.library.models.torch.trial import SwappedDimensionsError  # needs torch
+
     is_raw, whole = data.source.raw, data.options.batch_size
     if plan.options.script and not is_raw:
         return None
     failure = None
-    for size in dict.fromkeys((min(whole, _FEW) if is_raw else _FEW, whole)):
+    for size in dict.fromkeys((_distinct_size(data, min(whole, _FEW) if is_raw else _FEW), whole)):
         try:
             model = build_model(
                 {"class": "torch-module", "constructor_args": {**arguments, "sample": data.sample(size)}}
             )
         except (TypeError, ValueError) as error:
             failure = failure or error
+            if isinstance(error, SwappedDimensionsError):
+                break
         else:
-            return dict(model.findings or {})
+            return _for_all_labels(data, dict(model.findings or {}))
     assert failure is not None
     if not (plan.options.fit or plan.options.script):
         raise failure
     reason = str(failure.__cause__ or failure).partition("\n")[0]  # the user's loop calls them in its own way
     return {"raw": is_raw, "match": None, "accuracy": False, "unusual": True, "failure": reason}
+
+
+def _distinct_size(data: Data, least: int) -> int:
+    """Return a batch size that differs from the samples' own sizes, so that a trial tells them apart."""
+    labels = data.targets.y
+    if labels.ndim < 2:
+        return least
+    taken = {data.schema.outputs, *data.schema.shape, *labels.shape[1:]}
+    return next(size for size in itertools.count(least) if size not in taken)
+
+
+def _for_all_labels(data: Data, findings: Config) -> Config:
+    """Withdraw the finding `one_class` if the user has named the task, or other labels contradict it."""
+    if "one_class" not in findings:
+        return findings
+    labels = data.targets.y[data.indices("train")]
+    are_soft_masks = labels.ndim > 2 and not data.schema.classes
+    if data.options.task or are_soft_masks or not are_distributions(labels):
+        del findings["one_class"]
+    return findings
 
 
 def _estimator(plan: Plan, example: Any, more: Config) -> Config:

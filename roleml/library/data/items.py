@@ -108,10 +108,17 @@ def _writable(value: Any) -> Any:
     return value.copy() if isinstance(value, np.ndarray) and not value.flags.writeable else value
 
 
-def new_batches(samples: Any, columns: Sequence[Any], size: int) -> Iterator[tuple[Inputs, int]]:
+def new_batches(
+    samples: Any,
+    columns: Sequence[Any],
+    size: int,
+    check_first: Callable[[Callable[[Sequence[int]], Inputs], int], None] | None = None,
+) -> Iterator[tuple[Inputs, int]]:
     """Yield the inputs of new samples in raw batches, in their order, each with its number of samples.
 
     The samples are a loader, a dataset, a list of items, or one batch as an array, a tuple or a dict.
+    `check_first` gets a function that returns the inputs of the items at some positions, and the size of the
+    first batch.
 
     Raises:
         ValueError: the items lack the fields that the model gets.
@@ -123,8 +130,9 @@ def new_batches(samples: Any, columns: Sequence[Any], size: int) -> Iterator[tup
         rows = zip(*fields.values(), strict=True)
         samples = [row if 0 in fields else dict(zip(fields, row, strict=True)) for row in rows]
     items = Items(samples)
-    for begin in range(0, len(items), size := getattr(samples, "batch_size", None) or size):
-        positions = range(begin, min(begin + size, len(items)))
+    size = getattr(samples, "batch_size", None) or size
+
+    def inputs_at(positions: Sequence[int]) -> Inputs:
         fields = fields_of((items.collate or collate)(items.read(positions)))
         if 0 in fields and len(fields) == len(columns):  # there are no labels
             fields = dict(zip(columns, fields.values(), strict=True))
@@ -133,7 +141,13 @@ def new_batches(samples: Any, columns: Sequence[Any], size: int) -> Iterator[tup
             raise ValueError(
                 f"the samples have the fields {some(fields)}, and the model gets {some(columns)}"
             )
-        yield inputs, len(positions)
+        return inputs
+
+    if check_first is not None and len(items):
+        check_first(inputs_at, min(size, len(items)))
+    for begin in range(0, len(items), size):
+        positions = range(begin, min(begin + size, len(items)))
+        yield inputs_at(positions), len(positions)
 
 
 def next_draws() -> tuple[float, ...]:

@@ -11,6 +11,7 @@ import numpy.typing as npt
 from roleml.shared.errors import option_error
 
 __all__ = [
+    "are_distributions",
     "as_array",
     "as_labels",
     "as_like",
@@ -104,3 +105,12 @@ def as_metrics(result: Any, task: str) -> dict[str, float]:
             "evaluate", f"returns {result!r:.80}; return numbers by name, as in {{'loss': 0.3}}", TypeError
         )
     return {name: float(as_array(value).item()) for name, value in result.items()}
+
+
+def are_distributions(labels: Any) -> bool:
+    """Tell whether labels are one-hot or soft: a probability for each class, in the second dimension."""
+    labels = as_array(labels)
+    if labels.ndim < 2 or labels.shape[1] < 2:
+        return False
+    # the tolerance admits probabilities that were rounded to two digits
+    return bool((labels >= 0).all() and np.allclose(labels.sum(axis=1), 1, rtol=0, atol=0.03))

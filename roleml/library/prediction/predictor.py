@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -18,6 +18,7 @@ from roleml.library.data.schema import Schema
 from roleml.library.data.sources import Array, key_of, some
 from roleml.library.data.tables.formats import as_cell, grid_of
 from roleml.library.models.arrays import as_array, as_labels
+from roleml.library.prediction.sample_order import follows_order_of_samples
 from roleml.library.trees.forest import Forest
 from roleml.shared.suggestions import did_you_mean
 
@@ -26,7 +27,8 @@ __all__ = ["Predictor"]
 #: the limits for a block of samples that is prepared at once
 _BLOCK_BATCHES, _BLOCK_NUMBERS = 64, 2_000_000
 _NOT_BY_SAMPLE = (
-    "the outputs do not have the samples in their first dimension; call the run's 'model' yourself"
+    "the outputs do not have the samples in their first dimension, in the given order; if the module needs "
+    "the batches of your collate_fn, pass a DataLoader, or else call the run's 'model' yourself"
 )
 
 
@@ -52,7 +54,16 @@ class Predictor:
         """The classes, in the order of `predict_proba`. A regression has none."""
         if isinstance(self._model, Forest):
             return list(as_labels(self._model.classes).tolist())
-        return list(as_labels(self.preparation.schema.classes).tolist()) if self.preparation else []
+        if self.preparation is None:
+            return []
+        schema = self.preparation.schema
+        if self._predicts_one_class and not schema.classes:  # soft labels
+            return list(schema.target) if len(schema.target) > 1 else list(range(schema.outputs))
+        return list(as_labels(schema.classes).tolist())
+
+    @property
+    def _predicts_one_class(self) -> bool:
+        return bool(getattr(self._model, "predicts_one_class", False))
 
     def predict(self, samples: Any) -> list[Any]:
         """Return the classes, or the numbers, for new rows, image files, arrays or texts.
@@ -115,8 +126,21 @@ class Predictor:
         preparation = self._preparation()
         options = preparation.options
         if options.raw:
-            return new_batches(samples, options.columns or [0], options.batch_size)
-        return ((x, len(x)) for x in preparation.blocks(samples, options.batch_size) if len(x))
+            yield from new_batches(samples, options.columns or [0], options.batch_size, self._check_order)
+            return
+        blocks = (x for x in preparation.blocks(samples, options.batch_size) if len(x))
+        for number, x in enumerate(blocks):
+            if number == 0:
+                self._check_order(x.__getitem__, len(x))
+            yield x, len(x)
+
+    def _check_order(self, inputs_for: Callable[[Sequence[int]], Any], size: int) -> None:
+        """Raise TypeError unless the module keeps the samples of a batch apart, in the first dimension."""
+        if not follows_order_of_samples(lambda positions: self._outputs(inputs_for(positions)), size):
+            raise TypeError(_NOT_BY_SAMPLE)
+
+    def _outputs(self, x: Any) -> Any:
+        return self._model.scores(x) if self._model.has_scores else self._model.outputs(x)
 
     def _block(self, x: Array, schema: Schema, step: int, before: int) -> Array:
         if not len(x):
@@ -158,7 +182,8 @@ class Predictor:
         labels = np.array(self.classes)
         if not len(labels):
             return [(row.item() if row.size == 1 else row.tolist()) for row in scores]
-        if self.preparation is not None and self.preparation.schema.task == "multilabel":
+        is_multilabel = self.preparation is not None and self.preparation.schema.task == "multilabel"
+        if is_multilabel and not self._predicts_one_class:
             if scores.ndim > 2:  # masks
                 return list((scores > 0.5).astype(int).tolist())
             return [labels[row > 0.5].tolist() for row in scores]

@@ -206,7 +206,7 @@ def fitted(criterion: nn.Module, outputs: torch.Tensor, y: torch.Tensor) -> torc
     if type(criterion) in OF_CLASSES:
         if y.is_floating_point():
             return y.to(outputs.dtype)
-        return y[:, 0] if y.dim() == outputs.dim() == 2 else y  # such as a column of a table
+        return y[:, 0] if y.shape[1:] == (1,) and outputs.dim() == 2 else y  # such as a column of a table
     if type(criterion) not in OF_NUMBERS:
         return y
     if y.numel() != outputs.numel():

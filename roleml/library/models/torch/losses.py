@@ -46,6 +46,8 @@ class CrossEntropyOfProbabilities(nn.Module):
 
     def forward(self, outputs: Any, y: Any) -> Any:
         logs = outputs.clamp_min(torch.finfo(outputs.dtype).tiny).log()
+        if y.shape == outputs.shape and y.is_floating_point():  # a probability for each class
+            return -(logs * y).sum(dim=1).mean()
         return nn.functional.nll_loss(logs, y, ignore_index=self.ignore_index)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import math
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, NamedTuple
@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import nn
 
+from roleml.library.models.arrays import are_distributions
 from roleml.library.models.fields import Inputs, RawBatch
 from roleml.library.models.torch.batches import OF_CLASSES, OF_NUMBERS, THRESHOLDS, BroadcastWatch
 from roleml.library.models.torch.calls import (
@@ -28,7 +29,7 @@ from roleml.library.models.torch.calls import (
 from roleml.library.models.torch.losses import OWN, criterion_of, usual_loss
 from roleml.shared.errors import option_error
 
-__all__ = ["FAILURES", "Settings", "convert_inputs", "findings_of", "tried"]
+__all__ = ["FAILURES", "Settings", "SwappedDimensionsError", "convert_inputs", "findings_of", "tried"]
 
 #: the errors of a module or a loss that does not fit a batch
 FAILURES = (RuntimeError, AssertionError, LookupError, TypeError, AttributeError, ValueError)
@@ -39,6 +40,10 @@ _ARRANGING = (
 )
 LINEAR = ("Addmm", "Mm", "Add", "Convolution", "UpsampleBilinear2D", "UpsampleTrilinear3D")
 _STANCE = threading.RLock()  # that of the compiler belongs to the process
+
+
+class SwappedDimensionsError(ValueError):
+    """Outputs and labels have time and samples in different dimensions. A square batch would hide that."""
 
 
 class Settings(NamedTuple):
@@ -60,6 +65,7 @@ def findings_of(
 
     - `last`, the module's last operation; `match`, see `match_of`; `link`, what the loss applies first;
     - `loss`, the name of the default loss; `ignored`, the label without scores; `accuracy`, if there is one;
+    - `one_class` if the labels are one-hot or soft, and the outputs stand for one class of several;
     - `raw` for raw batches; `converts`, see `tried`; `logits` if the loss gets only those of the outputs;
     - `flat` for one row of outputs per sample; `trains` if the module returns its loss only in training;
     - `crossed`, see `BroadcastWatch`; `unusual` if `default_xy_test` cannot test the module;
@@ -84,6 +90,9 @@ def findings_of(
     last = last_operation(prediction)
     own = settings.loss and criterion_of(settings.loss)
     match = match_of(prediction, y, task, settings.outputs, usual=type(own) in OF_CLASSES)
+    if _has_swapped_dimensions(prediction, y):
+        _refuse_usual_loss(own, prediction, y)
+        match = None
     if len(targets) > 1 and not _has_one_label(own, match, prediction, settings.outputs):
         match = None
     if (
@@ -125,13 +134,38 @@ def findings_of(
         found["link"] = "sigmoid"
     elif task != "classification" and match == "each" and type(criterion) is nn.CrossEntropyLoss:
         found["link"] = "softmax"
+    if task != "classification" and match == "each" and settings.loss and are_distributions(y):
+        if last == "Softmax":
+            found.pop("link", None)
+        elif last == "LogSoftmax" or _applies_softmax(criterion, given, targets):
+            found["link"] = "softmax"
+        if last == "Softmax" or found.get("link") == "softmax":
+            found["one_class"] = True
     is_plain = match == "classes" or (match == "each" and not is_binary)
     is_plain |= is_binary and type(criterion) in THRESHOLDS and getattr(y, "ndim", 0) == 1
     is_plain &= settings.ignore_index in (None, getattr(criterion, "ignore_index", None))
     found["unusual"] = is_raw or not is_plain or not isinstance(given, torch.Tensor)
     found["arranges"] = is_raw or match == "classes-last" or not isinstance(given, torch.Tensor)
-    needed = found["unusual"] or found.keys() & {"link", "crossed"} or converts == "int64"
+    needed = found["unusual"] or found.keys() & {"link", "crossed", "one_class"} or converts == "int64"
     return found, not needed and _reads(module, blank)
+
+
+def _has_swapped_dimensions(prediction: torch.Tensor | None, y: Any) -> bool:
+    """Tell whether outputs begin with (time, samples) and labels with (samples, time), or the reverse."""
+    if prediction is None or not isinstance(y, torch.Tensor) or min(prediction.dim(), y.dim()) < 2:
+        return False
+    first, second = prediction.shape[:2]
+    return first != second and min(first, second) > 1 and y.shape[:2] == (second, first)
+
+
+def _refuse_usual_loss(loss: Any, prediction: Any, y: Any) -> None:
+    """Raise ValueError for a loss of torch, which would compare outputs with the labels of other samples."""
+    if not loss or is_usual(loss):
+        raise SwappedDimensionsError(
+            f"the model's outputs have the shape {tuple(prediction.shape)}, and the labels {tuple(y.shape)}, "
+            "so time and samples are in different dimensions; return outputs.transpose(0, 1), or use "
+            "batch_first=True"
+        )
 
 
 def _has_one_label(loss: Any, match: str | None, prediction: Any, classes: int) -> bool:
@@ -146,6 +180,20 @@ def _are_features(loss: Any, outputs: Any, targets: dict[Any, Any]) -> bool:
     """Tell whether a loss ignores the order of the outputs, as one of distances does, and none of classes."""
     if not isinstance(outputs, torch.Tensor) or outputs.dim() != 2:
         return False
+    return _ignores_change(loss, outputs, targets, lambda made_up: made_up.roll(1, dims=1))
+
+
+def _applies_softmax(loss: Any, outputs: Any, targets: dict[Any, Any]) -> bool:
+    """Tell whether a loss of one's own ignores a number that is added to all outputs, as a softmax does."""
+    if is_usual(loss) or not isinstance(outputs, torch.Tensor):
+        return False
+    return _ignores_change(loss, outputs, targets, lambda made_up: made_up + 1)
+
+
+def _ignores_change(
+    loss: Any, outputs: torch.Tensor, targets: dict[Any, Any], change: Callable[[torch.Tensor], torch.Tensor]
+) -> bool:
+    """Tell whether a loss is the same for made-up outputs before and after a change."""
     steps = torch.arange(1, outputs.numel() + 1, dtype=torch.float64)
     made_up = (steps**2 * 2**0.5 % 1).reshape(outputs.shape)
     made_up = made_up.to(torch.promote_types(outputs.dtype, torch.float32)).to(outputs.device)
@@ -153,7 +201,7 @@ def _are_features(loss: Any, outputs: Any, targets: dict[Any, Any]) -> bool:
         with eagerly():
             first, second = (
                 loss_for(_copy(loss, outputs.device), each, targets, classes_last=False).item()
-                for each in (made_up, made_up.roll(1, dims=1))
+                for each in (made_up, change(made_up))
             )
     except FAILURES:  # it needs real outputs
         return False

@@ -144,6 +144,11 @@ class ModuleModel(SimpleTorchXYModel):
         """True if the outputs stand for classes or numbers to predict. Otherwise, see `outputs`."""
         return self.__found.get("match", "each") is not None
 
+    @property
+    def predicts_one_class(self) -> bool:
+        """True if the labels are one-hot or soft, and the `scores` are the probabilities of their classes."""
+        return bool(self.__found.get("one_class"))
+
     def saved_parts(self) -> Mapping[str, Any]:
         parts = super().saved_parts()
         return {name: each for name, each in parts.items() if not name.startswith("_ModuleModel__")}
@@ -206,6 +211,8 @@ class ModuleModel(SimpleTorchXYModel):
         outputs, match = prediction.detach().cpu().double(), self.__found.get("match")
         if self.__found.get("link") == "softmax":
             return outputs.softmax(dim=1)
+        if self.predicts_one_class:  # the module's own softmax has rounded its sum
+            return outputs / outputs.sum(dim=1, keepdim=True)
         if self._task in ("regression", "custom"):
             if getattr(self.criterion, "log_input", False):
                 return outputs.exp()
