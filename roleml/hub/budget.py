@@ -11,8 +11,10 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
+from roleml.hub.formats import FORMAT, checked_content
 from roleml.hub.messages import parsed
 from roleml.shared.replacing import replace_text
+from roleml.shared.usage import CommandError
 
 __all__ = ["LEDGER", "ROUNDING", "Charge", "Ledger", "Payer"]
 
@@ -35,7 +37,8 @@ class Charge:
 class Ledger:
     """The charges in the folder of a device, by the digest of each run's submission.
 
-    Any process may use it. Its methods raise OSError, or ValueError if the file is damaged.
+    Any process may use it. Its methods raise OSError, or ValueError if the file is damaged or has a later
+    format.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -44,10 +47,12 @@ class Ledger:
     def charges(self) -> dict[str, Charge]:
         """Return the charge of each run that has sent something."""
         try:
-            stored = json.loads(self._file.read_text(encoding="utf-8"))
+            stored = checked_content(json.loads(self._file.read_text(encoding="utf-8")), f"its file {LEDGER}")
             return {digest: parsed(Charge, each) for digest, each in stored["runs"].items()}
         except FileNotFoundError:
             return {}
+        except CommandError as error:
+            raise ValueError(str(error)) from error
         except (ValueError, TypeError, KeyError, AttributeError) as error:
             raise ValueError(f"its file {LEDGER} is damaged; its owner has to restore it") from error
 
@@ -63,7 +68,7 @@ class Ledger:
     def store(self, digest: str, charge: Charge) -> None:
         """Replace the charge of a run, and return when it is on the disk. Call this within `locked`."""
         runs: Mapping[str, Charge] = {**self.charges(), digest: charge}
-        stored = {"format": 1, "runs": {key: asdict(each) for key, each in runs.items()}}
+        stored = {"format": FORMAT, "runs": {key: asdict(each) for key, each in runs.items()}}
         replace_text(self._file, json.dumps(stored, indent=1))
 
     @contextmanager

@@ -24,12 +24,14 @@ from roleml.hub.submission import Submission
 from roleml.hub.supervisor import Supervisor
 from roleml.hub.use import Use
 from roleml.shared.interfaces import Runnable
+from roleml.shared.usage import CommandError
 
 __all__ = ["Device"]
 
 logger = logging.getLogger("roleml.hub")
 
 _UNRECORDED = "its record cannot be written"
+_LATER_RECORD = "its record has a later format; its owner has to restart it with the later version of RoleML"
 
 
 @dataclass(frozen=True)
@@ -148,14 +150,15 @@ class Device(Role, Runnable):
             return judged.result if isinstance(judged.result, str) else ""
         try:
             return self._record.verdict(run, judged.submission, judged.result, asks=settings.approve)
-        except OSError as error:
-            if self._verdicts.get(run.token) != _UNRECORDED:
+        except (OSError, CommandError) as error:
+            reason = _UNRECORDED if isinstance(error, OSError) else _LATER_RECORD
+            if self._verdicts.get(run.token) != reason:
                 logger.warning("refused run %d of %s: %s", run.number, run.owner, error)
-            return _UNRECORDED
+            return reason
 
     def _record_ends(self, orders: Orders) -> None:
         unjudged = [each.number for each in orders.runs if each.token not in self._judged]
         digests = [each.submission.digest for each in self._judged.values() if each.submission]
         if self._record is not None:
-            with suppress(OSError):  # the next check-in tries again
+            with suppress(OSError, CommandError):  # the next check-in tries again
                 self._record.end_others(unjudged, digests)

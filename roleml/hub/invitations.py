@@ -8,18 +8,28 @@ from __future__ import annotations
 import os
 import textwrap
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import yaml
 
 from roleml.core.builders.value_types import without_empty
+from roleml.hub.formats import checked_content
 from roleml.hub.rules import SAFE_RULES
 from roleml.hub.settings import DEVICE_FILE
 from roleml.shared.replacing import replacing
 from roleml.shared.text_files import read_text
+from roleml.shared.yaml_files import YAMLError, load_yaml
 
-__all__ = ["OF_LOGIN", "SUFFIX", "invite_device", "invite_user", "write_hub_file"]
+__all__ = [
+    "OF_LOGIN",
+    "SUFFIX",
+    "invite_device",
+    "invite_user",
+    "require_known_invitations",
+    "write_hub_file",
+]
 
 SUFFIX = ".invitation"
 #: the keys that differ from one invitation to the next, or that come from the broker
@@ -39,6 +49,13 @@ _OF_USER = f"""\
 #   roleml submit FILE --broker {{name}}{SUFFIX}
 """
 _OF_HUB = "# The file of 'roleml hub'. It has a password. To add names, repeat 'roleml hub init'.\n"
+
+
+def require_known_invitations(folder: Path) -> None:
+    """Raise CommandError if an invitation in the folder has a later format, and so must not be changed."""
+    for file in sorted(folder.glob(f"*{SUFFIX}")):
+        with suppress(OSError, YAMLError, ValueError):  # a damaged invitation has no known number
+            checked_content(load_yaml(file), file)
 
 
 def invite_device(

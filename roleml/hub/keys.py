@@ -16,6 +16,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
+from roleml.hub.formats import checked_content
 from roleml.hub.messages import CheckIn, parsed
 from roleml.hub.settings import OWN_KEYS, DeviceSettings, HubSettings
 from roleml.hub.signatures import require_cryptography
@@ -47,6 +48,11 @@ class KeyDirectory:
         #: the last offer with its fingerprint, and the settings for which it was made
         self._offer: tuple[dict[str, str], str, HubSettings] | None = None
 
+    def load(self) -> None:
+        """Read the file. Raises CommandError if it has a later format, as the other methods do."""
+        with self._lock:
+            self._stored()
+
     def record(self, name: str, key: str) -> bool:
         """Keep the key that a device has named, and return true if it is new."""
         with self._lock:
@@ -74,7 +80,10 @@ class KeyDirectory:
     def _stored(self) -> dict[str, str]:
         if self._keys is None:
             try:
-                self._keys = parsed(dict[str, str], json.loads(self._file.read_bytes()))
+                stored = parsed(dict[str, Any], json.loads(self._file.read_bytes()))
+                if not _LINE.fullmatch(f"format:{stored.get('format')}"):  # a device may have that name
+                    stored = checked_content(stored, self._file)
+                self._keys = parsed(dict[str, str], stored)
             except (OSError, ValueError, TypeError):  # each device names its key again
                 self._keys = {}
         return self._keys

@@ -10,6 +10,7 @@ from urllib.parse import quote, unquote, urlsplit
 
 from roleml.core.context import check_name
 from roleml.hosting.launch import chosen_broker
+from roleml.hub.formats import checked_content
 from roleml.messaging.transport import check_url
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml
@@ -63,7 +64,7 @@ def user_login(broker: str | None, name: str | None = None) -> tuple[str, str]:
     if not broker or "://" in broker or ("@" in broker and not os.path.isfile(broker)):  # a wrong URL
         return login(broker, name)
     with reading(file := Path(broker).expanduser()):
-        document = load_yaml(file)
+        document = checked_content(load_yaml(file), file)
     url, password, authority = map(
         (document if isinstance(document, dict) else {}).get, ("broker", "password", "authority")
     )

@@ -6,7 +6,6 @@ and executes the Conductor's commands.
 
 from __future__ import annotations
 
-import json
 import logging
 import math
 import os
@@ -32,7 +31,7 @@ from roleml.hub.censor import Censor
 from roleml.hub.checksums import PartChecksum
 from roleml.hub.enforcement import check_rules, floors_for, require_honoured
 from roleml.hub.journal import JOURNAL, add_journal
-from roleml.hub.messages import HUB, parsed
+from roleml.hub.messages import HUB
 from roleml.hub.network import Network
 from roleml.hub.policy import (
     Allowed,
@@ -45,7 +44,7 @@ from roleml.hub.policy import (
 )
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.submission import RECORDER, SCRIPT_FILE, Submission
-from roleml.hub.supervisor import BROKER, DECLARED, END, JOB, STOPPED, SUBMISSION, Job
+from roleml.hub.supervisor import BROKER, DECLARED, END, STOPPED, SUBMISSION, Job
 from roleml.hub.use import data_at
 from roleml.library.floors import impose, pay_with
 from roleml.library.secure import KEYS
@@ -256,7 +255,7 @@ class _Process:
 
 
 def main(folder: Path) -> NoReturn:
-    job = parsed(Job, json.loads((folder / JOB).read_text(encoding="utf-8")))
+    job = Job.read(folder)
     reporter = Reporter(os.dup(1), job.settings.memory_mb)
     os.dup2(2, 1)  # roles may print
     reporter.start()

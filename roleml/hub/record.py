@@ -18,6 +18,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import IO
 
+from roleml.hub.formats import checked_content
 from roleml.hub.messages import parsed
 from roleml.hub.use import Use
 
@@ -49,7 +50,11 @@ class Line:
 
 
 class Record:
-    """The lines of a record. Several threads and processes may use it. Its methods raise OSError."""
+    """The lines of a record. Several threads and processes may use it.
+
+    Its methods raise OSError, or CommandError if a line has a later format. Such a line may be a decision
+    of the owner, so it is not skipped as a damaged one is, and nothing is added after it.
+    """
 
     #: the bytes and the number of the lines that were read, and the last of them
     _offset: int
@@ -103,17 +108,16 @@ class Record:
         for text in file:
             if not text.endswith(b"\n"):
                 return True
-            self._count += 1
+            place = f"line {self._count + 1} of {self.file}"
             try:
-                line = parsed(Line, json.loads(text))
+                line = parsed(Line, checked_content(json.loads(text), place))
             except (ValueError, TypeError):
-                self._faults.append(f"line {self._count} of {self.file} is damaged")
+                self._faults.append(f"{place} is damaged")
             else:
                 if line.previous != self._hash:
-                    self._faults.append(
-                        f"a line before line {self._count} of {self.file} was changed or deleted"
-                    )
+                    self._faults.append(f"a line before {place} was changed or deleted")
                 self._take(line)
+            self._count += 1
             self._offset, self._last = self._offset + len(text), text
         return False
 

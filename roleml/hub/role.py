@@ -17,6 +17,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, MemberChange, MemberHandler, Service, Task
 from roleml.core.role.exceptions import CallerError
+from roleml.hosting.foreground import describe
 from roleml.hub.keys import KeyDirectory
 from roleml.hub.messages import BUSY_S, CHUNK_BYTES, HUB, OPEN, CheckIn, Orders, Overview, parsed
 from roleml.hub.record import Line, Record
@@ -29,6 +30,7 @@ from roleml.library.conductor.fleet import FleetOptions
 from roleml.runs.folder import HUB_RECORD
 from roleml.shared.interfaces import Runnable
 from roleml.shared.system_errors import explain
+from roleml.shared.usage import CommandError
 
 __all__ = ["Hub"]
 
@@ -80,7 +82,10 @@ class Hub(Role, Runnable):
         self._heard, self._fetched = time.time(), dict[tuple[str, int, str], float]()
 
     def restore(self) -> None:
-        """Continue with the stored queue. Raises the errors of `Store.load`."""
+        """Continue with the stored queue. Raises the errors of `Store.load`, also for the other files."""
+        self._keys.load()
+        with suppress(OSError):  # the hub can work without its record, but not with one of a later format
+            self._record.lines()
         state, self._submissions = self._store.load()
         schedule, now = self._schedule, time.time()
         schedule.tickets = {ticket.number: ticket for ticket in state.tickets}
@@ -144,8 +149,8 @@ class Hub(Role, Runnable):
         """Add a line to the record. With a full disk, users must still be able to fetch and delete runs."""
         try:
             self._record.add(Line(event, ticket.number, ticket.owner, ticket.name, ticket.digest, by, reason))
-        except OSError as error:
-            logger.warning("the record lacks that run %d was %s: %s", ticket.number, event, explain(error))
+        except (OSError, CommandError) as error:
+            logger.warning("the record lacks that run %d was %s: %s", ticket.number, event, describe(error))
 
     # for devices
 
@@ -327,7 +332,7 @@ class Hub(Role, Runnable):
             yield visible
 
     def _why_missing(self, user: str, number: int) -> str:
-        with suppress(OSError):
+        with suppress(OSError, CommandError):
             for line in self._record.lines():
                 is_visible = user in (line.owner, *self._settings().admins)
                 if (line.event, line.number) == ("deleted", number) and is_visible:

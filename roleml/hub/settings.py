@@ -23,6 +23,7 @@ from roleml.core.builders.value_types import (
     Text,
     without_empty,
 )
+from roleml.hub.formats import checked_content
 from roleml.hub.login import with_host
 from roleml.hub.messages import HUB
 from roleml.hub.rules import ANY, MIN_COUNT_WITH_KEYS, Rules, read_rules
@@ -214,9 +215,8 @@ def read_settings(cls: type[S], file: Path | None, **given: Any) -> S:
     """
     record, values = HUB_FILE if cls is HubSettings else DEVICE_FILE, {}
     if file is not None:
-        with reading(file):
-            document, marks = load_yaml_with_marks(file)
-        values = _checked(record, document or {}, Problems(marks), file.parent, is_file=True)
+        document, problems = _load(file)
+        values = _checked(record, document, problems, file.parent, is_file=True)
     values |= _checked(record, given, Problems(), Path())
     for path in filter(None, [*values.get("data", {}).values(), values.get("script")]):
         if not Path(path).exists():
@@ -226,10 +226,16 @@ def read_settings(cls: type[S], file: Path | None, **given: Any) -> S:
 
 def read_device_keys(file: Path) -> dict[str, Any]:
     """Return the keys of a device's file as they are written. Raises as `read_settings`."""
+    document, problems = _load(file)
+    _checked(DEVICE_FILE, document, problems, file.parent, is_file=True)
+    return dict(document)
+
+
+def _load(file: Path) -> tuple[Any, Problems]:
+    """Return the content of a file, and an empty list of problems that knows its lines."""
     with reading(file):
         document, marks = load_yaml_with_marks(file)
-    _checked(DEVICE_FILE, document or {}, Problems(marks), file.parent, is_file=True)
-    return dict(document or {})
+    return checked_content(document or {}, file), Problems(marks)
 
 
 def _checked(

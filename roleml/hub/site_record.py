@@ -106,6 +106,14 @@ class SiteRecord(Record):
                 replace(each, epsilon=spent.get(each.digest, each.epsilon)) for each in self._runs.values()
             ]
 
+    def faults(self) -> list[str]:
+        """Return the faults of the record, and that of the ledger, from which the spent epsilons come."""
+        try:
+            Ledger(self.folder).charges()
+        except ValueError as error:
+            return [*super().faults(), f"the device's spent epsilon is not known, since {error}"]
+        return super().faults()
+
     def files_of(self, run: SiteRun) -> Path:
         """Return the folder with a copy of the run's configuration, and of its code if that may run."""
         return self.folder / "submitted" / run.id
@@ -222,7 +230,7 @@ class SiteRecord(Record):
     def _spent(self) -> dict[str, float]:
         try:
             return {digest: each.epsilon for digest, each in Ledger(self.folder).charges().items()}
-        except ValueError:  # the device refuses all runs with a damaged ledger, and says so
+        except ValueError:  # see `faults`
             return {}
 
     def _take(self, line: Line) -> None:

@@ -180,11 +180,12 @@ def _stand_by(
     if ready_file is not None:
         prepare_ready_file(ready_file)
     configure_logging(name)
+    record = None if name == HUB else SiteRecord(folder)
+    parts, failed = Supervisor(name, url, folder, settings, fault, record=record), threading.Event()
+    parts.require_known_formats()
     (keys := Keyring()).open(settings())
     for line in () if name == HUB else introduction(settings()):
         logger.info("%s", line)
-    record = None if name == HUB else SiteRecord(folder)
-    parts, failed = Supervisor(name, url, folder, settings, fault, record=record), threading.Event()
     if not parts.paused():
         require_writable(folder)
         if record is not None:

@@ -13,6 +13,7 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Protocol
 
+from roleml.hub.formats import FORMAT, checked_content
 from roleml.hub.messages import OPEN, parsed
 from roleml.hub.schedule import Ticket
 from roleml.messaging.exceptions import MsgConnectionError
@@ -83,7 +84,8 @@ class Store:
     def load(self) -> tuple[State, dict[str, bytes]]:
         """Return the newest state, and the submissions of its open runs by digest.
 
-        Raises the errors of `Place`, and CommandError if the only copies are damaged.
+        Raises the errors of `Place`, and CommandError if the only copies are damaged, or if any copy has a
+        later format. That copy may be the newest one, so the other must not replace it.
         """
         stored = [value for each in self._copies if (value := each.place.get(QUEUE)) is not None]
         states = [state for state in map(_decoded, stored) if state is not None]
@@ -118,7 +120,8 @@ class Store:
         for digest in submissions.keys() - copy.submissions:
             copy.place.put(digest, submissions[digest])
             copy.submissions.add(digest)
-        copy.place.put(QUEUE, zlib.compress(json.dumps(asdict(self._state)).encode()))
+        stored = {"format": FORMAT, **asdict(self._state)}
+        copy.place.put(QUEUE, zlib.compress(json.dumps(stored).encode()))
         copy.state, copy.failing = self._state, False
         for digest in copy.submissions - submissions.keys():
             copy.place.delete(digest)
@@ -127,7 +130,7 @@ class Store:
 
 def _decoded(value: bytes) -> State | None:
     try:
-        return parsed(State, json.loads(zlib.decompress(value)))
+        return parsed(State, checked_content(json.loads(zlib.decompress(value)), "the hub's queue"))
     except (zlib.error, ValueError, TypeError) as error:
         logger.warning("a copy of the queue is damaged: %s", error)
         return None

@@ -12,6 +12,7 @@ from typing import Any
 
 from roleml.core.builders.value_types import without_empty
 from roleml.experiments.experiment import CONDUCTOR, Experiment
+from roleml.hub.formats import checked_content
 from roleml.hub.messages import HUB, parsed
 from roleml.hub.signatures import sign
 from roleml.library.conductor.clients import ClientNames
@@ -20,6 +21,7 @@ from roleml.library.conductor.types import validate_run_spec_template
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import DecodeError
 from roleml.runs.settings import settings as values_in
+from roleml.shared.usage import CommandError
 
 __all__ = [
     "CLIENTS",
@@ -154,6 +156,8 @@ class Submission:
         try:
             submission = parsed(Submission, _decoded(packed))
             study = submission.study
+        except CommandError as error:
+            raise ValueError(str(error)) from error
         except (DecodeError, TypeError) as error:
             raise ValueError(f"this is not a submission: {error}") from error
         validate_run_spec_template(study.config)  # which refuses short forms, whose expansion runs code
@@ -207,4 +211,4 @@ def _encoded(value: Any) -> bytes:
 
 
 def _decoded(frame: bytes) -> Any:
-    return Codec().decode(Body.from_frame(frame))
+    return checked_content(Codec().decode(Body.from_frame(frame)), "the submission")

@@ -18,8 +18,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
-from roleml.hosting.foreground import NO_BROKER
+from roleml.hosting.foreground import NO_BROKER, describe
 from roleml.hub.checksums import machine_secret
+from roleml.hub.formats import checked_content
 from roleml.hub.messages import HUB, Activity, Assignment, parsed
 from roleml.hub.settings import OWN_KEYS, DeviceSettings
 from roleml.hub.site_record import SiteRecord
@@ -64,6 +65,12 @@ class Job:
     results: str
     #: the machine's secret for checksums of its data: see `site_checksum`
     secret: str = ""
+
+    @staticmethod
+    def read(folder: Path) -> Job:
+        """Return the job in the folder of a part. Raises CommandError if it has a later format."""
+        file = folder / JOB
+        return parsed(Job, checked_content(json.loads(file.read_text(encoding="utf-8")), file))
 
 
 @dataclass
@@ -120,6 +127,18 @@ class Supervisor:
         #: None until the hub has answered
         self._wanted: dict[str, tuple[Assignment, bytes]] | None = None
         self._tidy_at_s = 0.0
+
+    def require_known_formats(self) -> None:
+        """Raise CommandError if the record or a part has a later format. Call this before `tend`.
+
+        Otherwise, `tend` would replace or delete the files of such a part.
+        """
+        for folder in self._folder.glob("parts/*"):
+            with contextlib.suppress(OSError, ValueError, TypeError):  # a damaged job is written again
+                Job.read(folder)
+        if self._record is not None:
+            with contextlib.suppress(OSError):  # the device refuses each run, and says why
+                self._record.lines()
 
     def want(self, runs: Sequence[tuple[Assignment, bytes]]) -> None:
         """Set the runs to work for, each with its submission. All other parts end."""
@@ -199,14 +218,16 @@ class Supervisor:
             return self._record is not None and self._record.is_stopped(run)
         except OSError:  # the device refuses the run at its next check-in
             return False
+        except CommandError:  # a line of a later format may be the owner's order to stop
+            return True
 
     def _count(self, part: _Part, nbytes: int, error: str = "") -> None:
         """Record the bytes that the part's process has sent in all, and its error if it has failed."""
         try:
             if self._record is not None:
                 self._record.count(part.assignment, max(0, nbytes - part.counted), error)
-        except OSError as fault:
-            logger.warning("the record lacks bytes of run %d: %s", part.assignment.number, explain(fault))
+        except (OSError, CommandError) as fault:
+            logger.warning("the record lacks bytes of run %d: %s", part.assignment.number, describe(fault))
         else:
             part.counted = nbytes
         part.counted_s = time.monotonic()
@@ -262,7 +283,7 @@ class Supervisor:
         if (folder / STOPPED).exists():
             return False
         try:
-            job = parsed(Job, json.loads((folder / JOB).read_text(encoding="utf-8")))
+            job = Job.read(folder)
             has_ended = Run.read(Path(job.results)).ended is not None
         except (FileNotFoundError, TypeError, ValueError, CommandError):  # it has never begun
             return False

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.experiments.short_form.options import is_short
+from roleml.hub.formats import checked_content
 from roleml.hub.messages import HUB
 from roleml.library.conductor.helpers import one_by_one
 from roleml.shared.usage import CommandError, reading
@@ -99,6 +100,8 @@ def _completed(document: Any, file: Path, marks: Marks) -> Any:
 def _of_hub(document: Any, file: Path) -> list[str]:
     """Return all names in the file of a hub, or none for another file."""
     lists = [document[key] or [] for key in _OF_HUB if key in document] if isinstance(document, dict) else []
+    if lists:
+        checked_content(document, file)
     if not all(isinstance(each, list) for each in lists):
         raise CommandError(f"{', '.join(map(repr, _OF_HUB))} in {file} must be lists of names")
     return [HUB, *(str(name) for each in lists for name in each)] if lists else []

@@ -74,6 +74,7 @@ def _of_machine(path: str) -> Findings | None:
     from roleml.core.builders.keys import ACTOR
     from roleml.experiments.checks.findings import Findings
     from roleml.experiments.short_form.options import TRAINING, is_short
+    from roleml.hub.formats import checked_content
     from roleml.hub.settings import DEVICE_FILE, HUB_FILE, DeviceSettings, HubSettings, read_settings
     from roleml.library.conductor.types import RUN, TEMPLATE
     from roleml.shared.yaml_files import load_yaml_with_marks
@@ -86,6 +87,7 @@ def _of_machine(path: str) -> Findings | None:
     others = {*ACTOR.fields, *RUN.fields, *TEMPLATE.fields, *TRAINING.fields}
     if document.keys() & (others - own) or not document.keys() & (own - set(ACTOR.fields)):
         return None
+    checked_content(document, path)  # unlike a missing path, a later format is not only a warning
     is_hub = document.keys() & (HUB_FILE.fields.keys() - DEVICE_FILE.fields.keys())
     try:
         read_settings(HubSettings if is_hub else DeviceSettings, Path(path))

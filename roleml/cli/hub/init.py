@@ -73,12 +73,13 @@ def register(hub: Parser) -> None:
 @telling("roleml hub init")
 def run(arguments: argparse.Namespace) -> int:
     """Check everything, then change the broker, and write the files once the hub's login works."""
-    from roleml.hub.invitations import invite_device, invite_user, write_hub_file
+    from roleml.hub.invitations import invite_device, invite_user, require_known_invitations, write_hub_file
     from roleml.hub.messages import HUB
     from roleml.messaging.rabbitmq.admin.sync_connection import connect
 
     folder, file = arguments.folder, arguments.folder / "hub.yaml"
     names, changes = _members(arguments, file), _device_keys(arguments.device_file)
+    require_known_invitations(folder)
     broker, api = _administrator(arguments)
     authority = _authority(broker)
     passwords = _provision(api, broker.vhost, names, folder)

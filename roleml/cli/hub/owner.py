@@ -56,11 +56,12 @@ def records_in(folder: Path, *, of_hubs: bool = False) -> list[Path]:
 
 def _folder_of(file: Path) -> Path:
     """Return the folder of the device with this file. Its owner can act even while other keys are wrong."""
+    from roleml.hub.formats import checked_content
     from roleml.hub.login import with_host
     from roleml.shared.yaml_files import YAMLError, load_yaml
 
     try:
-        keys = load_yaml(file)
+        keys = checked_content(load_yaml(file), file)
     except (YAMLError, ValueError):
         keys = None
     keys = keys if isinstance(keys, dict) else {}

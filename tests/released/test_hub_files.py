@@ -1,0 +1,77 @@
+"""The last release reads the files that a hub and its devices write today."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+from roleml.hub.budget import Charge, Ledger
+from roleml.hub.invitations import invite_device, invite_user, write_hub_file
+from roleml.hub.keys import KeyDirectory
+from roleml.hub.messages import Assignment
+from roleml.hub.schedule import Ticket
+from roleml.hub.site_record import SiteRecord
+from roleml.hub.store import Folder, State, Store
+from roleml.hub.submission import Study, Submission
+from roleml.hub.use import Use
+from roleml.library.conductor.fleet import FleetOptions
+from tests.programs import run_program
+
+READER = """
+import json
+from pathlib import Path
+
+import roleml
+from roleml.hub.budget import Ledger
+from roleml.hub.keys import KeyDirectory
+from roleml.hub.login import user_login
+from roleml.hub.messages import CheckIn
+from roleml.hub.settings import DeviceSettings, HubSettings, read_settings
+from roleml.hub.site_record import SiteRecord
+from roleml.hub.store import Folder, Store
+from roleml.hub.submission import Submission
+
+state, submissions = Store([Folder(Path("queue"))]).load()
+record = SiteRecord(Path())
+print(json.dumps({
+    "package": str(Path(roleml.__file__).parents[1]),
+    "devices": read_settings(HubSettings, Path("hub.yaml")).devices,
+    "min_count": read_settings(DeviceSettings, Path("north.invitation")).min_count,
+    "user": user_login("alice.invitation")[0],
+    "queue": [Submission.unpack(submissions[each.digest]).study.name for each in state.tickets],
+    "keys": KeyDirectory(Path("keys.json")).news_for(CheckIn(key="a"), HubSettings()),
+    "spent": Ledger(Path()).spent("patients", "/patients.csv"),
+    "record": [run.state for run in record.runs()] + record.faults(),
+}))
+"""
+
+
+def test_a1609ed9_reads_the_files_of_a_hub_and_a_device(tmp_path: Path, package_of) -> None:
+    def login(name: str) -> dict[str, str]:
+        return {"broker": f"amqp://{name}@127.0.0.1:1/study", "password": "secret"}
+
+    write_hub_file(tmp_path / "hub.yaml", {"devices": ["north"], **login("hub")})
+    invite_device(tmp_path, "north", login("north"), ["north"], {})
+    invite_user(tmp_path, "alice", login("alice"), None)
+    submission = Submission.of(Study("ages", {"profiles": [{"name": "c1"}]}, ["c1"]))
+    ticket = Ticket(1, "alice", "ages", submission.digest, FleetOptions(), [], "token", "queued")
+    Store([Folder(tmp_path / "queue")]).save(State([ticket]), {submission.digest: submission.pack()})
+    KeyDirectory(tmp_path / "keys.json").record("north", "a" * 64)
+    Ledger(tmp_path).store(submission.digest, Charge({"patients": "/patients.csv"}, 2.5))
+    record = SiteRecord(tmp_path)
+    record.verdict(Assignment(1, "alice", "token"), submission, Use(), asks=True)
+    record.approve("1")
+
+    (tmp_path / "reader.py").write_text(READER)
+    code, output = run_program(tmp_path, "reader", PYTHONPATH=package_of("a1609ed9"))
+    assert code == 0, output
+    assert json.loads(output) == {
+        "package": package_of("a1609ed9"),
+        "devices": ["north"],
+        "min_count": 5,
+        "user": "alice",
+        "queue": ["ages"],
+        "keys": {"north": "a" * 64},
+        "spent": 2.5,
+        "record": ["approved"],
+    }
