@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import copy
 import inspect
 import itertools
 import math
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 import numpy as np
 
+from roleml.core.actor import rng_state
 from roleml.experiments.short_form.plan import Plan
 from roleml.experiments.short_form.scaling import predicts_target, scale_of, scales_own_outputs
 from roleml.library.data.data import Data
@@ -18,6 +21,7 @@ from roleml.library.data.sources import blocks
 from roleml.library.models.arrays import are_distributions
 from roleml.library.models.bases import TrainableModel
 from roleml.library.models.elements import build_model, is_a, with_restoring
+from roleml.library.models.frozen import changed_frozen_error, frozen_weights_of
 from roleml.library.models.hints import instead_of
 from roleml.names import SHORT_NAMES
 from roleml.shared.collections.nested import value_at
@@ -137,6 +141,8 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
         plan, lambda: not is_converted and predicts_target(plan, lambda: build_model(raw)), wraps=True
     )
     found = {**raw, "constructor_args": arguments | scale | _passed(plan)}
+    if "skip_frozen" in arguments and (changing := _changing_frozen(plan, found)):
+        found["constructor_args"]["changing"] = changing
     if plan.options.scale_target and not build_model(found).scales_target:
         raise option_error(
             "scale_target",
@@ -147,6 +153,29 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
     if scale and is_guess and scales_own_outputs(plan, build_model(raw)) and build_model(found).scales_target:
         return raw
     return found
+
+
+def _changing_frozen(plan: Plan, element: Config) -> list[str]:
+    """Return the frozen weights that a module changes in its first steps, such as a moving average.
+
+    A function `fit` is not tried, since it may count its calls. The rounds notice what it changes.
+    """
+    if plan.data is None or plan.options.script or "failure" in trial_in(element):
+        return []
+    from roleml.library.models.torch.trial import FAILURES, eagerly  # needs torch
+
+    model = build_model({**element, "constructor_args": {**element["constructor_args"], "fit": None}})
+    frozen = frozen_weights_of(model)
+    assert frozen is not None
+    model.criterion = copy.deepcopy(model.criterion)  # the user's loss may have a state
+    batch = plan.data.sample(min(plan.data.options.batch_size, _FEW))
+    # if the module cannot train like this, the rounds notice the changes or report the failure
+    with rng_state.seeded("frozen"), eagerly(), frozen.watching(), suppress(*FAILURES):
+        model.train([batch, batch])  # an average of the weights follows them one step later
+    changing = sorted(frozen.record.changing)
+    if changing and plan.options.epsilon:
+        raise changed_frozen_error(changing, "a run with noise")
+    return changing
 
 
 def _trial(plan: Plan, data: Data, arguments: Config) -> Config | None:

@@ -35,5 +35,10 @@ def mu_of(algorithm: Algorithm) -> float | None:
 
 
 def near(weights: Params, start: Params, strength: float) -> Any:
-    """Return a loss term that keeps parameters near their start values."""
+    """Return a loss term that keeps parameters near their start values.
+
+    A parameter that `start` lacks was unfrozen just now, and has not moved yet. It is added to `start`.
+    """
+    for name in weights.keys() - start.keys():
+        start[name] = weights[name].detach().clone()
     return strength / 2 * sum(((weight - start[name]) ** 2).sum() for name, weight in weights.items())

@@ -26,9 +26,11 @@ from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.architectures.turns import Turns
 from roleml.library.mergers.robust import least_models, merger_factory
 from roleml.library.models.entries import Entries
+from roleml.library.models.frozen import changed_frozen_error
 from roleml.library.models.parameters import fitted
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.answers import Answer, messages_for
+from roleml.library.rounds.changed_frozen import CHANGED_FROZEN
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.round import Round
 from roleml.library.updates.pipeline import Pipeline, size_of_update
@@ -167,6 +169,8 @@ class Peer(Role):
     def _train(self, training: Mapping[str, Any], key: str) -> dict[str, Any]:
         task = self.call_task("trainer", "train2", training, {"update": self.params}, key=key)
         answer = dict(task.result())
+        if CHANGED_FROZEN in answer:
+            raise changed_frozen_error(answer[CHANGED_FROZEN], "gossip")
         if (update := answer.pop("update")) is not None:  # else it has no samples, and only passes models on
             unchecked = self.merging.entries.without_form(self.params)
             self.params = fitted(update, self.params, unchecked=unchecked)

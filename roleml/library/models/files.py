@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 
 from roleml.library.models.arrays import as_array, as_like, is_numeric, named
+from roleml.library.models.frozen import first_frozen_values
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
@@ -43,6 +44,7 @@ def load_params(model: Any, file: str | os.PathLike[str], *, complete: bool = Fa
     own = named(params) if isinstance(params, Mapping | list | tuple) else {"params": params}
     if complete and (lacking := [name for name in own if name not in saved and is_numeric(own[name])]):
         raise ValueError(f"{file} is of another model: it has no {lacking[0]!r}")
+    own = {**first_frozen_values(model), **own}  # the run may have changed frozen weights
     for name, value in saved.items() if own else ():
         if name not in own or np.shape(own[name]) != np.shape(value):
             raise ValueError(

@@ -235,9 +235,11 @@ def predictor_of(
         _refuse_transforms(saved.get("transforms"))
     preparation = _preparation(description, options)
     found = build_model(_element(description["model"], model, model_args or {}))
-    load_params(found, model_file(folder), complete=True)
     frozen = description["model"].get("frozen")
-    if frozen is not None and frozen != _frozen(model if _is_module(model) else found.module):
+    # before the weights are loaded, since the run may have changed some of the frozen ones
+    has_other_frozen = frozen is not None and frozen != _frozen(model if _is_module(model) else found.module)
+    load_params(found, model_file(folder), complete=True)
+    if has_other_frozen:
         raise ValueError("the model's frozen weights, which a run does not save, are not those of the run")
     outputs, whole = description.get("fingerprint"), _takes_whole_numbers(description)
     if outputs is not None and not matches(outputs, found, preparation, whole=whole):

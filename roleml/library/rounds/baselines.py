@@ -10,6 +10,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import MemberChange
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message
+from roleml.library.models.frozen import frozen_weights_of
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.metrics import checked_test, plain_name
 from roleml.library.rounds.pool import ClientPool
@@ -63,6 +64,9 @@ class Baselines:
         test = {"part": "test", "scores": self._scores}
         training = {"rounds": rounds, "num_epochs": self._epochs, "scores": self._scores}
         training |= {"goal": {"metric": metric, "patience": goal.patience, "mode": goal.mode}}
+        frozen = frozen_weights_of(model)
+        if frozen is not None and frozen.record.changing:
+            training["changing"] = sorted(frozen.record.changing)
         params = dict.fromkeys(clients, self._aggregation.sent(model.get_params())) if own is None else own
         common = {each: Message(test, {"update": params[each]}) for each in clients if each in params}
         tests = {

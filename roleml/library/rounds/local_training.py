@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
@@ -24,17 +24,24 @@ from roleml.library.algorithms import (
     name_of,
     saved_state,
 )
+from roleml.library.algorithms.fedprox import mu_of
 from roleml.library.compat import declared
 from roleml.library.data.counting import Passes, count_samples
 from roleml.library.data.loading import Batches
 from roleml.library.models.bases import PartsWriteable
 from roleml.library.models.entries import Entries
+from roleml.library.models.frozen import changed_frozen_error, frozen_weights_of
+from roleml.library.rounds.changed_frozen import CHANGED_FROZEN
 from roleml.library.rounds.memory import Memory
 from roleml.library.rounds.planner import FixedTrainingPlanner, TrainingPlanner
 from roleml.library.rounds.seeding import seeded_training
 from roleml.library.updates.sender import Sender
+from roleml.library.updates.step import Stage
 from roleml.shared.importing import as_class
 from roleml.shared.training_time import pace_training
+
+if TYPE_CHECKING:
+    from roleml.library.models.torch.frozen import FrozenRecord
 
 __all__ = ["LocalTrainer", "Request", "load_params", "names_of", "plan_of", "trained_ahead"]
 
@@ -121,7 +128,10 @@ class LocalTrainer:
     def update(self, model: Any, data: Any, request: Request) -> Any:
         """Train like `answer`, also without samples, and return only the update."""
         self.accept(request)
-        return self._trained(model, data, request)["update"]
+        answer = self._trained(model, data, request)
+        if CHANGED_FROZEN in answer:
+            raise changed_frozen_error(answer[CHANGED_FROZEN], "a caller of the task 'train'")
+        return answer["update"]
 
     def _trained(self, model: Any, data: Any, request: Request) -> dict[str, Any]:
         algorithm, sent = self.use(request.algorithm), request.update
@@ -131,10 +141,14 @@ class LocalTrainer:
         self.load(model, copy.deepcopy(sent) if self.updates.pipeline else sent, request.caller)
         # then only the weights are read after the epochs, and their copy may take the gradients' place
         ends_early = not declared(algorithm, "changes_training") and declared(model, "params_are_state_dict")
+        frozen = frozen_weights_of(model)
 
         def run(prefix: str) -> dict[str, Any]:
-            metrics = finish(self, model, prefix) if (finish := trained_ahead.get()) else None
-            metrics = self.run(model, data, request, prefix) if metrics is None else metrics
+            with nullcontext() if frozen is None else frozen.watching():
+                metrics = finish(self, model, prefix) if (finish := trained_ahead.get()) else None
+                metrics = self.run(model, data, request, prefix) if metrics is None else metrics
+            if frozen is not None and sent is not None:
+                self._require_mergeable(frozen.record, algorithm)
             if ends_early:
                 self.finish(model)
             return metrics
@@ -151,13 +165,18 @@ class LocalTrainer:
         if not ends_early:
             self.finish(model)
         self._require_hidden(state, algorithm.spec["type"])
+        changed_frozen = {}
         if isinstance(sent, Mapping) and isinstance(trained, Mapping):
+            if frozen is not None:
+                changed_frozen = {name: trained[name] for name in sorted(frozen.record.unreported)}
             trained = _completed(trained, sent, model, algorithm)
         if self.updates.summed:
             samples = 1 if self.private else self.data_size(data, request.caller)
             receipt = self.hold(request, trained, samples, local.metrics)
             return {"update": receipt, "data_size": 1, **({} if self.private else _schema(data))}
         answer = {"update": self.updates.pack(trained, sent)}
+        if changed_frozen:
+            answer[CHANGED_FROZEN] = Entries.of(model).sent(changed_frozen)
         if request.algorithm:
             answer["algorithm"] = request.algorithm["type"]
         if self.private:
@@ -170,6 +189,18 @@ class LocalTrainer:
             **_schema(data),
         }
         return answer if state is None else {**answer, "state": state}
+
+    def _require_mergeable(self, frozen: FrozenRecord, algorithm: Algorithm) -> None:
+        """Raise ValueError if frozen weights have changed, and the server's model would not follow them."""
+        if self.private and frozen.changing:
+            raise changed_frozen_error(frozen.changing, "a run with noise")
+        if not frozen.unreported:
+            return
+        for step in self.updates.pipeline.specs:
+            if step.cls.stage in (Stage.CLIP, Stage.SUM):
+                raise changed_frozen_error(frozen.unreported, f"the step {step.name!r}")
+        if mu_of(algorithm) is None:
+            raise changed_frozen_error(frozen.unreported, f"the algorithm {algorithm.spec['type']!r}")
 
     def _require_hidden(self, state: Any, name: str) -> None:
         """Refuse to send a state of an algorithm that would reveal what the steps hide."""

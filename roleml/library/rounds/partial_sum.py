@@ -15,9 +15,11 @@ from roleml.core.role.types import Message
 from roleml.library.algorithms import Algorithm
 from roleml.library.models.arrays import is_numeric, is_tensor, named
 from roleml.library.models.entries import digest_of, integers_in
+from roleml.library.models.frozen import changed_frozen_error, first_frozen_values
 from roleml.library.models.parameters import fitted, has_nan, is_unchanged, moved, size_of
 from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.answers import Answer, messages_for
+from roleml.library.rounds.changed_frozen import CHANGED_FROZEN, mean_of_changed
 from roleml.library.rounds.group_sums import Summable, Summed
 from roleml.library.rounds.groups import Placement
 from roleml.library.rounds.metrics import as_number, failed_loss, sample_count
@@ -25,6 +27,7 @@ from roleml.library.rounds.round import Round
 from roleml.library.rounds.server_step import ServerStep
 from roleml.library.updates.pipeline import size_of_update
 from roleml.shared.errors import option_error
+from roleml.shared.units import some_of
 
 __all__ = ["PartialSum"]
 
@@ -256,7 +259,28 @@ class PartialSum:
         self._is_closed = True
         if known is None:
             known = max(self.round.cohort.known - len(self._step.empty), len(self.round.answers))
-        return self._step.next_model(self.round, known, self._aggregator)
+        changed_frozen = self._merge_changed_frozen()
+        params = self._step.next_model(self.round, known, self._aggregator)
+        return {**params, **changed_frozen} if changed_frozen else params
+
+    def _merge_changed_frozen(self) -> dict[str, Any]:
+        """Return the mean of the frozen weights that clients have begun to change, and free their values."""
+        answers = self._answers()
+        if not any(CHANGED_FROZEN in answer for answer in answers):
+            return {}
+        first_values = first_frozen_values(self._step.described_model)
+        mean = mean_of_changed(answers, first_values)
+        for by_client in (self.round.answers, self.round.late_answers):
+            for client, answer in by_client.items():
+                by_client[client] = {key: value for key, value in answer.items() if key != CHANGED_FROZEN}
+        if mean and (self._updates or self._aggregator.optimizes):
+            warn_once(
+                self._role.logger,
+                f"the training changes {some_of(list(mean))}, which had requires_grad=False at the start. Such "
+                "weights are averaged without compression, and without the server's optimiser; to treat them "
+                "like the others, pass the model with requires_grad=True for them, and freeze them in 'fit'",
+            )
+        return mean
 
     def _answers(self) -> list[Mapping[str, Any]]:
         return [*self.round.answers.values(), *self.round.late_answers.values(), *self._repeated]
@@ -298,6 +322,10 @@ class PartialSum:
             return self._take_summed(answer.client, dict(answer.value))
         update, rest = self._checked(answer)
         if update is not None:
+            if late_weight is not None and CHANGED_FROZEN in rest:
+                first_values = first_frozen_values(self._step.described_model)
+                first = {name: first_values[name] for name in rest[CHANGED_FROZEN]}
+                rest[CHANGED_FROZEN] = moved(first, first, rest[CHANGED_FROZEN], late_weight)
             merged, others = (update, {}) if self._is_own(rest) else self._split(update, answer, late_weight)
             weight = 1.0 if self._updates.private else rest["data_size"]
             rest["weight"] = self._aggregator.add(answer.client, merged, weight)
@@ -378,6 +406,7 @@ class PartialSum:
         # a trainer's own `train` may return only a part of the model
         if rest.get("own_form") is True and isinstance(update, Mapping) and update.keys() & named(this.sent):
             update = {name: update.get(name, value) for name, value in named(this.sent).items()}
+        update = self._separate_changed_frozen(update, rest)
         unchecked = self._entries.without_form(this.sent)
         update = fitted(self._entries.sent(update), this.sent, unchecked=unchecked)
         # for a trainer of one's own, the size 0 alone may mean that it is unknown
@@ -385,6 +414,38 @@ class PartialSum:
             return None, rest
         self._check_training(rest)
         return update, rest
+
+    def _separate_changed_frozen(self, update: Any, rest: dict[str, Any]) -> Any:
+        """Return an update with the frozen weights of this round's model. Leave further ones in `rest`.
+
+        The two differ if a client has just begun to change frozen weights, or has trained an earlier model.
+
+        Raises:
+            ValueError: the weights do not fit the server's model, or this sum cannot merge them.
+        """
+        sent = self.round.sent
+        changed = dict(named(rest.pop(CHANGED_FROZEN, None)))
+        if not isinstance(update, Mapping) or not isinstance(sent, Mapping):
+            return update
+        update = self._entries.sent(update)
+        if not changed and update.keys() == sent.keys():
+            return update
+        if changed and self._step.described_model is None:
+            raise changed_frozen_error(changed, "an aggregator without a model, as in a hierarchy,")
+        first_values = self._entries.sent(first_frozen_values(self._step.described_model))
+        if unknown := sorted(map(str, changed.keys() - first_values.keys() - sent.keys())):
+            raise ValueError(f"the answer has {some_of(unknown)}, which the server's model has not frozen")
+        unchanged = {name: value for name, value in first_values.items() if name in sent}
+        values = {**unchanged, **changed, **update}
+        further = {name: values.pop(name) for name in first_values if name in values and name not in sent}
+        # an algorithm may keep some weights at the clients, as FedBN does
+        travelling = self._step.sent({**self.round.params, **further})
+        further = {name: value for name, value in further.items() if name in travelling}
+        if further and self._aggregator.terms_of_sums(True) is None:
+            raise changed_frozen_error(further, "a merger other than the mean")
+        if further:
+            rest[CHANGED_FROZEN] = fitted(further, {name: first_values[name] for name in further})
+        return values
 
     def _check_training(self, answer: Mapping[str, Any]) -> None:
         """Raise ValueError if a client's training has diverged. Warn if it may have ignored the algorithm."""

@@ -19,6 +19,7 @@ from roleml.core.role.base import Role
 from roleml.library.algorithms import Algorithm
 from roleml.library.models.arrays import named
 from roleml.library.models.entries import Entries, in_form
+from roleml.library.models.frozen import first_frozen_values
 from roleml.library.rounds.aggregator import Aggregator
 from roleml.library.rounds.round import Round
 from roleml.library.updates.pipeline import Pipeline
@@ -33,6 +34,8 @@ class ServerStep:
         self.role, self.algorithm, self.updates, self.late_answers = role, algorithm, updates, late_answers
         updates.merges = True
         self.entries = Entries()
+        self.described_model: Any = None
+        """The model that `describe` has got. A role that only passes parameters on has none."""
         self.empty: set[RoleInstanceID] = set()
         """The clients that had no samples when they last answered."""
         #: the clients without samples that the log has named
@@ -40,7 +43,12 @@ class ServerStep:
 
     def describe(self, model: Any) -> None:
         """Learn what the server's model consists of. Call this at the beginning of a run."""
+        self.described_model = model
         self.entries = Entries.of(model)
+        seen: set[int] = set()
+        for name, weight in first_frozen_values(model).items():  # a client may begin to send them
+            self.entries.kinds.setdefault(name, "tied" if id(weight) in seen else "other")
+            seen.add(id(weight))
         Algorithm.entries.put(self.algorithm, self.entries)
 
     def sent(self, params: Any) -> Any:

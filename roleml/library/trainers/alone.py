@@ -11,6 +11,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import Task
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.compat import validation_data
+from roleml.library.models.frozen import changed_frozen_error, frozen_weights_of
 from roleml.library.rounds.local_training import Request
 from roleml.library.rounds.scores import Tally
 from roleml.library.rounds.seeding import LIKE_THE_SERVER
@@ -40,18 +41,25 @@ class LoneTrainer(EpochTrainer):
         goal: Mapping[str, Any],
         scores: Sequence[str] = (),
         returns_model: bool = False,
+        changing: Sequence[str] = (),
     ) -> dict[str, Any]:
         """Train from the first weights, and answer like `evaluate` on the test part, or with the `update`.
 
-        `goal` has the arguments of `Goal`. Afterwards, the role has its first weights again.
+        `goal` has the arguments of `Goal`. `changing` names the frozen weights that the training changes.
+        Afterwards, the role has its first weights again.
         """
         self.require_public()
         progress, aim, model = Progress(), Goal(**goal), self.model()
+        frozen = frozen_weights_of(model)
+        if frozen is not None:
+            frozen.include(changing)
         with self.lock, self._model_kept():
             self.current_epoch = -1
             while progress.rounds_done < rounds and aim.reached(progress) is None:
                 check_cancelled()
                 self._take_part(Request(caller, num_epochs))
+                if frozen is not None and frozen.record.unreported:  # their first values are lost
+                    raise changed_frozen_error(frozen.record.unreported, "a baseline")
                 progress.add(0.0, 0, None)
                 if aim.metric and validation_data(self) and (found := self._measure(caller, scores)):
                     if _wins_tie(found, progress.best, aim.metric):

@@ -344,8 +344,8 @@ def test_frozen_parameters_can_be_left_out() -> None:
 
 def test_parameters_of_another_model_are_refused_if_frozen_ones_are_left_out() -> None:
     model = LastLayer(skip_frozen=True)
-    with pytest.raises(KeyError, match=r"0\.weight"):
-        model.set_params(LastLayer().get_params())
+    with pytest.raises(KeyError, match=r"9\.weight"):
+        model.set_params({**model.get_params(), "9.weight": torch.zeros(1)})
     with pytest.raises(KeyError, match=r"3\.bias"):
         model.set_params({name: value for name, value in model.get_params().items() if name != "3.bias"})
 

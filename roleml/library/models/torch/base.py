@@ -20,6 +20,7 @@ from roleml.library.compat import declared
 from roleml.library.models.arrays import leaves, named
 from roleml.library.models.bases import Kind
 from roleml.library.models.torch.devices import choose_device, move
+from roleml.library.models.torch.frozen import FrozenRecord, FrozenWeights
 from roleml.library.models.torch.kinds import module_kinds, origins
 from roleml.library.models.torch.loss_terms import expecting_term
 from roleml.library.models.torch.memory import FreeableModel
@@ -38,6 +39,7 @@ _SEEDED_BUILD = threading.Lock()
 
 #: attributes that are saved with the module and the optimiser, or belong to the configuration
 OWN = frozenset({"_module", "_dropped", "optimizer", "device", "copy_on_get_params", "skip_frozen"})
+_FROZEN_RECORD = "_SimpleTorchModel__frozen_record"
 
 
 class SimpleTorchModel(FreeableModel, ABC):
@@ -70,10 +72,12 @@ class SimpleTorchModel(FreeableModel, ABC):
             seed: the seed for the initial weights. It has no effect on torch's global generator.
             skip_frozen: leave out parameters that are not trained (`requires_grad=False`) wherever parameters
                 are read or replaced, so that they do not travel. All copies of the model need the same ones.
+                A frozen parameter that a round changes or unfreezes is included from then on.
         """
         if num_threads is not None:
             torch.set_num_threads(num_threads)
         self._dropped = {}
+        self.__frozen_record = FrozenRecord()
         self.device = choose_device(device)
         self.copy_on_get_params = copy_on_get_params
         self.skip_frozen = skip_frozen
@@ -94,7 +98,7 @@ class SimpleTorchModel(FreeableModel, ABC):
     def __setstate__(self, state: Mapping[str, Any]) -> None:
         """Restore a pickled model. Those of earlier versions lack some attributes."""
         given = {"_module" if name == "module" else name: value for name, value in state.items()}
-        self.__dict__.update({"_dropped": {}, "skip_frozen": False, **given})
+        self.__dict__.update({"_dropped": {}, "skip_frozen": False, _FROZEN_RECORD: FrozenRecord(), **given})
 
     @abstractmethod
     def build_model(self, **options: Any) -> tuple[nn.Module, Optimizer, nn.Module]:
@@ -121,6 +125,10 @@ class SimpleTorchModel(FreeableModel, ABC):
         if not declared(self, "params_are_state_dict"):  # it may use other names
             return {name: each.kind for name, each in origins(self, named(self.get_params())).items()}
         kinds = module_kinds(self._module)
+        record = self.__frozen_record
+        for name in (record.changing | record.frozen_later) & kinds.keys():
+            if kinds[name] != "tied":  # an entry keeps the kind that it had at the start
+                kinds[name] = "other" if name in record.changing else "trained"
         return {name: kinds[name] for name in self._params_of(self._module, keep_vars=True)}
 
     def set_params(self, params: Mapping[str, Any]) -> None:
@@ -129,7 +137,7 @@ class SimpleTorchModel(FreeableModel, ABC):
         Tied weights need only one of their names.
         """
         if self._dropped or self.skip_frozen:
-            params = self._with_tied(params)
+            params = self._view_frozen_weights().prepare_to_load(self._with_tied(params))
             self._allocate(params)
         if self.skip_frozen and (other := self._params_of(self.module).keys() ^ params.keys()):
             raise KeyError(f"the parameters are not those that the model trains: {sorted(other)}")
@@ -152,29 +160,34 @@ class SimpleTorchModel(FreeableModel, ABC):
         `load_state_dict`, such as a scheduler, a random generator, or data that can be sent. It can also be a
         list, tuple or dict of them. Functions are left out.
         """
-        return {name: value for name, value in vars(self).items() if name not in OWN}
+        return {name: value for name, value in vars(self).items() if name not in OWN and name != _FROZEN_RECORD}
 
     def state_dict(self) -> dict[str, Any]:
         """Return copies of the states of the module, the optimiser and all other parts, for checkpoints."""
         module, dropped = self._kept(), list(self._dropped)
         parts = save(self._parts(), type(self).__qualname__)
         optimizer = self.optimizer.state_dict()
-        return {
+        state = {
             "module": copied(module),
             "dropped": dropped,
             "optimizer": copied(optimizer),
             "parts": copied(parts),
         }
+        if frozen := self._view_frozen_weights().state_dict():
+            state["frozen"] = frozen
+        return state
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         """Continue from an earlier `state_dict`, also if an earlier version saved it."""
         module = state_dict["module"]
         if dropped := state_dict.get("dropped"):
             self._drop(dropped)
+            module = self._view_frozen_weights().prepare_to_load(module, without=dropped)
             self._allocate(module)
             self._module.load_state_dict(module, strict=False)
         else:
             self.set_params(module)
+        self._view_frozen_weights().load_state_dict(state_dict.get("frozen", {}), self.optimizer)
         self.optimizer.load_state_dict(copied(state_dict["optimizer"]))  # it would keep these tensors
         saved = state_dict.get("parts")
         for name, part in (saved or {}).items():
@@ -204,11 +217,13 @@ class SimpleTorchModel(FreeableModel, ABC):
 
     def _params_of(self, module: nn.Module, *, keep_vars: bool = False) -> dict[str, Any]:
         state = module.state_dict(keep_vars=keep_vars)
-        if self.skip_frozen:
-            for name, parameter in module.named_parameters(remove_duplicate=False):
-                if not parameter.requires_grad:
-                    state.pop(name, None)
+        for name in FrozenWeights(module, self.__frozen_record, skips=self.skip_frozen).skipped():
+            state.pop(name, None)
         return state
+
+    def _view_frozen_weights(self) -> FrozenWeights:
+        """Return the module's frozen weights. Other modules of the library call `frozen_weights_of`."""
+        return FrozenWeights(self._module, self.__frozen_record, skips=self.skip_frozen)
 
     @contextmanager
     def hooked(
@@ -246,7 +261,7 @@ class SimpleTorchModel(FreeableModel, ABC):
     @contextmanager
     def adjusted(self, **options: Any) -> Iterator[None]:
         """Change options of the optimiser, such as `lr`, within the context. Unknown options are ignored."""
-        groups = self.optimizer.param_groups
+        groups = list(self.optimizer.param_groups)  # the training may add a group
         warn_of_misspelt(options.keys() - groups[0].keys(), groups[0])
         before = [{name: group[name] for name in options if name in group} for group in groups]
         for group, own in zip(groups, before, strict=True):

@@ -21,6 +21,7 @@ from roleml.library.models.torch.batches import OF_CLASSES, MeanLoss, as_batch, 
 from roleml.library.models.torch.calls import call, computing_loss, loss_for, moved, prediction_in, unpacked
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.models.torch.devices import move
+from roleml.library.models.torch.frozen import training_unfrozen
 from roleml.library.models.torch.loss_terms import backward
 from roleml.library.models.torch.losses import LOSSES, CrossEntropyOfProbabilities, by_name, criterion_of
 from roleml.library.models.torch.trial import Settings, convert_inputs, findings_of, tried
@@ -72,6 +73,7 @@ class ModuleModel(SimpleTorchXYModel):
         ignore_index: int | None = None,
         trial: Mapping[str, Any] | None = None,
         sample: Any = None,
+        changing: Sequence[str] = (),
     ) -> tuple[nn.Module, Optimizer, nn.Module]:
         """
         Args:
@@ -90,6 +92,8 @@ class ModuleModel(SimpleTorchXYModel):
             ignore_index: the label that is not a class.
             trial: the `findings` of a model that has got a `sample`. Without both, a batch of zeros is tried.
             sample: a real batch, with which the module and the loss are tried.
+            changing: frozen parameters that the training changes, so that `skip_frozen` must not leave them
+                out.
 
         Raises:
             TypeError, ValueError: the module does not fit the data.
@@ -126,6 +130,8 @@ class ModuleModel(SimpleTorchXYModel):
                 criterion = _StandardisedLoss(criterion, scale[1])
         self._fit: Callable[..., Any] | None = as_definition(fit)
         self._evaluate: Callable[..., Any] | None = as_definition(evaluate)
+        self.module = made
+        self._view_frozen_weights().include(changing)
         return made, make_optimizer(made, optimizer, optimizer_args, lr), criterion
 
     @property
@@ -162,6 +168,10 @@ class ModuleModel(SimpleTorchXYModel):
         return self._fit is None and not self.__found.get("arranges")
 
     def train(self, data: Iterable[Any], **options: Any) -> dict[str, float]:
+        with training_unfrozen(self.module, self.optimizer, self._view_frozen_weights().record):
+            return self.__train_epoch(data, options)
+
+    def __train_epoch(self, data: Iterable[Any], options: Mapping[str, Any]) -> dict[str, float]:
         if self._fit is None and self.__found.get("arranges"):
             with self.adjusted(**options):
                 return self.__train(data)

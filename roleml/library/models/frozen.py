@@ -1,0 +1,40 @@
+"""Access to the frozen weights of a model, for code that must not import torch."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+from roleml.library.compat import declared
+from roleml.library.models.elements import is_a
+from roleml.shared.units import some_of
+
+if TYPE_CHECKING:
+    from roleml.library.models.torch.frozen import FrozenWeights
+
+__all__ = ["changed_frozen_error", "first_frozen_values", "frozen_weights_of"]
+
+
+def frozen_weights_of(model: Any) -> FrozenWeights | None:
+    """Return the frozen weights of a torch model whose parameters are its state dict, or else None."""
+    if not is_a(model, "roleml.library.models.torch.base", "SimpleTorchModel"):
+        return None
+    if not declared(model, "params_are_state_dict"):
+        return None
+    weights: FrozenWeights = model._view_frozen_weights()
+    return weights
+
+
+def first_frozen_values(model: Any) -> dict[str, Any]:
+    """Return the first values of the frozen weights that a model leaves out, or has left out before."""
+    weights = frozen_weights_of(model)
+    return {} if weights is None else weights.first_values()
+
+
+def changed_frozen_error(names: Iterable[str], obstacle: str) -> ValueError:
+    """Return the error for frozen weights that have changed. `obstacle` names what cannot merge them."""
+    return ValueError(
+        f"the training changes or unfreezes {some_of(sorted(names))}, which had requires_grad=False at the "
+        f"start, and {obstacle} cannot merge such weights; pass the model with requires_grad=True for them. "
+        "If they must get no gradient, freeze them in 'fit', or use them within torch.no_grad()"
+    )

@@ -1,0 +1,211 @@
+"""The frozen parameters of a torch module, which stay out of a model's parameters until they change."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+
+import torch
+from torch import nn
+from torch.optim import Optimizer
+
+__all__ = ["FrozenRecord", "FrozenWeights", "checksum", "training_unfrozen"]
+
+#: the number of bytes that `checksum` adds up to one number
+_BLOCK_BYTES = 4096
+
+
+@dataclass
+class FrozenRecord:
+    """The exceptions to the rule that a parameter is trained and sent if it has `requires_grad`."""
+
+    #: the parameters that were frozen at first and have changed, so that they are sent
+    changing: set[str] = field(default_factory=set)
+    #: the changing parameters that this model's training has found, and that no server has sent yet
+    unreported: set[str] = field(default_factory=set)
+    #: the parameters that the training has frozen, which still count as trained
+    frozen_later: set[str] = field(default_factory=set)
+    #: the first values of the changing parameters that `set_params` has replaced
+    first_values: dict[str, torch.Tensor] = field(default_factory=dict)
+    #: the parameters that `training_unfrozen` has added to the optimiser, in their order
+    added_to_optimizer: list[str] = field(default_factory=list)
+
+
+class FrozenWeights:
+    """The frozen parameters of a module. With `skips`, a model leaves out those that have never changed.
+
+    A tied parameter is recorded under each of its names.
+    """
+
+    def __init__(self, module: nn.Module, record: FrozenRecord, *, skips: bool) -> None:
+        self._module = module
+        self.record = record
+        self._skips = skips
+
+    def skipped(self) -> dict[str, nn.Parameter]:
+        """Return the parameters that the model leaves out."""
+        if not self._skips:
+            return {}
+        sent = self.record.changing | self.record.frozen_later
+        return {
+            name: weight
+            for name, weight in self._parameters().items()
+            if not weight.requires_grad and name not in sent
+        }
+
+    def first_values(self) -> dict[str, torch.Tensor]:
+        """Return the known values with which the frozen parameters began. Do not modify them.
+
+        The names of a tied parameter have the same tensor.
+        """
+        return {**self.skipped(), **self.record.first_values}
+
+    def include(self, names: Iterable[str]) -> None:
+        """Stop leaving out these parameters. Other names are ignored."""
+        self.record.changing.update(self._skipped_among(set(names)))
+
+    def prepare_to_load(self, params: Mapping[str, Any], without: Collection[str] = ()) -> Mapping[str, Any]:
+        """Include the skipped parameters that `params` has, and return `params` with all changing ones.
+
+        If `params` lacks a changing parameter, it is from before the change, as a run's best model may be.
+        That parameter gets its first value again. If that value is unknown, it keeps its present one.
+        The names in `without` are not added.
+        """
+        record = self.record
+        first_copies: dict[int, torch.Tensor] = {}
+        for name, weight in self._skipped_among(params).items():
+            if id(weight) not in first_copies:
+                first_copies[id(weight)] = weight.detach().clone()
+            record.first_values[name] = first_copies[id(weight)]
+            record.changing.add(name)
+        if not record.changing:
+            return params
+        record.unreported.difference_update(params)
+        weights = self._parameters()
+        lacking = record.changing.difference(params, without)
+        return {**params, **{name: record.first_values.get(name, weights[name]) for name in lacking}}
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Record which parameters a training freezes, unfreezes, or changes although they are frozen."""
+        trainable = {name: weight for name, weight in self._parameters().items() if weight.requires_grad}
+        checksums = {name: checksum(weight) for name, weight in self.skipped().items()}
+        try:
+            yield
+        finally:
+            self._record_changes(trainable, checksums)
+
+    def _record_changes(self, trainable: Mapping[str, nn.Parameter], checksums: Mapping[str, int]) -> None:
+        record = self.record
+        for name, weight in trainable.items():
+            if not weight.requires_grad and name not in record.changing:
+                record.frozen_later.add(name)
+        if not checksums:
+            return
+        for name, weight in self._parameters().items():  # the training may have replaced a parameter
+            if name in checksums and (weight.requires_grad or checksum(weight) != checksums[name]):
+                record.changing.add(name)
+                record.unreported.add(name)
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the record for a checkpoint, or an empty dict if nothing unusual has happened."""
+        record = self.record
+        names = sorted(record.changing | record.frozen_later)
+        if not names and not record.added_to_optimizer:
+            return {}
+        weights = self._parameters()
+        return {
+            "changing": sorted(record.changing),
+            "unreported": sorted(record.unreported),
+            "frozen_later": sorted(record.frozen_later),
+            "added_to_optimizer": list(record.added_to_optimizer),
+            "requires_grad": {name: weights[name].requires_grad for name in names},
+        }
+
+    def load_state_dict(self, state_dict: Mapping[str, Any], optimizer: Optimizer) -> None:
+        """Go back or forward to a `state_dict`. Call this before the optimiser loads its own state.
+
+        A parameter that is sent stays so, since the model may have a server's values for it.
+        """
+        record = self.record
+        record.changing.update(state_dict.get("changing", ()))
+        record.frozen_later.update(state_dict.get("frozen_later", ()))
+        record.unreported = set(state_dict.get("unreported", ()))
+        added = list(state_dict.get("added_to_optimizer", ()))
+        if not (record.changing or record.frozen_later or added or record.added_to_optimizer):
+            return
+        weights = self._parameters()
+        requires_grad = state_dict.get("requires_grad", {})
+        for name in record.changing | record.frozen_later:
+            weights[name].requires_grad_(requires_grad.get(name, name in record.frozen_later))
+        if added != record.added_to_optimizer:
+            added_before = {id(weights[name]) for name in record.added_to_optimizer}
+            optimized = optimizer.param_groups[0]["params"]
+            from_start = [weight for weight in optimized if id(weight) not in added_before]
+            optimized[:] = [*from_start, *(weights[name] for name in added)]
+            record.added_to_optimizer = added
+
+    def _parameters(self) -> dict[str, nn.Parameter]:
+        return dict(self._module.named_parameters(remove_duplicate=False))
+
+    def _skipped_among(self, names: Collection[str]) -> dict[str, nn.Parameter]:
+        """Return the skipped parameters that have one of these names, under all of their names."""
+        skipped = self.skipped()
+        named = {id(weight) for name, weight in skipped.items() if name in names}
+        return {name: weight for name, weight in skipped.items() if id(weight) in named}
+
+
+@contextmanager
+def training_unfrozen(module: nn.Module, optimizer: Optimizer, record: FrozenRecord) -> Iterator[None]:
+    """Add each parameter that was frozen at first to an optimiser, as soon as it has a gradient."""
+    optimized = _optimized(optimizer)
+    waiting = {
+        name: weight
+        for name, weight in module.named_parameters()
+        if id(weight) not in optimized and (name in record.changing or not weight.requires_grad)
+    }
+
+    def add_unfrozen(*_: Any) -> None:
+        for name in [name for name, weight in waiting.items() if weight.grad is not None]:
+            weight = waiting.pop(name)
+            if id(weight) not in _optimized(optimizer):  # the training may have added it itself
+                optimizer.param_groups[0]["params"].append(weight)
+                record.added_to_optimizer.append(name)
+
+    if not waiting:
+        yield
+        return
+    with optimizer.register_step_pre_hook(add_unfrozen):
+        yield
+
+
+def checksum(weight: torch.Tensor) -> int:
+    """Return a checksum of a tensor's bits. It reads them once, on their device, and without a copy.
+
+    The result is 0 if the bits are not accessible, as in the tensor subclasses of quantisation libraries.
+    """
+    if nn.parameter.is_lazy(weight) or weight.is_meta:
+        return 0
+    values = weight.detach()
+    if type(values) is not torch.Tensor:
+        return 0
+    if values.is_quantized:
+        values = values.int_repr()
+    if values.layout is not torch.strided:
+        values = values.to_dense()
+    content = values.contiguous().reshape(-1).view(torch.uint8)
+    if content.storage_offset() % 8:  # only aligned bytes can be read as larger numbers
+        content = content.clone()
+    in_blocks = len(content) - len(content) % _BLOCK_BYTES
+    result = zlib.crc32(content[in_blocks:].cpu().numpy().data)
+    if in_blocks:
+        sums = content[:in_blocks].view(torch.int64).view(-1, _BLOCK_BYTES // 8).sum(dim=1)
+        result = zlib.crc32(sums.cpu().numpy().data, result)
+    return result
+
+
+def _optimized(optimizer: Optimizer) -> set[int]:
+    return {id(weight) for group in optimizer.param_groups for weight in group["params"]}

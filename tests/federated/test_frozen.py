@@ -1,0 +1,208 @@
+"""Frozen weights that change give the result of a run that sends all weights, or a clear error."""
+
+from __future__ import annotations
+
+import copy
+from pathlib import Path
+from typing import Any
+
+import pytest
+import torch
+from safetensors.torch import load_file
+from torch import nn
+
+from roleml import federated
+from roleml.library.models.torch.frozen import checksum
+
+X = torch.randn(96, 4, generator=torch.Generator().manual_seed(1))
+Y = X[:, :3].argmax(1)
+ADVICE = r"0\.bias, 0\.weight, which had requires_grad=False.*pass the model with requires_grad=True"
+
+
+def small_net(*, frozen_body: bool) -> nn.Sequential:
+    torch.manual_seed(0)
+    net = nn.Sequential(nn.Linear(4, 8), nn.Tanh(), nn.Linear(8, 3))
+    net[0].requires_grad_(not frozen_body)
+    return net
+
+
+def train(model: nn.Module, **options: Any) -> Any:
+    usual = {"clients": 3, "rounds": 3, "validation": 0, "quiet": True}
+    return federated.train(model, (X, Y), **(usual | options))
+
+
+def assert_same_weights(first: nn.Module, second: nn.Module) -> None:
+    torch.testing.assert_close(first.state_dict(), second.state_dict(), rtol=0, atol=1e-6)
+
+
+def run_epoch(model: nn.Module, batches: Any, optimizer: torch.optim.Optimizer) -> None:
+    for x, y in batches:
+        optimizer.zero_grad()
+        nn.functional.cross_entropy(model(x), y).backward()
+        optimizer.step()
+
+
+def count_epoch(model: Any) -> int:
+    model.epochs = getattr(model, "epochs", 0) + 1
+    return int(model.epochs)
+
+
+def unfreeze_in_second_epoch(model: Any, batches: Any, optimizer: Any) -> None:
+    model[0].requires_grad_(count_epoch(model) >= 2)
+    run_epoch(model, batches, optimizer)
+
+
+def unfreeze_at_some_clients(model: Any, batches: Any, optimizer: Any) -> None:
+    has_first_sample = any(bool((x == X[0]).all(1).any() or (x == X[1]).all(1).any()) for x, _ in batches)
+    model[0].requires_grad_(count_epoch(model) >= 2 and has_first_sample)
+    run_epoch(model, batches, optimizer)
+
+
+def unfreeze_only_meanwhile(model: Any, batches: Any, optimizer: Any) -> None:
+    model[0].requires_grad_(True)
+    run_epoch(model, batches, optimizer)
+    model[0].requires_grad_(False)
+
+
+def change_through_data(model: Any, batches: Any, optimizer: Any) -> None:
+    model[0].requires_grad_(False)
+    run_epoch(model, batches, optimizer)
+    if count_epoch(model) >= 2:
+        model[0].weight.data.lerp_(model[2].weight.data.mean(), 0.1)
+
+
+class Averaged(nn.Module):
+    """A module that predicts with a moving average of its weights."""
+
+    def __init__(self, *, frozen: bool) -> None:
+        super().__init__()
+        self.student = small_net(frozen_body=False)
+        self.teacher = copy.deepcopy(self.student).requires_grad_(not frozen)
+
+    def forward(self, x: torch.Tensor) -> Any:
+        if not self.training:
+            return self.teacher(x)
+        for mean, weight in zip(self.teacher.parameters(), self.student.parameters(), strict=True):
+            mean.data.lerp_(weight.data, 0.2)
+        return self.student(x)
+
+
+@pytest.mark.parametrize(
+    ("fit", "options"),
+    [
+        (unfreeze_in_second_epoch, {}),
+        (unfreeze_at_some_clients, {}),
+        (unfreeze_only_meanwhile, {}),
+        (change_through_data, {}),
+        (unfreeze_in_second_epoch, {"algorithm": "fedprox"}),
+        (unfreeze_in_second_epoch, {"architecture": "pooled"}),
+        (unfreeze_at_some_clients, {"architecture": "local"}),
+        (unfreeze_in_second_epoch, {"clients": 4, "per_round": 2, "rounds": 5}),
+        (unfreeze_in_second_epoch, {"validation": 0.2, "baselines": True}),
+    ],
+)
+def test_weights_that_fit_changes_are_merged_as_if_they_had_never_been_frozen(fit: Any, options: Any) -> None:
+    late = train(small_net(frozen_body=True), fit=fit, lr=0.3, **options)
+    plain = train(small_net(frozen_body=False), fit=fit, lr=0.3, **options)
+    assert not torch.equal(plain.model[0].weight, small_net(frozen_body=True)[0].weight)
+    assert_same_weights(late.model, plain.model)
+    assert late.result.get("baselines") == plain.result.get("baselines")
+
+
+@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.parametrize("options", [{"workers": 2}, {"architecture": "async", "clock": "virtual"}])
+def test_other_processes_merge_unfrozen_weights(options: Any) -> None:
+    late = train(small_net(frozen_body=True), fit=unfreeze_only_meanwhile, lr=0.3, **options)
+    plain = train(small_net(frozen_body=False), fit=unfreeze_only_meanwhile, lr=0.3, **options)
+    moved = (plain.model[0].weight - small_net(frozen_body=True)[0].weight).norm()
+    # the late answers of an asynchronous run count differently for frozen weights
+    tolerance = 1e-6 if "workers" in options else 0.5 * moved
+    assert (late.model[0].weight - plain.model[0].weight).norm() < tolerance
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"architecture": "gossip"}, {"architecture": "hierarchy", "clients": 4}, {"updates": ["secure-sum"]}],
+)
+def test_a_moving_average_in_forward_reaches_the_result(options: Any) -> None:
+    frozen = train(Averaged(frozen=True), lr=0.3, **options)
+    plain = train(Averaged(frozen=False), lr=0.3, **options)
+    assert not torch.equal(frozen.model.teacher[0].weight, Averaged(frozen=True).teacher[0].weight)
+    assert_same_weights(frozen.model, plain.model)
+
+
+def test_a_moving_average_is_refused_with_noise() -> None:
+    with pytest.raises(ValueError, match=r"teacher\.0\.bias.*a run with noise cannot merge"):
+        train(Averaged(frozen=True), epsilon=8)
+
+
+@pytest.mark.parametrize(
+    ("options", "obstacle"),
+    [
+        ({"architecture": "gossip"}, "gossip"),
+        ({"architecture": "hierarchy", "clients": 4}, "hierarchy"),
+        ({"updates": ["secure-sum"]}, "'secure-sum'"),
+        ({"updates": ["delta", {"clip": {"norm": 1.0}}]}, "'clip'"),
+        ({"epsilon": 8}, "noise"),
+        ({"algorithm": "median"}, "merger other than the mean"),
+        ({"algorithm": "scaffold"}, "'scaffold'"),
+        ({"algorithm": "fednova"}, "'fednova'"),
+        ({"algorithm": "ditto"}, "'ditto'"),
+    ],
+)
+def test_a_run_that_cannot_merge_unfrozen_weights_names_them(options: Any, obstacle: str) -> None:
+    with pytest.raises(Exception, match=ADVICE) as caught:
+        train(small_net(frozen_body=True), fit=unfreeze_in_second_epoch, **options)
+    assert obstacle in str(caught.value)
+
+
+@pytest.mark.parametrize("algorithm", ["fednova", "scaffold", "ditto"])
+def test_weights_that_fit_freezes_still_count_as_trained(algorithm: str) -> None:
+    def plain_fit(model: Any, batches: Any, optimizer: Any) -> None:
+        run_epoch(model, batches, optimizer)
+
+    frozen_between = train(small_net(frozen_body=False), fit=unfreeze_only_meanwhile, algorithm=algorithm)
+    plain = train(small_net(frozen_body=False), fit=plain_fit, algorithm=algorithm)
+    assert_same_weights(frozen_between.model, plain.model)
+
+
+def test_compression_says_that_it_leaves_out_unfrozen_weights(caplog: pytest.LogCaptureFixture) -> None:
+    late = train(small_net(frozen_body=True), fit=unfreeze_in_second_epoch, updates=["delta", "half"])
+    plain = train(small_net(frozen_body=False), fit=unfreeze_in_second_epoch)
+    torch.testing.assert_close(late.model.state_dict(), plain.model.state_dict(), rtol=0, atol=1e-4)
+    assert "averaged without compression" in caplog.text
+
+
+def test_only_the_weights_that_change_are_saved_and_they_are_loaded_again(tmp_path: Path) -> None:
+    run = train(small_net(frozen_body=True), fit=change_through_data, output=tmp_path / "run")
+    assert set(load_file(run.folder / "model.safetensors")) == {"0.weight", "2.weight", "2.bias"}
+    assert_same_weights(federated.load(run.folder, small_net(frozen_body=True)).model, run.model)
+
+
+def test_a_best_model_from_before_the_change_has_the_first_values() -> None:
+    def spoil_in_second_epoch(model: Any, batches: Any, optimizer: Any) -> None:
+        run_epoch(model, batches, optimizer)
+        if count_epoch(model) == 2:
+            model[0].weight.data.zero_()
+
+    options = {"lr": 0.5, "rounds": 2, "validation": 0.3, "metric": "loss"}
+    run = train(small_net(frozen_body=True), fit=spoil_in_second_epoch, **options)
+    assert run.result["round"] == 0
+    assert torch.equal(run.model[0].weight, small_net(frozen_body=True)[0].weight)
+
+
+def test_a_continued_run_trains_the_unfrozen_weights_on(tmp_path: Path) -> None:
+    options = {"fit": unfreeze_only_meanwhile, "optimizer": "adam", "lr": 0.05}
+    train(small_net(frozen_body=True), rounds=2, checkpoint=tmp_path / "saved", **options)
+    continued = train(small_net(frozen_body=True), rounds=4, checkpoint=tmp_path / "saved", resume=True, **options)
+    assert_same_weights(continued.model, train(small_net(frozen_body=False), rounds=4, **options).model)
+
+
+@pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16, torch.int8])
+@pytest.mark.parametrize("position", [0, 4500, 9000])
+def test_the_checksum_notices_one_changed_number(dtype: torch.dtype, position: int) -> None:
+    weight = torch.ones(9002, dtype=dtype)[1:]
+    before = checksum(weight)
+    assert checksum(weight.clone()) == before
+    weight[position] = 2
+    assert checksum(weight) != before
