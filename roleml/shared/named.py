@@ -12,11 +12,12 @@ import re
 import sys
 import uuid
 from collections.abc import Iterator, Mapping
+from functools import singledispatch
 from typing import Any
 
 from roleml.names import released_name
 
-__all__ = ["UNSAVED", "Named", "as_named", "as_plain", "with_objects"]
+__all__ = ["UNSAVED", "Named", "as_named", "as_plain", "for_pickling", "with_objects"]
 
 #: the beginning of the names of objects that cannot be imported
 UNSAVED = "<python>."
@@ -49,8 +50,17 @@ class Named(str):
                 ) from None
             pickler = pickle.Pickler
         if "pickled" not in vars(self):  # a simulation tries this for each client
-            vars(self)["pickled"] = _pickled(self.value, pickler)
+            vars(self)["pickled"] = _pickled(for_pickling(self.value), pickler)
         return _unpickled, (str(self), vars(self)["pickled"], getattr(self.value, "__qualname__", ""))
+
+
+@singledispatch
+def for_pickling(value: Any) -> Any:
+    """Return an object that is unpickled as a copy of a value.
+
+    This is the registry for types of which a plain pickle would lose a part, such as a torch module's hooks.
+    """
+    return value
 
 
 def _pickled(value: Any, base: Any) -> bytes:

@@ -122,7 +122,12 @@ def test_other_processes_merge_unfrozen_weights(options: Any) -> None:
 
 @pytest.mark.parametrize(
     "options",
-    [{}, {"architecture": "gossip"}, {"architecture": "hierarchy", "clients": 4}, {"updates": ["secure-sum"]}],
+    [
+        {},
+        {"architecture": "gossip"},
+        {"architecture": "hierarchy", "clients": 4},
+        {"updates": ["secure-sum"]},
+    ],
 )
 def test_a_moving_average_in_forward_reaches_the_result(options: Any) -> None:
     frozen = train(Averaged(frozen=True), lr=0.3, **options)
@@ -184,6 +189,7 @@ def test_a_best_model_from_before_the_change_has_the_first_values() -> None:
         run_epoch(model, batches, optimizer)
         if count_epoch(model) == 2:
             model[0].weight.data.zero_()
+            model[2].bias.data[0] = 50
 
     options = {"lr": 0.5, "rounds": 2, "validation": 0.3, "metric": "loss"}
     run = train(small_net(frozen_body=True), fit=spoil_in_second_epoch, **options)
@@ -194,7 +200,9 @@ def test_a_best_model_from_before_the_change_has_the_first_values() -> None:
 def test_a_continued_run_trains_the_unfrozen_weights_on(tmp_path: Path) -> None:
     options = {"fit": unfreeze_only_meanwhile, "optimizer": "adam", "lr": 0.05}
     train(small_net(frozen_body=True), rounds=2, checkpoint=tmp_path / "saved", **options)
-    continued = train(small_net(frozen_body=True), rounds=4, checkpoint=tmp_path / "saved", resume=True, **options)
+    continued = train(
+        small_net(frozen_body=True), rounds=4, checkpoint=tmp_path / "saved", resume=True, **options
+    )
     assert_same_weights(continued.model, train(small_net(frozen_body=False), rounds=4, **options).model)
 
 

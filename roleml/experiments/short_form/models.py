@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import copy
 import inspect
 import itertools
 import math
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from typing import Any
 
 import numpy as np
 
-from roleml.core.actor import rng_state
 from roleml.experiments.short_form.plan import Plan
 from roleml.experiments.short_form.scaling import predicts_target, scale_of, scales_own_outputs
 from roleml.library.data.data import Data
@@ -21,7 +18,7 @@ from roleml.library.data.sources import blocks
 from roleml.library.models.arrays import are_distributions
 from roleml.library.models.bases import TrainableModel
 from roleml.library.models.elements import build_model, is_a, with_restoring
-from roleml.library.models.frozen import changed_frozen_error, frozen_weights_of
+from roleml.library.models.frozen import changed_frozen_error
 from roleml.library.models.hints import instead_of
 from roleml.names import SHORT_NAMES
 from roleml.shared.collections.nested import value_at
@@ -141,7 +138,7 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
         plan, lambda: not is_converted and predicts_target(plan, lambda: build_model(raw)), wraps=True
     )
     found = {**raw, "constructor_args": arguments | scale | _passed(plan)}
-    if "skip_frozen" in arguments and (changing := _changing_frozen(plan, found)):
+    if changing := _rehearse(plan, found, example):
         found["constructor_args"]["changing"] = changing
     if plan.options.scale_target and not build_model(found).scales_target:
         raise option_error(
@@ -155,24 +152,31 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
     return found
 
 
-def _changing_frozen(plan: Plan, element: Config) -> list[str]:
-    """Return the frozen weights that a module changes in its first steps, such as a moving average.
+def _rehearse(plan: Plan, element: Config, example: Any) -> list[str]:
+    """Train a copy of the module for a moment. Return the frozen weights that this changes.
 
     A function `fit` is not tried, since it may count its calls. The rounds notice what it changes.
-    """
-    if plan.data is None or plan.options.script or "failure" in trial_in(element):
-        return []
-    from roleml.library.models.torch.trial import FAILURES, eagerly  # needs torch
 
-    model = build_model({**element, "constructor_args": {**element["constructor_args"], "fit": None}})
-    frozen = frozen_weights_of(model)
-    assert frozen is not None
-    model.criterion = copy.deepcopy(model.criterion)  # the user's loss may have a state
+    Raises:
+        ValueError: the copy differs from the user's module, or noise would keep these weights at the clients.
+    """
+    from roleml.library.models.torch import rehearsal  # needs torch
+
+    arguments = element["constructor_args"]
+    is_copied = example is as_definition(plan.options.model)
+    if plan.options.script or not (is_copied or "skip_frozen" in arguments):
+        return []
+    if is_copied:
+        rehearsal.require_equal_copy(example)
+    if plan.data is None:
+        return []
+    model = build_model({**element, "constructor_args": {**arguments, "fit": None}})
     batch = plan.data.sample(min(plan.data.options.batch_size, _FEW))
-    # if the module cannot train like this, the rounds notice the changes or report the failure
-    with rng_state.seeded("frozen"), eagerly(), frozen.watching(), suppress(*FAILURES):
-        model.train([batch, batch])  # an average of the weights follows them one step later
-    changing = sorted(frozen.record.changing)
+    if is_copied:
+        rehearsal.require_independent_copy(model, example, batch)
+    if "skip_frozen" not in arguments or "failure" in trial_in(element):
+        return []
+    changing = rehearsal.changing_frozen_weights(model, batch)
     if changing and plan.options.epsilon:
         raise changed_frozen_error(changing, "a run with noise")
     return changing

@@ -276,9 +276,10 @@ class PartialSum:
         if mean and (self._updates or self._aggregator.optimizes):
             warn_once(
                 self._role.logger,
-                f"the training changes {some_of(list(mean))}, which had requires_grad=False at the start. Such "
-                "weights are averaged without compression, and without the server's optimiser; to treat them "
-                "like the others, pass the model with requires_grad=True for them, and freeze them in 'fit'",
+                f"the training changes {some_of(list(mean))}, which had requires_grad=False at the start. "
+                "Such weights are averaged without compression, and without the server's optimiser; to treat "
+                "them like the others, pass the model with requires_grad=True for them, and freeze them in "
+                "'fit'",
             )
         return mean
 

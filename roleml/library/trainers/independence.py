@@ -21,6 +21,7 @@ from roleml.core.actor import rng_state
 from roleml.library.data.loading import Share
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.batches import as_batch, fitted
+from roleml.library.models.torch.copies import copy_module
 from roleml.library.trainers.dp_sgd import backward, gradients_of_records, refusal, summed_loss
 
 __all__ = ["check_independence"]
@@ -210,7 +211,7 @@ class _Trial:
         """Provide a module and a loss whose changes are discarded."""
         module, criterion, state = self._model.module, self._model.criterion, None
         try:
-            module, criterion = copy.deepcopy((module, criterion))
+            module, criterion = copy_module((module, criterion))
         except (TypeError, RuntimeError):  # such as a module with a lock
             state = copy.deepcopy(module.state_dict())
         for layer in module.train(training).modules():

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 import cloudpickle
 
 from roleml.messaging.codec.classes import register_dataclass, register_named_tuple, row_of_class
-from roleml.shared.named import Named
+from roleml.shared.named import Named, for_pickling
 
 __all__ = ["Copies"]
 
@@ -76,7 +76,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no types
 
     def reducer_override(self, each: Any) -> Any:
         if isinstance(each, Named):  # it would use a pickler of its own
-            return Named, (str(each), each.value)
+            return Named, (str(each), for_pickling(each.value))
         if isinstance(each, CodeType):
             return _code, (marshal.dumps(each), linecache.getlines(each.co_filename))
         reduced = super().reducer_override(each)

@@ -160,7 +160,9 @@ class SimpleTorchModel(FreeableModel, ABC):
         `load_state_dict`, such as a scheduler, a random generator, or data that can be sent. It can also be a
         list, tuple or dict of them. Functions are left out.
         """
-        return {name: value for name, value in vars(self).items() if name not in OWN and name != _FROZEN_RECORD}
+        return {
+            name: value for name, value in vars(self).items() if name not in OWN and name != _FROZEN_RECORD
+        }
 
     def state_dict(self) -> dict[str, Any]:
         """Return copies of the states of the module, the optimiser and all other parts, for checkpoints."""

@@ -9,6 +9,8 @@ from torch import nn
 from torch.optim import Optimizer
 from torch.optim.swa_utils import AveragedModel
 
+from roleml.library.models.torch.aliases import aliased_ids
+
 __all__ = ["FreeableModel", "is_extra"]
 
 
@@ -50,9 +52,11 @@ class FreeableModel:
         """Free the memory of all tensors. Return their values, and the function that puts them back.
 
         The parameters named in `replaced` are dropped instead. The model then needs new ones first.
+        Tensors that are views of each other keep their memory, since new memory would separate them.
         """
         self._drop(replaced)
-        tensors = self._tensors()
+        aliased = aliased_ids(self._module)
+        tensors = [tensor for tensor in self._tensors() if id(tensor) not in aliased]
         values, strides = [tensor.data for tensor in tensors], [tensor.stride() for tensor in tensors]
 
         def fill(values: Sequence[torch.Tensor]) -> None:
@@ -74,6 +78,8 @@ class FreeableModel:
         """Drop parameters. Tied weights are dropped under each of their names."""
         tensors = self._tensors_by_name() if names else {}
         given = {id(tensors[name]) for name in names if name in tensors}
+        if given:
+            given -= aliased_ids(self._module)
         for name, tensor in tensors.items():
             if id(tensor) in given and name not in self._dropped:
                 self._dropped[name] = tensor, tensor.size(), tensor.stride()

@@ -23,6 +23,7 @@ from torch.optim import Optimizer
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.torch.adapters import save_statistics, train_in_float32, with_layers
 from roleml.library.models.torch.base import SimpleTorchModel
+from roleml.library.models.torch.copies import copy_module
 from roleml.library.models.torch.tokens import Tokens
 from roleml.library.models.torch.wrapped import implied_lr, make_optimizer
 from roleml.shared.importing import as_definition
@@ -94,8 +95,8 @@ class PretrainedModel(SimpleTorchModel):
             torch.default_generator.manual_seed(0)  # the same for the first model as for later ones
             self._base = _bases[key] = _bases.get(key) or load(name, module, task, outputs, dtype)
         self._max_tokens = 0 if images else min(max_tokens, self._base.tokenizer.model_max_length)
-        frozen = {id(each): each for each in self._base.module.parameters() if not each.requires_grad}
-        made = copy.deepcopy(self._base.module, frozen)
+        frozen = [each for each in self._base.module.parameters() if not each.requires_grad]
+        made = copy_module(self._base.module, shared=frozen)
         if not hasattr(made, "peft_config"):
             layers = layers or (_layers_for_images(made) if images else None)
             adapters = peft.LoraConfig(
@@ -166,7 +167,7 @@ class PretrainedModel(SimpleTorchModel):
 
     def unwrapped(self) -> nn.Module:
         """Return the model of peft. It is a copy, since merging its adapters changes the shared weights."""
-        module = copy.deepcopy(self.module)
+        module = copy_module(self.module)
         if isinstance(module, peft.PeftModel):  # a model of transformers can hold adapters itself
             save_statistics(module)
         return module.eval()
@@ -235,7 +236,7 @@ def _load(name: str | None, given: Any, task: str, outputs: int, dtype: str) -> 
     module: Any
     if given is not None:
         given = as_definition(given)
-        module = copy.deepcopy(given) if isinstance(given, nn.Module) else given()
+        module = copy_module(given) if isinstance(given, nn.Module) else given()
         name = name or getattr(module, "name_or_path", None)
     if not name:
         raise ValueError("the data are texts, and the model has no tokenizer; use a model of Hugging Face")

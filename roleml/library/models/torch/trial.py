@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import math
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -26,6 +25,7 @@ from roleml.library.models.torch.calls import (
     prediction_in,
     unpacked,
 )
+from roleml.library.models.torch.copies import copy_module
 from roleml.library.models.torch.losses import OWN, criterion_of, usual_loss
 from roleml.shared.errors import option_error
 
@@ -210,7 +210,7 @@ def _ignores_change(
 
 def _copy(loss: Any, device: torch.device | str) -> Any:
     """Return a loss for a trial, which must not change the state of the user's object."""
-    return copy.deepcopy(loss).to(device) if isinstance(loss, nn.Module) else loss
+    return copy_module(loss).to(device) if isinstance(loss, nn.Module) else loss
 
 
 def _reads(module: nn.Module, x: torch.Tensor) -> bool:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import copy
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from contextlib import nullcontext
 from itertools import chain
+from pickle import PicklingError
 from types import MappingProxyType
 from typing import Any
 
@@ -20,6 +20,7 @@ from roleml.library.models.fields import IGNORED, Inputs, NamedPair, RawBatch
 from roleml.library.models.torch.batches import OF_CLASSES, MeanLoss, as_batch, clear_gradients
 from roleml.library.models.torch.calls import call, computing_loss, loss_for, moved, prediction_in, unpacked
 from roleml.library.models.torch.classification import SimpleTorchXYModel
+from roleml.library.models.torch.copies import copy_error, copy_module
 from roleml.library.models.torch.devices import move
 from roleml.library.models.torch.frozen import training_unfrozen
 from roleml.library.models.torch.loss_terms import backward
@@ -100,9 +101,7 @@ class ModuleModel(SimpleTorchXYModel):
         """
         given = as_definition(module)
         made = (
-            copy.deepcopy(given)
-            if isinstance(given, nn.Module)
-            else given(**with_objects(dict(arguments or {})))
+            _copied(given) if isinstance(given, nn.Module) else given(**with_objects(dict(arguments or {})))
         )
         if not isinstance(made, nn.Module):
             raise TypeError(f"{module} makes a {type(made).__qualname__}; a torch module is needed")
@@ -367,6 +366,14 @@ class _Logits(nn.Module):
         logits = outputs.logits.view_as(outputs.logits)
         vars(logits).update(outputs if isinstance(outputs, Mapping) else {"logits": outputs.logits})
         return logits
+
+
+def _copied(module: nn.Module) -> nn.Module:
+    """Return a copy of the user's module. Raises ValueError if it cannot be copied."""
+    try:
+        return copy_module(module)
+    except (TypeError, RuntimeError, PicklingError) as error:  # such as a module with a lock
+        raise copy_error(f"it cannot be copied: {error}") from error
 
 
 def make_optimizer(

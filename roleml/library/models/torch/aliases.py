@@ -1,0 +1,72 @@
+"""Tensors of a module that share their memory, such as a decoder's weight that is the encoder's transpose."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import torch
+from torch import nn
+
+__all__ = ["Alias", "address_of", "aliased_ids", "aliases_in"]
+
+
+class Alias(NamedTuple):
+    """A layer's parameter, buffer or attribute that is a view of another parameter or buffer."""
+
+    layer: nn.Module
+    name: str
+    tensor: torch.Tensor
+    base: torch.Tensor
+
+
+def aliases_in(module: nn.Module) -> list[Alias]:
+    """Return the views whose memory lies within that of another tensor. One tensor with two names is none."""
+    by_memory: dict[int, list[tuple[nn.Module, str, torch.Tensor, bool]]] = {}
+    for layer in module.modules():
+        registered = dict((*layer.named_parameters(recurse=False), *layer.named_buffers(recurse=False)))
+        for name, value in (*registered.items(), *vars(layer).items()):
+            if isinstance(value, torch.Tensor) and (address := address_of(value)) is not None:
+                by_memory.setdefault(address, []).append((layer, name, value, name in registered))
+    found = []
+    for group in by_memory.values():
+        if len(group) == 1:
+            continue
+        bases = [tensor for _, _, tensor, is_registered in group if is_registered and _is_dense(tensor)]
+        bases.sort(key=lambda tensor: -tensor.numel())
+        for layer, name, tensor, _ in group:
+            base = next((each for each in bases if _contains(each, tensor)), tensor)
+            if base is not tensor:
+                found.append(Alias(layer, name, tensor, base))
+    return found
+
+
+def aliased_ids(module: nn.Module) -> set[int]:
+    """Return the ids of the tensors whose tie would break if they got new memory."""
+    return {id(tensor) for alias in aliases_in(module) for tensor in (alias.tensor, alias.base)}
+
+
+def address_of(tensor: torch.Tensor) -> int | None:
+    """Return the address of the memory that a tensor is a part of. None if it has no ordinary memory."""
+    if type(tensor) not in (torch.Tensor, nn.Parameter) or tensor.layout is not torch.strided:
+        return None
+    try:
+        return tensor.untyped_storage().data_ptr() or None
+    except RuntimeError:  # such as a tensor within `torch.vmap`
+        return None
+
+
+def _span(tensor: torch.Tensor) -> range:
+    """Return the positions in the memory from a tensor's first number to its last."""
+    last = sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride(), strict=True))
+    return range(tensor.storage_offset(), tensor.storage_offset() + last + 1)
+
+
+def _is_dense(tensor: torch.Tensor) -> bool:
+    """Tell whether a tensor has no gaps, so that a copy of it has the same layout."""
+    return len(_span(tensor)) == tensor.numel()
+
+
+def _contains(base: torch.Tensor, tensor: torch.Tensor) -> bool:
+    if base.dtype != tensor.dtype or not tensor.numel():
+        return False
+    return _span(base).start <= _span(tensor).start and _span(tensor).stop <= _span(base).stop
