@@ -137,7 +137,7 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
     scale = _scale(
         plan, lambda: not is_converted and predicts_target(plan, lambda: build_model(raw)), wraps=True
     )
-    found = {**raw, "constructor_args": arguments | scale | _passed(plan)}
+    found: Config = {**raw, "constructor_args": arguments | scale | _passed(plan)}
     if changing := _rehearse(plan, found, example):
         found["constructor_args"]["changing"] = changing
     if plan.options.scale_target and not build_model(found).scales_target:

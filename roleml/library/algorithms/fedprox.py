@@ -39,6 +39,6 @@ def near(weights: Params, start: Params, strength: float) -> Any:
 
     A parameter that `start` lacks was unfrozen just now, and has not moved yet. It is added to `start`.
     """
-    for name in weights.keys() - start.keys():
-        start[name] = weights[name].detach().clone()
+    if isinstance(start, dict):
+        start.update({name: weights[name].detach().clone() for name in weights.keys() - start.keys()})
     return strength / 2 * sum(((weight - start[name]) ** 2).sum() for name, weight in weights.items())

@@ -3,26 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from roleml.library.compat import declared
 from roleml.library.models.elements import is_a
 from roleml.shared.units import some_of
 
-if TYPE_CHECKING:
-    from roleml.library.models.torch.frozen import FrozenWeights
-
 __all__ = ["changed_frozen_error", "first_frozen_values", "frozen_weights_of"]
 
 
-def frozen_weights_of(model: Any) -> FrozenWeights | None:
-    """Return the frozen weights of a torch model whose parameters are its state dict, or else None."""
+def frozen_weights_of(model: Any) -> Any:
+    """Return the `FrozenWeights` of a torch model whose parameters are its state dict, or else None."""
     if not is_a(model, "roleml.library.models.torch.base", "SimpleTorchModel"):
         return None
     if not declared(model, "params_are_state_dict"):
         return None
-    weights: FrozenWeights = model._view_frozen_weights()
-    return weights
+    return model._view_frozen_weights()
 
 
 def first_frozen_values(model: Any) -> dict[str, Any]:

@@ -68,7 +68,7 @@ def first_difference(module: nn.Module, copied: nn.Module) -> str | None:
     layers = dict(copied.named_modules())
     for path, layer in module.named_modules():
         if path not in layers:
-            return path
+            return str(path)
         for name, value in vars(layer).items():
             if not name.startswith("_") and value is not None and getattr(layers[path], name, None) is None:
                 return f"{path}.{name}".lstrip(".")
