@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import math
 import os
 import signal
@@ -25,6 +26,7 @@ NOISE = {"multiplier": 10.6, "epsilon": 1, "at": "clients"}
 RUN = network_run(rounds=2, updates=["delta", {"clip": {"norm": 1}}, {"noise": NOISE}])
 #: two rounds, in which other data can move an update by two norms
 COST = dp_accounting.get_epsilon_gaussian(10.6 / 2 / math.sqrt(2), 1e-5)
+ONE_ROUND = dp_accounting.get_epsilon_gaussian(10.6 / 2, 1e-5)
 
 
 def spent(folder: Path) -> float:
@@ -94,6 +96,7 @@ def test_a_run_that_repeats_a_round_never_costs_more_than_it_has_announced(tmp_p
         ("patients", "/new/b.csv", 2),
         ("renamed", "/data/a.csv", 2),
         ("folder", "/data", 2),
+        ("sheet", "/data/a.csv/first", 2),
         ("other", "/data/b.csv", 0),
     ],
 )
@@ -110,3 +113,57 @@ def test_a_damaged_ledger_refuses_all_runs(tmp_path: Path, monkeypatch: pytest.M
     (tmp_path / "north" / LEDGER).write_text("")
     (reason,) = Sites(tmp_path, monkeypatch, "north", keys=False).run(RUN, RULES).reasons
     assert reason.startswith("its rule 'epsilon' cannot be checked, since its file budget.json is damaged")
+
+
+def pay_for_a_round(folder: Path, data: dict[str, str], total: float, limit: float = 1) -> bool:
+    return Payer(Ledger(folder), "run", data, limit, 1e-5, total)(10.6 / 2, None, 1)
+
+
+@pytest.mark.parametrize("name", ["patients", "visits"])
+def test_a_run_pays_only_while_the_most_spent_of_its_data_sets_has_budget(tmp_path: Path, name: str) -> None:
+    data = {"patients": "/a.csv", "visits": "/b.csv"}
+    Ledger(tmp_path).store("earlier", Charge({name: data[name]}, 2))
+    total = 2 + 0.99 * COST  # enough for one round, and not for two
+    assert pay_for_a_round(tmp_path, data, total)
+    with pytest.raises(ValueError, match="for all runs, and that is spent"):
+        pay_for_a_round(tmp_path, data, total)
+    charges = {each: Ledger(tmp_path).spent(each, path) for each, path in data.items()}
+    assert charges.pop(name) == pytest.approx(2 + ONE_ROUND)
+    assert list(charges.values()) == [pytest.approx(ONE_ROUND)]
+
+
+def test_a_run_may_spend_its_whole_epsilon_and_the_whole_budget(tmp_path: Path) -> None:
+    almost = ONE_ROUND * (1 - 1e-7)  # the difference is within the tolerance for rounding
+    assert pay_for_a_round(tmp_path, {"patients": "/a.csv"}, total=almost, limit=almost)
+
+
+def test_a_run_that_ends_early_pays_only_for_what_it_has_sent(tmp_path: Path) -> None:
+    assert pay_for_a_round(tmp_path, {"patients": "/a.csv"}, total=3)
+    assert Ledger(tmp_path).spent("patients", "/a.csv") == pytest.approx(ONE_ROUND)
+
+
+def test_no_other_run_changes_the_ledger_between_the_check_and_the_charge(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def store_if_locked(*_: Any) -> None:
+        with (tmp_path / "budget.lock").open("ab") as other, pytest.raises(BlockingIOError):
+            fcntl.flock(other, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        stored.append(True)
+
+    stored: list[bool] = []
+    monkeypatch.setattr(Ledger, "store", store_if_locked)
+    assert pay_for_a_round(tmp_path, {"patients": "/a.csv"}, total=3)
+    assert stored == [True]
+
+
+def test_a_device_with_a_budget_sends_no_losses_or_test_results(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_tables(tmp_path)
+    sites = Sites(tmp_path, monkeypatch, "north", keys=False)
+    without_noise = repr(sites.run(network_run(updates=None), {"min_count": 5}).sent)
+    seen = sites.run(RUN, RULES)
+    assert (seen.reasons, seen.error) == ([], "")
+    for name in ("loss'", "accuracy'"):
+        assert name in without_noise
+        assert name not in repr(seen.sent)

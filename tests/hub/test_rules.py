@@ -16,8 +16,9 @@ import yaml
 
 from roleml.core.builders.errors import ConfigError
 from roleml.hub import process
+from roleml.hub.device import Device
 from roleml.hub.enforcement import introduction, require_honoured
-from roleml.hub.messages import Assignment, parsed
+from roleml.hub.messages import Assignment, Orders, parsed
 from roleml.hub.packing import read_submission
 from roleml.hub.policy import refusal, use_of
 from roleml.hub.rules import SAFE_RULES, Budget, Columns, RequiredNoise, RequiredSum, Requirements
@@ -63,6 +64,8 @@ def sites(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Sites:
             Requirements(RequiredSum(4, 3), RequiredNoise()),
         ),
         ("requires: {noise: {at: Clients}}", Requirements(noise=RequiredNoise("clients"))),
+        ("columns: {never: [name], a: [age]}", {"*": Columns(None, ["name"]), "a": Columns(["age"])}),
+        ("epsilon: {total: 8, unit: Site}", Budget(8, 1e-5, "site")),
         ("epsilon: 8", Budget(8, 1e-5, "records")),
         ("epsilon: {total: 8, delta: 1e-6, unit: site}", Budget(8, 1e-6, "site")),
     ],
@@ -84,6 +87,10 @@ def test_a_rule_has_short_forms(tmp_path: Path, text: str, expected: Any) -> Non
         ),
         ("columns: {a: {nevr: [name]}}", "did you mean 'never'"),
         ("columns: {a: {only: }}", "name a column"),
+        ("columns: {a: {}}", "name a column"),
+        ("columns: {never: {only: [age]}}", "expected a list of columns"),
+        ("columns: {never: [name], '*': [age]}", "already for all data"),
+        ("epsilon: 0", "above 0"),
         ("requires: [secure_sum]", "did you mean 'secure-sum'"),
         ("requires: [noise, {noise: {at: clients}}]", "noise twice"),
         ("requires: [{secure-sum: {sites: 1}}]", "at least 2"),
@@ -231,6 +238,35 @@ def test_a_study_is_useful_within_safe_rules(sites: Sites) -> None:
     assert (age["count"], age["mean"], age["std"]) == pytest.approx((120, ages.mean(), ages.std(ddof=1)))
     assert np.quantile(ages, 0.4) <= age["quantiles"]["50%"] <= np.quantile(ages, 0.6)
     assert found["disease"]["categories"] == ["cold", "flu"]
+
+
+def test_a_category_is_named_only_if_one_site_alone_has_min_count_rows(sites: Sites) -> None:
+    wards = {"north": {"shared": 4, "own": 5, "large": 20}, "south": {"shared": 4, "large": 20}}
+    for name, counts in wards.items():
+        lines = [f"{ward},{number}" for ward, count in counts.items() for number in range(count)]
+        (sites.folder / f"{name}.csv").write_text("\n".join(["ward,days", *lines]))
+    found = result_of(sites, statistics(types={"ward": "category"}), SAFE_RULES)
+    assert sorted(found["ward"]["categories"]) == ["large", "own"]
+
+
+def test_a_device_without_rules_also_censors_its_errors(sites: Sites) -> None:
+    seen = sites.run(statistics(types={"patient": "number"}), {})
+    assert "has '…' in the column 'patient', which is not a number" in seen.error
+    assert "zq" not in repr([seen.error, seen.sent])
+
+
+def test_a_device_judges_its_runs_again_when_a_rule_changes(sites: Sites) -> None:
+    (sites.folder / "study.yaml").write_text(yaml.safe_dump(statistics()))
+    run, packed = Assignment(1, "alice", "t"), read_submission(sites.folder / "study.yaml").pack()
+    answers = {"check-in": asdict(Orders(runs=[run])), "get-submission": packed}
+    settings = Mock(return_value=sites.settings("north", {"min_count": 5}))
+    device = Device(settings, Mock(**{"paused.return_value": "", "activities.return_value": {}}))
+    device.call = lambda _, channel, __: answers[channel]
+    device._check_in()
+    assert device._verdicts == {"t": ""}
+    settings.return_value = sites.settings("north", {"min_count": 6})
+    device._check_in()
+    assert device._verdicts["t"].startswith("its rule 'min_count' is 6")
 
 
 def test_a_device_keeps_its_floors_if_the_hub_asks_for_more(sites: Sites) -> None:

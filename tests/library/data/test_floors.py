@@ -1,0 +1,225 @@
+"""The promises of docs/site-rules.md about the rows and columns that a run gets to see."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from roleml.core import logs
+from roleml.library import floors
+from roleml.library.data.data import read
+from roleml.library.data.options import ReadOptions
+from roleml.library.data.sources import Piece
+from roleml.library.data.tables.permitted import permitted_grid
+
+WHOLE = {"test": 0, "validation": 0}
+Impose = Callable[..., None]
+
+
+@pytest.fixture(autouse=True)
+def impose(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Impose]:
+    """Return a function that makes floors hold for the rest of the test."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv(floors.FLOORS, "")
+    monkeypatch.setattr(logs, "logged_warnings", type(logs.logged_warnings)())
+    floors.headings.clear()
+    yield lambda **given: floors.impose(floors.Floors(active=True, **given), tmp_path / "floors.json")
+    floors.headings.clear()
+
+
+def table(name: str = "a.csv", /, **columns: Any) -> Path:
+    rows = [columns, *zip(*columns.values(), strict=True)]
+    Path(name).write_text("".join(",".join(map(str, row)) + "\n" for row in rows))
+    return Path(name).absolute()
+
+
+def patients(name: str = "a.csv", **counts: int) -> Path:
+    """Write a table with so many rows of each class."""
+    labels = [label for label, count in counts.items() for _ in range(count)]
+    return table(name, age=np.arange(len(labels)) + 20.5, label=labels)
+
+
+def rule(path: Path, only: list[str] | None = None, never: tuple[str, ...] = ()) -> dict[str, Any]:
+    return {"path": str(path), "only": only, "never": list(never)}
+
+
+def cells(file: Path, **options: Any) -> dict[str, list[Any]]:
+    grid = permitted_grid(Piece(file), ReadOptions(**options))
+    ((_, columns),) = grid.chunks()
+    return {name: list(column) for name, column in zip(grid.names, columns, strict=True)}
+
+
+# min_count
+
+
+@pytest.mark.parametrize(("rare", "kept"), [(4, 12), (5, 17)])
+def test_a_class_with_too_few_rows_for_training_is_left_out_with_a_warning(
+    impose: Impose, rare: int, kept: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    impose(least_rows=5)
+    test = patients("test.csv", flu=5, cold=5, pox=9)
+    data = read(patients(flu=6, cold=6, pox=rare), validation=0, test=test)
+    assert data.size("train") == kept
+    assert data.size("test") == (10 if rare == 4 else 19)
+    assert ("leaves out the rows of rare classes" in caplog.text) == (rare == 4)
+
+
+@pytest.mark.parametrize("part", ["train", "all"])
+def test_too_few_rows_for_training_are_an_error(impose: Impose, part: str) -> None:
+    impose(least_rows=5)
+    options = {"task": "regression", "target": "age", **WHOLE}
+    assert read(patients("five.csv", flu=3, cold=2), **options).size(part) == 5
+    with pytest.raises(ValueError, match="its rule 'min_count' needs 5 rows"):
+        read(patients("four.csv", flu=2, cold=2), **options).size(part)
+
+
+@pytest.mark.parametrize("part", ["validation", "test"])
+@pytest.mark.parametrize(("rows", "kept"), [(0, 0), (1, 0), (4, 0), (5, 5)])
+def test_a_small_part_for_measuring_is_left_out_with_a_warning(
+    impose: Impose, part: str, rows: int, kept: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    impose(least_rows=5)
+    held_out = {part: patients("other.csv", flu=rows)} if rows else {}
+    assert read(patients(flu=6, cold=6), **WHOLE | held_out).size(part) == kept
+    assert (f"leaves out the part '{part}'" in caplog.text) == (rows > kept)
+
+
+@pytest.mark.parametrize(
+    ("rows", "sizes"), [(20, [10, 10]), (21, [10, 11]), (24, [10, 14]), (25, [10, 10, 5])]
+)
+def test_a_small_last_batch_joins_the_one_before_it(impose: Impose, rows: int, sizes: list[int]) -> None:
+    impose(least_rows=5)
+    batches = read(patients(flu=10, cold=rows - 10), batch_size=10, **WHOLE).batches()
+    assert [len(y) for _, y in batches] == sizes
+    assert batches.number_of_batches == len(sizes)
+
+
+def test_batches_for_training_have_min_count_rows(impose: Impose) -> None:
+    impose(least_rows=5)
+    file = patients(flu=5, cold=5)
+    assert [len(y) for _, y in read(file, batch_size=5, **WHOLE).batches()] == [5, 5]
+    with pytest.raises(ValueError, match="needs batches of 5 rows"):
+        read(file, batch_size=4, **WHOLE).batches()
+
+
+def test_a_rare_category_counts_as_missing_in_a_network(impose: Impose) -> None:
+    impose(least_rows=5)
+    file = table(ward=["east"] * 11 + ["west"] * 5 + ["attic"] * 4, label=["no", "yes"] * 10)
+    x, _ = read(file, **WHOLE).arrays("train")
+    assert sorted(count for count in x.sum(axis=0) if count) == [5, 11]
+
+
+def test_a_rare_client_gives_the_same_error_as_an_unknown_one(impose: Impose) -> None:
+    file = table(ward=["east"] * 5 + ["west"] * 4, age=np.arange(9) + 0.5, cost=np.arange(9) * 1.5)
+    data = read(file, by="ward", task="regression", **WHOLE)
+    assert data.size("all", "west") == 4
+    with pytest.raises(ValueError, match="attic"):
+        data.size("all", "attic")
+    impose(min_count=5)
+    assert data.size("all", "east") == data.size("all", 0) == 5
+    for client in ("west", 1, "attic", 2):
+        with pytest.raises(ValueError, match="needs 5 rows of the 'client'"):
+            data.size("all", client)
+
+
+# columns
+
+
+@pytest.mark.parametrize(
+    ("rules", "names"),
+    [
+        ([{"only": ["blood sugar", "absent"]}], ["Blood_Sugar"]),
+        ([{"never": ["NAME"]}], ["Blood_Sugar", "age"]),
+        ([{"only": ["name", "age"], "never": ["name", "absent"]}], ["age"]),
+        ([{"only": ["name", "age"]}, {"never": ["name"]}], ["age"]),
+    ],
+)
+def test_a_table_has_only_the_columns_that_all_rules_allow(
+    impose: Impose, rules: list[Any], names: list[str]
+) -> None:
+    file = table(name=["Ann", "Bo"], Blood_Sugar=[5.5, 6.5], age=[30, 40])
+    whole = cells(file)
+    impose(columns=[rule(file, **each) for each in rules])
+    assert cells(file) == {name: whole[name] for name in names}
+
+
+def test_a_forbidden_column_is_removed_each_time_that_its_name_occurs(impose: Impose) -> None:
+    (file := Path("a.csv").absolute()).write_text("name,age,name\nAnn,30,Ash\nBo,40,Birch\n")
+    impose(columns=[rule(file, never=("name",))])
+    assert list(cells(file)) == ["age"]
+
+
+@pytest.mark.parametrize(
+    ("given", "error"),
+    [({"never": ["lable"]}, "a column that the table does not have"), ({"only": ["x"]}, "allows no column")],
+)
+def test_a_rule_that_does_not_fit_the_table_fails_each_run(impose: Impose, given: Any, error: str) -> None:
+    file = patients(flu=3)
+    impose(columns=[rule(file, **given)])
+    with pytest.raises(ValueError, match=error):
+        cells(file)
+
+
+def test_a_rule_holds_below_its_folder_and_through_links_and_nowhere_else(impose: Impose) -> None:
+    (folder := Path("data").absolute()).mkdir()
+    inside, outside = patients("data/a.csv", flu=3), patients("b.csv", flu=3)
+    os.symlink(inside, link_to_inside := Path("link.csv").absolute())
+    os.symlink(outside, link_to_outside := folder / "link.csv")
+    impose(columns=[rule(folder, ["age"])])
+    for file in (inside, link_to_inside, link_to_outside):
+        assert list(cells(file)) == ["age"]
+    assert list(cells(outside)) == ["age", "label"]
+
+
+def test_data_that_are_not_a_table_cannot_be_used_under_the_rule(impose: Impose) -> None:
+    x, y = np.arange(20.0).reshape(10, 2), np.arange(10) % 2
+    for name in ("ruled.npz", "free.npz"):
+        np.savez(name, x=x, y=y)
+    impose(columns=[rule(Path("ruled.npz").absolute(), ["age"])])
+    assert read("free.npz", **WHOLE).size() == read((x, y), **WHOLE).size() == 10
+    with pytest.raises(ValueError, match="its rule 'columns' needs data that are read as a table"):
+        read("ruled.npz")
+
+
+def test_only_allowed_columns_keep_their_categories_and_their_place_in_the_index(
+    impose: Impose, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = table(name=["Ann", "Bo"], ward=["b", "a"], id=[7, 9])
+    whole = permitted_grid(Piece(file), ReadOptions())
+    whole.categories = {"name": ["Ann", "Bo"], "ward": ["a", "b"]}  # as from a Parquet file
+    whole.index = [0, 2]
+    monkeypatch.setattr("roleml.library.data.tables.permitted.grid_of", lambda *_: whole)
+    impose(columns=[rule(file, never=("name",))])
+    grid = permitted_grid(Piece(file), ReadOptions())
+    assert [grid.names[at] for at in grid.index] == ["id"]
+    assert (grid.categories, grid.withheld) == ({"ward": ["a", "b"]}, ["name"])
+
+
+# the names of columns
+
+
+@pytest.mark.parametrize("options", [{"header": False}, {"delimiter": ";"}])
+def test_only_a_device_without_rules_lets_a_run_change_the_names_of_columns(
+    impose: Impose, options: Any
+) -> None:
+    file = patients(flu=3)
+    assert list(cells(file, **options)) != ["age", "label"]
+    assert floors.headings == set()  # these names may be cells, so errors must not quote them
+    impose()
+    with pytest.raises(ValueError, match="let no run choose the names of the columns"):
+        cells(file, **options)
+
+
+def test_the_names_of_columns_are_public_except_for_the_removed_ones(impose: Impose) -> None:
+    file = patients(flu=3)
+    cells(file)
+    assert floors.headings == {"age", "label"}
+    floors.headings.clear()
+    impose(columns=[rule(file, ["age"])])
+    cells(file, delimiter=",")
+    assert floors.headings == {"age"}
