@@ -112,7 +112,7 @@ class ExperimentOptions:
         float,
         Field(
             Number("a time in seconds", 0, above=True),
-            "with the virtual clock: the real processor time after which code that never waits ends the run",
+            "with the virtual clock: the real time after which code that computes or blocks ends the run",
         ),
     ] = 600
 

@@ -10,8 +10,12 @@ from typing import Any
 import greenlet
 
 from roleml.shared.waiting import Pause
+from roleml.virtual.torch_waits import refuse_wait_in_torch
 
 __all__ = ["around_waits", "follow_switches"]
+
+#: the default type of `torch.autocast` on each kind of device
+_AUTOCAST_DTYPES = {"cpu": "bfloat16", "cuda": "float16", "mps": "float16", "xpu": "float16"}
 
 _pauses: dict[greenlet.greenlet, Pause] = {}
 #: for each thread that waits: what gives it back its state
@@ -38,6 +42,8 @@ def around_waits(pause: Pause) -> Iterator[None]:
 
 def _on_switch(_: str, threads: tuple[greenlet.greenlet, greenlet.greenlet]) -> None:
     leaving, continuing = threads
+    if not hasattr(continuing, "switch_out"):  # gevent calls this method before the thread waits
+        vars(continuing)["switch_out"] = refuse_wait_in_torch
     contexts = _usual_modes()
     if leaving in _pauses:
         contexts.append(_pauses[leaving]())
@@ -54,8 +60,39 @@ def _usual_modes() -> list[Any]:
     torch: Any = sys.modules.get("torch")
     if torch is None or not hasattr(torch, "inference_mode"):  # its import may be under way
         return []
-    casts = [kind for kind in ("cpu", "cuda") if torch.is_autocast_enabled(kind)]
-    if not casts and torch.is_grad_enabled() and not torch.is_inference_mode_enabled():
-        return []
-    without_casts = [torch.autocast(kind, enabled=False) for kind in casts]
-    return [torch.inference_mode(False), torch.enable_grad(), *without_casts]
+    contexts = []
+    if not torch.is_grad_enabled() or torch.is_inference_mode_enabled():
+        contexts += [torch.inference_mode(False), torch.enable_grad()]
+    torch.autocast_increment_nesting()
+    depth = torch.autocast_decrement_nesting()  # torch tells the depth only when it changes
+    if depth:
+        contexts.append(_outside_autocast(torch, depth))
+    return contexts
+
+
+@contextmanager
+def _outside_autocast(torch: Any, depth: int) -> Iterator[None]:
+    """Leave all blocks of `torch.autocast`, and enter them again afterwards.
+
+    Torch keeps the converted weights until the outermost block ends. With the open block of a waiting thread,
+    that would never happen, and all other threads would compute with stale weights.
+    """
+    settings = {
+        device: (torch.is_autocast_enabled(device), torch.get_autocast_dtype(device))
+        for device in _AUTOCAST_DTYPES
+    }
+    uses_cache = torch.is_autocast_cache_enabled()
+    for device, dtype in _AUTOCAST_DTYPES.items():
+        torch.set_autocast_enabled(device, False)
+        torch.set_autocast_dtype(device, getattr(torch, dtype))
+    torch.set_autocast_cache_enabled(True)
+    for _ in range(depth):
+        torch.autocast_decrement_nesting()
+    torch.clear_autocast_cache()
+    yield
+    for _ in range(depth):
+        torch.autocast_increment_nesting()
+    torch.set_autocast_cache_enabled(uses_cache)
+    for device, (is_enabled, dtype) in settings.items():
+        torch.set_autocast_enabled(device, is_enabled)
+        torch.set_autocast_dtype(device, dtype)

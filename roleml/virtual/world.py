@@ -44,6 +44,8 @@ class World:
         self.when_spinning: Callable[[], object] = lambda: None
         #: returns a number that rises with each turn, and with any other sign that the run gets somewhere
         self.position: Callable[[], int] = lambda: self.loop.turns
+        #: True while the process waits for the one that has started it, as for the input of a debugger
+        self.waits_for_caller = False
         self._now_s = Loop.now_s = now_s
         self._reads, self._read_at = 0, 0
         gc.set_threshold(0)  # the loop collects

@@ -167,6 +167,8 @@ def test_a_poll_near_the_end_of_a_long_sleep_is_no_deadlock():
     [
         ("spins_on_the_clock", {}, "reads the clock in a loop"),
         ("spins", {"max_busy_s": 0.3}, "has computed for"),
+        ("blocks", {"max_busy_s": 1}, "has neither computed nor"),
+        ("blocks_in_compiled_code", {"max_busy_s": 1}, "has neither computed nor"),
     ],
 )
 def test_a_loop_that_never_waits_ends_the_run(does, section, text):
@@ -192,6 +194,20 @@ def test_each_thread_has_its_own_modes_of_torch():
     assert [list(each) for each in metrics("waits_without_gradients")[0]["modes"]] == [
         [each, usual] for each in inside
     ]
+
+
+def test_a_wait_in_autocast_leaves_no_stale_weights():
+    assert [list(each) for each in metrics("waits_in_autocast")[0]["outputs"]] == [[0, 1, 2]] * 2
+
+
+def test_a_wait_in_backward_is_refused():
+    with pytest.raises(RunEndedError, match=r"virtual clock cannot wait within backward\(\)"):
+        metrics("waits_in_backward")
+
+
+def test_a_process_that_is_blocked_in_compiled_code_does_not_survive_sigterm():
+    with pytest.raises(WorkerEndedError, match="exit code 143"):
+        metrics("blocks_after_sigterm")
 
 
 def test_a_breakpoint_reads_from_the_callers_terminal(monkeypatch, capsys):

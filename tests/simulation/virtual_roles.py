@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import multiprocessing
 import os
 import queue
@@ -216,6 +217,41 @@ class Script(rml.Role, rml.Runnable):
     def _shows_its_pid(self):
         print(os.getpid(), flush=True)  # noqa: T201
         self._spins()
+
+    def _blocks(self):
+        os.read(os.pipe()[0], 1)
+
+    def _blocks_in_compiled_code(self):
+        mutex = ctypes.create_string_buffer(128)
+        for _ in range(2):
+            ctypes.CDLL(None).pthread_mutex_lock(mutex)
+
+    def _blocks_after_sigterm(self):
+        signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # as if compiled code never returned to Python
+        os.kill(os.getpid(), signal.SIGTERM)
+        self._blocks_in_compiled_code()
+
+    def _waits_in_backward(self):
+        import torch
+
+        weight = torch.ones(1, requires_grad=True)
+        weight.register_hook(lambda _: time.sleep(1))
+        weight.sum().backward()
+
+    def _waits_in_autocast(self):
+        import torch
+
+        def outputs_after_steps(seconds):
+            weight = torch.zeros(1, 1, requires_grad=True)
+            outputs = []
+            for _ in range(3):
+                with torch.autocast("cpu"):
+                    outputs.append(torch.mm(torch.ones(1, 1), weight).item())
+                    time.sleep(seconds)
+                weight.data += 1
+            return outputs
+
+        self._tell(outputs=list(ThreadPoolExecutor(2).map(outputs_after_steps, (2, 3))))
 
     def _waits_without_gradients(self):
         import torch

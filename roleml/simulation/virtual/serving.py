@@ -8,8 +8,8 @@ import os
 import pickle
 import socket
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -38,8 +38,9 @@ NO_PRIVACY = "with 'seeded_noise', the noise follows the seed: the model has no 
 def serve(world: World, descriptor: str) -> None:
     """Run the experiment that arrives on a socket, send its outcome, and end the process."""
     control = ObjectSocket(socket.socket(fileno=int(descriptor)))
-    supervisor, copies = Supervisor(world), Copies()
-    _use_terminal_of_caller(control)
+    supervisor = Supervisor(world, lambda error: control.send((News.ERROR, pickle.dumps(error))))
+    copies = Copies()
+    _use_terminal_of_caller(control, world)
     with suppress(EOFError, OSError):  # the caller has left
         sources, pickled = control.receive()
         with importing_from(sources):
@@ -66,7 +67,7 @@ def _run(setup: Setup, world: World, supervisor: Supervisor, control: ObjectSock
     refuse_outside()
 
     def show(progress: Progress) -> None:
-        with suppress(OSError):  # the caller stops this process
+        with suppress(OSError), _waiting_for_caller(world):  # the caller stops this process
             control.send((News.PROGRESS, replace(progress, simulated_s=world.loop.now())))
 
     record = _Record(setup.record, show if setup.shows_progress else None, supervisor)
@@ -111,13 +112,24 @@ class _Record(Record):
         self._supervisor.stop_repeating()
 
 
-def _use_terminal_of_caller(control: ObjectSocket) -> None:
+@contextmanager
+def _waiting_for_caller(world: World) -> Iterator[None]:
+    """Tell the watchdog that the process is not stuck, although it does not compute."""
+    world.waits_for_caller = True
+    try:
+        yield
+    finally:
+        world.waits_for_caller = False
+
+
+def _use_terminal_of_caller(control: ObjectSocket, world: World) -> None:
     """Read the standard input from the caller, for debuggers and for typed commands. The clock waits."""
 
     def read(prompt: str) -> str:
         sys.stdout.flush()
-        control.send((News.READS, prompt))
-        return str(control.receive())
+        with _waiting_for_caller(world):
+            control.send((News.READS, prompt))
+            return str(control.receive())
 
     class Input(io.TextIOBase):
         def readline(self, _: int = -1, /) -> str:  # type: ignore[override]  # as in TextIOBase

@@ -20,7 +20,7 @@ from roleml.simulation.hosts import Hosts
 from roleml.simulation.virtual.waits import describe_turn, describe_waits
 from roleml.virtual.errors import DeadlockError, VirtualClockError
 from roleml.virtual.loop import TURN_S
-from roleml.virtual.watchdog import watch
+from roleml.virtual.watchdog import Stall, watch
 from roleml.virtual.world import World
 
 __all__ = ["Halt", "Supervisor"]
@@ -57,7 +57,9 @@ class _Job:
 class Supervisor:
     """The supervisor of the loop: see `roleml.virtual.loop.Supervisor`. Create it in the main thread."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, send_last_error: Callable[[BaseException], object]) -> None:
+        """`send_last_error` reports the error with which the watchdog ends a blocked process."""
+        self._send_last_error = send_last_error
         self.world, self._loop = world, world.loop
         self.max_busy_s = math.inf
         self._main = gevent.getcurrent()
@@ -71,7 +73,7 @@ class Supervisor:
         self._count_at, self._counted = STUCK_TURNS, (0, 0.0)
         world.loop.supervisor, world.when_spinning = self, self._on_spinning
         signal.signal(signal.SIGTERM, lambda *_: self._halt(KeyboardInterrupt()))
-        watch(world, self._is_turn_long, self._on_long_turn)
+        watch(world, self._is_turn_long, self._on_long_turn, self._end_if_stuck)
 
     def follow(self, hosts: Hosts) -> None:
         """Watch the work of these actors."""
@@ -143,12 +145,22 @@ class Supervisor:
         if self._error is None:
             self._error, self._halts = error, True
 
-    def _is_turn_long(self, busy_s: float) -> bool:
-        if self._error is not None and busy_s > LAST_TURN_S:
+    def _is_turn_long(self, stall: Stall) -> bool:
+        longest_s = max(stall.busy_s, stall.blocked_s)
+        if self._error is not None and longest_s > LAST_TURN_S:
             return True
-        return self._halts or busy_s > self.max_busy_s or (busy_s > LONG_TURN_S and not self._has_noted)
+        needs_note = stall.busy_s > LONG_TURN_S and not self._has_noted
+        return self._halts or longest_s > self.max_busy_s or needs_note
 
-    def _on_long_turn(self, busy_s: float, frame: FrameType | None) -> None:
+    def _end_if_stuck(self, stall: Stall, frame: FrameType | None) -> None:
+        """End the process if a blocked turn has not let `_on_long_turn` run. The watchdog calls this."""
+        if stall.blocked_s > self.max_busy_s + LAST_TURN_S:
+            with suppress(OSError):  # the caller has left
+                self._send_last_error(self._error or _blocked_error(stall, frame))
+            os._exit(1)
+
+    def _on_long_turn(self, stall: Stall, frame: FrameType | None) -> None:
+        busy_s = stall.busy_s
         if gevent.getcurrent() is gevent.get_hub():
             return
         who, *lines = describe_turn(frame)
@@ -156,6 +168,8 @@ class Supervisor:
         if busy_s > self.max_busy_s:
             remedy = "if it waits in a loop, add a sleep; if it needs that long, raise 'max_busy_s'"
             self._halt(VirtualClockError("\n  ".join([f"{text}; {remedy}", *lines])))
+        elif stall.blocked_s > self.max_busy_s:
+            self._halt(_blocked_error(stall, frame))
         elif self._error is not None and not self._halts and gevent.getcurrent() is self._main:
             return  # it stops the run, or sends the outcome
         elif self._error is None:
@@ -175,4 +189,15 @@ class Supervisor:
     def _abandon_turn(self) -> None:
         """Leave the present thread for good, unless it is the main one, which gets the `Halt`."""
         self._halts |= gevent.getcurrent() is self._main
+        vars(gevent.getcurrent()).pop("switch_out", None)  # this is no wait that torch could object to
         gevent.get_hub().switch()
+
+
+def _blocked_error(stall: Stall, frame: FrameType | None) -> VirtualClockError:
+    who, *lines = describe_turn(frame)
+    text = (
+        f"{who} has neither computed nor let another handler run for {stall.blocked_s:.0f} s, and the "
+        "virtual clock stands still; it cannot follow a wait in compiled code or in the operating system. "
+        "Use 'clock: real', or raise 'max_busy_s' if the wait ends by itself"
+    )
+    return VirtualClockError("\n  ".join([text, *lines]))
