@@ -60,7 +60,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
         ConfigError: options do not fit each other, the data or the model.
     """
     # a complete configuration needs no NumPy
-    from roleml.experiments.checks.trial import label_warnings, try_model
+    from roleml.experiments.checks.trial import label_warnings, loss_warnings, try_model
     from roleml.experiments.short_form.expansion import compile_plan, planning
     from roleml.experiments.short_form.stack import check_stack
     from roleml.experiments.short_form.trees_and_statistics import uses_columns
@@ -83,6 +83,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
                 check_stack(plan, model, has_actors=bool(experiment.devices or experiment.separate_actors))
             partial = make_algorithm(described.method.algorithm).partial is True
             warnings = [*warnings, *label_warnings(plan, described, model)]
+            warnings += loss_warnings(plan, described, model)
     return Validated(experiment.as_validated(described), plan, model, partial, found, warnings)
 
 

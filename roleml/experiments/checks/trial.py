@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.experiments.short_form.description import Description, MethodDescription
+from roleml.experiments.short_form.models import trial_in
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.data.data import Data, not_warning
@@ -20,8 +21,9 @@ from roleml.library.rounds.metrics import plain_name
 from roleml.library.rounds.scores import SCORES
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
+from roleml.shared.units import some_of
 
-__all__ = ["label_warnings", "try_model", "try_model_for_others"]
+__all__ = ["label_warnings", "loss_warnings", "try_model", "try_model_for_others"]
 
 
 def try_model(plan: Plan, described: Description, data: Data | None, output: Path | None = None) -> Any:
@@ -71,6 +73,26 @@ def _require_metric(plan: Plan, method: MethodDescription, measured: Mapping[str
     if plan.options.metric is None:
         raise ValueError(f"the model's outputs give no {name} with this loss; add 'metric: loss'")
     raise option_error("metric", f"is {metric}, which is not measured{did_you_mean(name, known)}")
+
+
+def loss_warnings(plan: Plan, described: Description, model: Any) -> Iterator[str]:
+    """Warn if the user's loss has trainable parameters, since only those of the module are trained."""
+    if plan.options.loss is None or plan.options.fit or plan.options.script:
+        return
+    if described.model is None or described.model.element.get("class") != "torch-module":
+        return
+    from roleml.library.models.torch.rehearsal import weights_of_loss  # needs torch
+
+    data = plan.data
+    classes_last = trial_in(described.model.element).get("match") == "classes-last"
+    with not_warning(data.warnings if data else ()):
+        batch = None if data is None else data.sample(min(data.options.batch_size, 5))
+    if names := weights_of_loss(model, batch, classes_last=classes_last):
+        yield (
+            f"the loss has parameters that are never trained: {some_of(names)}; to train them, move them "
+            "into the module, and let its forward apply them or return them for the loss. If they are meant "
+            "to be fixed, freeze them with requires_grad_(False)"
+        )
 
 
 def label_warnings(plan: Plan, described: Description, model: Any) -> Iterator[str]:

@@ -116,6 +116,11 @@ class Scaffold(Algorithm):
             nonlocal steps
             steps += 1
             for name, gradient in gradients.items():
+                if getattr(gradient, "is_sparse", False):
+                    raise ValueError(
+                        f"the gradient of {name!r} is sparse, and the algorithm 'scaffold' corrects all of "
+                        "its rows; make the embedding with sparse=False, or use the algorithm 'fedavg'"
+                    )
                 total[name] = total.get(name, 0) + gradient
                 if name in correction:
                     correction[name] = correction[name].to(gradient.device)

@@ -74,6 +74,8 @@ class Coordinator(BaseCoordinator):
             self.aggregation, goal, rounds, evaluate_every, scores, test_at_clients, wait_for_lost, baselines
         )
         self.__keys: Iterator[str] = iter(())
+        #: the errors of the calls that `ask` has made in this round; None once a call has succeeded
+        self.__errors: dict[RoleInstanceID, Exception] | None = {}
 
     def train_round(self, this: Round) -> None:
         """Train for a round, and leave the result in `model`. By default, average the models of all clients.
@@ -102,6 +104,10 @@ class Coordinator(BaseCoordinator):
         this.nbytes += sum(size_of(message.payloads) for message in messages.values())
         for answer in self.pool.ask(task, messages, key=self.next_key(), waits=self._waits):
             this.nbytes += size_of(answer.value)
+            if answer.error is None:
+                self.__errors = None
+            elif self.__errors is not None and not answer.lost:
+                self.__errors[answer.client] = answer.error
             yield answer
 
     def next_key(self) -> str:
@@ -142,7 +148,11 @@ class Coordinator(BaseCoordinator):
             cohort = Cohort(self, known, known, at_least=1, rounds=rounds)
             this = self.aggregation.new_round(self.model().get_params(), number, cohort, known)
             this.nbytes = spent
+            self.__errors = {}
             self.train_round(this)
+            if self.__errors and not (this.answers or this.late_answers):
+                this.failed |= {client: str(error) for client, error in self.__errors.items()}
+                this.first_error = this.first_error or next(iter(self.__errors.values()))
             found_nobody = not this.asked and (not self.pool.online() or self.pool.arrivals != arrivals)
             if this.answers or this.late_answers or not (this.lost or this.failed or found_nobody):
                 this.seconds = time.perf_counter() - began_s

@@ -24,6 +24,7 @@ from roleml.library.rounds.metrics import CLIENTS, DETAILS
 from roleml.library.rounds.presence import CLIENT
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.stopping import Goal, Progress
+from roleml.library.rounds.unmoved import UnmovedWeights
 from roleml.shared.added import Added
 from roleml.shared.errors import option_error
 
@@ -160,6 +161,7 @@ class BaseCoordinator(Role):
     def _run_rounds(self, rounds: int, train: Callable[[Progress], Round | str]) -> dict[str, Any] | None:
         """Run the rounds. `train` returns the next round, or the reason why the run ends."""
         progress, reason = self.__begin_run(rounds), None
+        unmoved = None if progress.rounds_done else UnmovedWeights(self.model(), self._merging, self.logger)
         while progress.rounds_done < rounds and (reason := self.goal.reached(progress)) is None:
             if isinstance(this := train(progress), str):
                 reason = this
@@ -167,6 +169,8 @@ class BaseCoordinator(Role):
                 break
             self._round_tests.read_answers(this, progress)
             self._test(this)
+            if unmoved is not None:
+                unmoved.check(self.model(), this)
             self.__count(this, progress)
             self._tell(this)
             self.save_checkpoint()

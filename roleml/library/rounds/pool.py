@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from weakref import WeakKeyDictionary
 
 from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange
 from roleml.core.role.types import Message
@@ -68,6 +69,7 @@ class ClientPool(Clients):
 
         The calls begin with the iteration. When it ends, also by `break`, the remaining tasks are cancelled.
         A client that is lost or whose task fails yields an answer with an `error`. A late one yields nothing.
+        If all tasks fail, a warning says so.
 
         Args:
             timeout_s: end after this many seconds.
@@ -80,10 +82,17 @@ class ClientPool(Clients):
         with self.calls(channel, key=key, waits=waits) as answers:
             answers.ask(messages)
             arrived = 0
+            failed: list[Answer] = []
             for answer in answers.until(Deadline(timeout_s)):
+                if answer.error is not None and not answer.lost:
+                    failed.append(answer)
                 yield answer
                 if (arrived := arrived + (answer.error is None)) == quorum:
                     break
+            if failed and len(failed) == len(messages):
+                first = min(failed, key=lambda answer: answer.client)
+                text = f"every call of {channel!r} has failed; the error of {first.client} is: {first.error}"
+                warn_once(self._role.logger, text)
             if late := answers.missing:
                 names = ", ".join(map(str, sorted(late)[:5])) + ", ..." * (len(late) > 5)
                 self._role.logger.info("no longer waiting for %s of %s", channel, names)

@@ -25,7 +25,7 @@ from roleml.library.models.torch.hooks import tensor_hooks
 from roleml.shared.errors import option_error
 from roleml.shared.named import for_pickling
 
-__all__ = ["OriginalUsedError", "OriginalWatch", "copy_error", "copy_module", "first_difference"]
+__all__ = ["copy_error", "copy_module", "first_difference"]
 
 T = TypeVar("T")
 
@@ -37,7 +37,7 @@ def copy_module(module: T, shared: Iterable[torch.Tensor] = ()) -> T:
     """Return a deep copy of a module, with its hooks and ties, and with functions that refer to the copy.
 
     `module` may also be a tuple, such as a module and its loss. The copy has the `shared` tensors themselves.
-    A function that finds a layer in a global variable still finds that of the original: see `OriginalWatch`.
+    A function that finds a layer in a global variable still finds that of the original: see `rehearsal.py`.
     """
     kept = {id(tensor): tensor for tensor in shared}
     modules = [each for each in leaves(module) if isinstance(each, nn.Module)]
@@ -79,38 +79,6 @@ def first_difference(module: nn.Module, copied: nn.Module) -> str | None:
         if address_of(tensor) is not None and checksum(tensor) != checksum(tensors[name]):
             return name
     return None
-
-
-class OriginalUsedError(Exception):
-    """A computation uses the parameter `name` of the original module."""
-
-    def __init__(self, name: str) -> None:
-        super().__init__(name)
-        self.name = name
-
-
-class OriginalWatch(TorchFunctionMode):
-    """A context that raises `OriginalUsedError` before torch computes with a trained weight of a module."""
-
-    def __init__(self, original: nn.Module) -> None:
-        super().__init__()
-        self._names = {
-            address: name
-            for name, weight in original.named_parameters()
-            if weight.requires_grad and (address := address_of(weight)) is not None
-        }
-
-    def __torch_function__(
-        self, func: Any, types: Any, args: Any = (), kwargs: Mapping[str, Any] | None = None
-    ) -> Any:
-        result = None
-        is_attribute = getattr(func, "__name__", "") == "__get__"
-        if is_attribute:  # reading the shape or the device of the original does no harm
-            result = func(*args, **(kwargs or {}))
-        for value in leaves(result if is_attribute else (args, kwargs)):
-            if isinstance(value, torch.Tensor) and address_of(value) in self._names:
-                raise OriginalUsedError(self._names[address_of(value) or 0])
-        return result if is_attribute else func(*args, **(kwargs or {}))
 
 
 # what torch leaves out of a copy

@@ -64,6 +64,11 @@ class StepHooks:
     ) -> tuple[tuple[Any, ...], dict[str, Any]] | None:
         if self._is_stepping:  # a subclass calls `super().step()`, for which torch runs the hooks again
             return None
+        if self._loss_term is not None and isinstance(optimizer, torch.optim.SparseAdam):
+            raise ValueError(
+                "the algorithm adds a term to the loss, whose gradients are dense, and SparseAdam needs "
+                "sparse ones; use Adam and embeddings with sparse=False, or use the algorithm 'fedavg'"
+            )
         self._has_stepped = self._is_stepping = True
         if callable(kwargs.get("closure")):
             return args, {**kwargs, "closure": self._around(kwargs["closure"])}

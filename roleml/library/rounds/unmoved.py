@@ -1,0 +1,87 @@
+"""The warning about trained weights that the first round has not moved."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from roleml.library.models.arrays import as_array, is_float, named
+from roleml.library.models.entries import digest_of
+from roleml.library.models.parameters import views_of
+from roleml.library.rounds.round import Round
+from roleml.library.rounds.server_step import ServerStep
+from roleml.library.updates.step import Stage
+from roleml.shared.units import some_of
+
+__all__ = ["UnmovedWeights"]
+
+#: steps for updates that may leave out the change of a whole layer
+_LOSSY = (Stage.SELECT, Stage.ROUND, Stage.SUM)
+
+
+class UnmovedWeights:
+    """The checksums of a model's trained weights at the start of a run, until they have moved."""
+
+    def __init__(self, model: Any, step: ServerStep, logger: logging.Logger) -> None:
+        self._step = step
+        self._logger = logger
+        trained = step.entries.trained(_entries_of(model))
+        self._digests = {name: digest_of(value) for name, value in trained.items()}
+        self._moved: set[str] = set()
+        #: Weights of zeros, such as LoRA's matrix B, stop other layers' gradients until they have moved.
+        self._zeros = {
+            name
+            for name, value in trained.items()
+            if is_float(value) and not str(name).endswith("bias") and not as_array(value).any()
+        }
+
+    def check(self, model: Any, this: Round) -> None:
+        """Warn once of the weights that have not moved, after the first round that should have moved them."""
+        if not self._digests or not (this.answers or this.late_answers):
+            return
+        entries = _entries_of(model)
+        moved = {name for name, before in self._digests.items() if digest_of(entries.get(name)) != before}
+        self._moved |= moved
+        self._digests = {name: digest for name, digest in self._digests.items() if name not in moved}
+        if moved & self._zeros:
+            return  # the next round tells
+        # the clients keep the weights that are not sent, as with FedBN
+        unmoved = [name for name in self._digests if not isinstance(this.sent, Mapping) or name in this.sent]
+        self._digests = {}
+        if unmoved and not self._moved:
+            self._logger.warning(
+                "round %d has changed no weight of the model (%s); check that the learning rate is not 0, "
+                "and that the training steps an optimiser of the model that it gets, not of another copy",
+                this.shown,
+                some_of(list(map(str, unmoved))),
+            )
+        elif names := self._suspicious(unmoved):
+            self._logger.warning(
+                "after round %d, these trainable weights are unchanged: %s; check that the loss depends on "
+                "them and that the optimiser has them, or freeze them with requires_grad_(False)",
+                this.shown,
+                some_of(names),
+            )
+
+    def _suspicious(self, unmoved: Collection[str]) -> list[str]:
+        """Return the unmoved weights that have no ordinary explanation, given that others have moved."""
+        if any(spec.cls.stage in _LOSSY for spec in self._step.updates.specs):
+            return []
+        described = [name for name in unmoved if self._step.entries.kinds.get(name) == "trained"]
+        # a bias before a normalisation has no gradient, and a scale of 1 may be too coarse for a small step
+        return [str(name) for name in described if _partner_of(str(name)) not in self._moved]
+
+
+def _partner_of(name: str) -> str | None:
+    """Return the name of the bias that belongs to a weight, or the reverse."""
+    if name.endswith("bias"):
+        return name.removesuffix("bias") + "weight"
+    if name.endswith("weight"):
+        return name.removesuffix("weight") + "bias"
+    return None
+
+
+def _entries_of(model: Any) -> Mapping[str, Any]:
+    params = views_of(model) or model.get_params()
+    return named(params) or {"params": params}
