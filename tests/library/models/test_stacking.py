@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import itertools
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+import numpy as np
 import pytest
 import torch
 from torch import nn, optim
+from torch.optim.optimizer import register_optimizer_step_post_hook
 
 import roleml.essentials as rml
 from roleml.core.logs import logged_warnings
 from roleml.library.algorithms.fedprox import near
-from roleml.library.models.torch import batching, stacking
+from roleml.library.models.torch import batching, stack_check, stacking
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.models.torch.stacking import Epoch, Stacker
 from roleml.library.models.torch.wrapped import ModuleModel
@@ -327,3 +330,229 @@ def test_a_module_with_a_lambda_that_uses_its_weights_is_refused():
         return module
 
     assert "refers to its weights" in stacking.obstacle(ModuleModel(module=indirect, shape=[4], outputs=2))
+
+
+def words(**options: Any) -> nn.Module:
+    return nn.Sequential(nn.Embedding(7, 4, **options), nn.Flatten(), nn.Linear(8, 3))
+
+
+def sentences(client: int) -> Batches:
+    """Return batches of words. Only the last batch of the last client has the word 0."""
+    generator = torch.Generator().manual_seed(client)
+    own = [(torch.randint(1, 7, (6, 2), generator=generator), torch.arange(6) % 3) for _ in range(5)]
+    if client == 5:
+        own[-1][0][:, 1] = 0
+    return own
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"padding_idx": 0}, {"padding_idx": 0, "scale_grad_by_freq": True}, {"max_norm": 1.5}],
+    ids=str,
+)
+@pytest.mark.filterwarnings("ignore:There is a performance drop")
+def test_padding_that_only_one_late_batch_has_is_not_trained(options: Any, caplog: Any) -> None:
+    compare(partial(Model, module=partial(words, **options)), [sentences(client) for client in range(6)])
+    assert caplog.text == ""
+
+
+@pytest.mark.parametrize("word", [7, -1])
+def test_an_unknown_word_is_not_looked_up_in_the_table_of_another_client(word: int, caplog: Any) -> None:
+    stacker, data = Stacker(), [sentences(client) for client in range(3)]
+    data[1][-1][0][0, 0] = word
+    epochs = epochs_of(stacker, [Model(seed=0, module=words) for _ in data], data)
+    stacker.train(epochs)
+    assert [each.metrics for each in epochs] == [None] * 3  # so the client raises its own error
+    assert caplog.text == ""
+
+
+@pytest.mark.parametrize("module", [plain, Net])
+def test_each_client_has_its_own_class_weights(module: Any) -> None:
+    def make(seed: int) -> Any:
+        return Model(seed=seed, module=module, loss=nn.CrossEntropyLoss(torch.tensor([1.0, 2.0, 1.0 + seed])))
+
+    compare(make)
+
+
+class Tempered(nn.Module):
+    def __init__(self) -> None:
+        super().__init__()
+        self.factor = nn.Parameter(torch.ones(()))
+
+    def forward(self, outputs: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
+        return nn.functional.cross_entropy(outputs * self.factor, y)
+
+
+def test_the_parameters_of_a_loss_are_trained_if_the_optimiser_has_them() -> None:
+    def make(seed: int) -> Any:
+        model = Model(seed=seed, loss=Tempered())
+        model.optimizer.add_param_group({"params": [model.criterion.factor]})
+        return model
+
+    compare(make)
+
+
+STEPS = {"training": 0}
+TICKS = itertools.count()
+NOISE = np.random.default_rng(0)
+LOGGED_SHAPES: list[Any] = []
+
+
+class GlobalWarmUp(Net):
+    def forward(self, x: torch.Tensor) -> Any:
+        STEPS["training"] += 1
+        return super().forward(x) * (2 if STEPS["training"] > 1000 else 1)
+
+
+class WarmUpInClass(Net):
+    steps = 0
+
+    def forward(self, x: torch.Tensor) -> Any:
+        WarmUpInClass.steps += 1
+        return super().forward(x) * (2 if self.steps > 1000 else 1)
+
+
+def is_warm() -> bool:
+    return next(TICKS) > 1000
+
+
+class WarmUpInHelper(Net):
+    def forward(self, x: torch.Tensor) -> Any:
+        return super().forward(x) * (2 if is_warm() else 1)
+
+
+class RareNoise(Net):
+    def forward(self, x: torch.Tensor) -> Any:
+        return super().forward(x) * (2 if NOISE.random() < 1e-6 else 1)
+
+
+class ClipsHugeGradients(Net):
+    def forward(self, x: torch.Tensor) -> Any:
+        outputs = super().forward(x)
+        if outputs.requires_grad:
+            outputs.register_hook(lambda gradient: gradient.clamp(-100, 100))
+        return outputs
+
+
+class LimitsHugeOutputs(Net):
+    def forward(self, x: torch.Tensor) -> Any:
+        outputs = super().forward(x)
+        return outputs if outputs.grad_fn is None else outputs.clamp(-100, 100)
+
+
+class HooksShortBatches(Net):
+    def forward(self, x: torch.Tensor) -> Any:
+        outputs = super().forward(x)
+        if len(x) == 5 and outputs.requires_grad:
+            outputs.register_hook(torch.sign)
+        return outputs
+
+
+class Fading(nn.Module):
+    def __init__(self) -> None:
+        super().__init__()
+        self.register_buffer("factor", torch.ones(()))
+
+    def forward(self, outputs: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
+        self.factor = self.factor * 0.9
+        return nn.functional.cross_entropy(outputs, y) * self.factor
+
+
+def with_views(convert: Any) -> nn.Module:
+    module = plain()
+    module.views = [convert(module[2].weight.detach()[0])]
+    return module
+
+
+def normalised_twice() -> nn.Module:
+    first = nn.Linear(5, 32), nn.BatchNorm1d(32), nn.ReLU()
+    return nn.Sequential(*first, nn.Linear(32, 32), nn.BatchNorm1d(32), nn.ReLU(), nn.Linear(32, 3))
+
+
+def test_gradients_that_are_only_rounding_errors_are_no_difference(monkeypatch: Any, caplog: Any) -> None:
+    """A bias before a normalisation has no gradient, and a batch of two samples amplifies its errors."""
+    monkeypatch.setattr(stacking, "CHECKED_STEPS", 1000)
+    stacker, make = Stacker(), partial(Model, module=normalised_twice, optimizer=partial(optim.Adam, lr=0.02))
+    data = [[(1000 * x[:2], y[:2]) for x, y in batches(client)] * 4 for client in (2, 7)]
+    epochs = epochs_of(stacker, [make(seed=seed) for seed in range(2)], data)
+    stacker.train(epochs)
+    assert all(each.metrics for each in epochs)
+    assert caplog.text == ""
+
+
+def with_own_step(**options: Any) -> Any:
+    model = Model(**options)
+    model.optimizer.step = lambda: None
+    return model
+
+
+@pytest.mark.parametrize(
+    ("make", "reason"),
+    [
+        (partial(Model, module=GlobalWarmUp), "the variable 'STEPS'"),
+        (partial(Model, module=WarmUpInClass), "the variable 'steps'"),
+        (partial(Model, module=WarmUpInHelper), "the variable 'TICKS'"),
+        (partial(Model, module=RareNoise), "the variable 'NOISE'"),
+        (partial(Model, module=ClipsHugeGradients), "registers a hook"),
+        (partial(Model, module=HooksShortBatches), "registers a hook"),
+        (partial(Model, module=LimitsHugeOutputs), "depends on requires_grad"),
+        (partial(Model, loss=Fading()), "the loss changes its own buffers"),
+        (partial(Model, module=partial(with_views, torch.t)), "a view of its weights"),
+        (partial(Model, module=partial(with_views, torch.Tensor.numpy)), "a view of its weights"),
+        (with_own_step, "a method of the optimiser is replaced"),
+    ],
+)
+def test_a_difference_that_the_first_steps_do_not_show_is_found(make: Any, reason: str, caplog: Any) -> None:
+    stacker = Stacker()
+    epochs = epochs_of(stacker, [make(seed=0) for _ in DATA], DATA)
+    stacker.train(epochs)
+    assert not any(each.metrics for each in epochs)
+    [record] = caplog.records
+    assert reason in record.getMessage()
+
+
+def test_a_hook_for_all_optimisers_prevents_a_stack() -> None:
+    with register_optimizer_step_post_hook(lambda *_: None):
+        assert "all optimisers have a hook" in str(stacking.obstacle(Model()))
+
+
+def test_a_hook_for_all_modules_changes_the_numbers_of_plain_layers() -> None:
+    with nn.modules.module.register_module_forward_hook(doubled_if_linear):
+        assert "other numbers than plain training" in str(stacking.obstacle(Model(), DATA[1][0]))
+
+
+def doubled_if_linear(layer: nn.Module, _: Any, outputs: Any) -> Any:
+    return 2 * outputs if isinstance(layer, nn.Linear) else outputs
+
+
+class Logs(Net):
+    def forward(self, x: torch.Tensor) -> Any:
+        LOGGED_SHAPES.append(x.shape)
+        return super().forward(x)
+
+
+def test_a_log_and_a_scheduler_do_not_prevent_a_stack(caplog: Any) -> None:
+    def make(seed: int) -> Any:
+        model = Model(seed=seed, module=Logs)
+        model.scheduler = optim.lr_scheduler.StepLR(model.optimizer, 1)
+        return model
+
+    compare(make)
+    assert caplog.text == ""
+
+
+def test_rounding_at_the_kink_of_a_relu_is_not_a_difference() -> None:
+    module = nn.Sequential(nn.Linear(2, 1, bias=False), nn.ReLU())
+    check = stack_check.StackCheck(stacking.WithLoss(module, nn.MSELoss()), ["module.0.weight"], "cpu")
+
+    def step_with(second_weight: float) -> Any:
+        weights = {"module.0.weight": torch.tensor([[1.0, second_weight]])}
+        return stack_check.PlainStep(weights, (torch.ones(1, 2), torch.ones(1, 1)), None)
+
+    at_kink, rounded, far = step_with(-1.0), step_with(-1.0 + 1e-7), step_with(-1.1)
+    active: Any = check.run(rounded)
+    inactive: Any = check.run(at_kink)
+    assert not torch.allclose(active["the gradient of 0.weight"], inactive["the gradient of 0.weight"])
+    assert check.difference(at_kink, inactive, active) is None
+    far_inactive: Any = check.run(far)
+    assert "the gradient of 0.weight" in str(check.difference(far, far_inactive, active))

@@ -12,7 +12,7 @@ import torch
 from torch import nn
 from torch.func import functional_call, vmap
 
-from roleml.library.models.torch.batches import as_batch, fitted, loss_of
+from roleml.library.models.torch.batches import OF_CLASSES, as_batch, fitted, loss_of
 from roleml.library.models.torch.hooks import layer_has_hooks
 from roleml.library.models.torch.kinds import BATCH_NORM
 from roleml.library.models.torch.stacked_steps import Tensors
@@ -93,13 +93,17 @@ class Losses:
             return losses.reshape(len(batches)), labels
         if self._is_cross_entropy and not y.is_floating_point():
             return self._cross_entropies(outputs, y), y
-        losses = vmap(lambda outputs, y: loss_of(nn.Identity(), criterion, outputs, y)[0])(outputs, y)
+        of_loss = {name: each for name, each in values.items() if name.startswith("criterion.")}
+        losses, _ = self._mapped(WithLoss(nn.Identity(), criterion), of_loss, outputs, y)
         return losses.reshape(len(batches)), y
 
-    def alone(self, values: Tensors, batch: Batch, before: Batch | None) -> None:
-        """Compute the loss of one client without a stack, to see whether that fails, too."""
-        given = (part for each in (batch, before) if each for part in self._converted(*each))
-        functional_call(self.example, {name: each.clone() for name, each in values.items()}, tuple(given))
+    def criterion_with(self, values: Tensors) -> nn.Module:
+        """Return the loss with the class weights of one client, which the mean of its losses needs."""
+        criterion = self.example.criterion
+        if type(criterion) in OF_CLASSES and "criterion.weight" in values:
+            criterion = copy.deepcopy(criterion)
+            criterion.weight = values["criterion.weight"]
+        return criterion
 
     def _converted(self, x: Any, y: Any) -> tuple[torch.Tensor, torch.Tensor]:
         return as_batch(self.example.module, self.example.criterion, x, y, self._device)

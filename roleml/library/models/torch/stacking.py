@@ -1,7 +1,8 @@
 """The training of many clients' models as one computation, in simulations with the setting `batch`.
 
 The clients' weights, batches and optimiser states are stacked: each tensor gets a row for each client. The
-result is that of `default_xy_train` for each client, except for rounding.
+result is that of `default_xy_train` for each client, except for rounding. `StackCheck` compares some steps of
+each stack with plain training, and a module whose numbers differ is not stacked.
 
 1. `Stacker.start` reads the `Weights` of a model.
 2. `Stacker.train` trains an `Epoch` for each of many clients. It changes no model.
@@ -15,6 +16,7 @@ import logging
 import pickle
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from functools import reduce
 from types import FunctionType
@@ -24,16 +26,19 @@ import numpy as np
 import torch
 from torch import nn
 
-from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.compat import declared
+from roleml.library.models.torch.aliases import address_of, aliases_in
 from roleml.library.models.torch.base import warn_of_misspelt
 from roleml.library.models.torch.batches import MeanLoss, clear_gradients
 from roleml.library.models.torch.hooks import step_hooks, tensor_hooks
 from roleml.library.models.torch.parts import copied
+from roleml.library.models.torch.stack_check import PlainStep, StackCheck, StepResult, step_result
+from roleml.library.models.torch.stacked_embeddings import SeparateEmbeddings
 from roleml.library.models.torch.stacked_losses import Batch, Losses, WithLoss
 from roleml.library.models.torch.stacked_steps import OPTIMIZERS, STEP, Rule, Tensors, rule_of, step_count
+from roleml.library.models.torch.stepping import has_plain_step
 
 __all__ = ["NO_MODEL", "Epoch", "Stacker", "Weights", "is_large", "obstacle"]
 
@@ -43,7 +48,11 @@ logger = logging.getLogger("roleml.simulation")
 MOST_PARAMETERS = 1_000_000
 #: Stands for the model in `seeded_training` while only the data are read.
 NO_MODEL = nn.Identity()
+#: The number of clients that are compared with plain training, in each of the first steps of a module.
+CHECKED_CLIENTS = 4
+CHECKED_STEPS = 2
 _ARRAYS = (np.ndarray, torch.Tensor)
+_CHANGES_ATTRIBUTES = "the module changes attributes that are not parameters or buffers"
 
 
 def is_large(module: nn.Module) -> bool:
@@ -57,7 +66,7 @@ def obstacle(model: Any, batch: Any = None) -> str | None:
     reasons: list[str] = []
     stacker = Stacker(lambda _, reason: reasons.append(reason))
     if (start := stacker.start(model)) and batch is not None:
-        stacker.train([Epoch(start, [batch]) for _ in range(2)])
+        stacker.train([Epoch(start, [batch] * CHECKED_STEPS) for _ in range(2)])
     return reasons[0] if reasons else None
 
 
@@ -77,6 +86,10 @@ def _evident_obstacle(model: Any) -> str | None:
         return "the module has lazy layers or complex numbers"
     if any(step_hooks(optimizer)) or any(any(tensor_hooks(each)) for each in trained):
         return "the optimiser or a parameter has hooks"
+    if not has_plain_step(optimizer):
+        return "a method of the optimiser is replaced, or all optimisers have a hook"
+    if aliases_in(WithLoss(model.module, model.criterion)):
+        return "weights are tied through a view, such as a transpose, which a stack would separate"
     return None
 
 
@@ -91,8 +104,12 @@ class _Kind:
     losses: Losses
     #: for each group of the optimiser, the names of the parameters that it trains
     groups: list[list[str]]
-    #: the structure of the example of `losses`, until a training has shown that it stays the same
-    unproven: bytes | None
+    #: the structure of the example of `losses`, which a training must not change
+    structure: bytes
+    check: StackCheck
+    #: the number of steps that were compared with plain training, and the shapes and types of their batches
+    checked_steps: int = 0
+    checked_forms: set[Hashable] = field(default_factory=set)
     is_refused: bool = False
 
 
@@ -170,7 +187,9 @@ class Stacker:
             if key not in self._kinds:
                 self._kinds[key] = None
                 losses = Losses(whole, model.device)
-                self._kinds[key] = _Kind(losses, groups, _structure(losses.example, losses.example.tensors()))
+                check = StackCheck(whole, [name for group in groups for name in group], model.device)
+                structure = _structure(losses.example, losses.example.tensors())
+                self._kinds[key] = _Kind(losses, groups, structure, check)
         except (pickle.PickleError, TypeError, AttributeError, RuntimeError) as error:
             self._tell(label, f"the module cannot be copied: {error}")
             return None
@@ -236,8 +255,8 @@ class _Stack:
         self._batches = [[each for each in epoch.batches if len(each[1])] for epoch in self._epochs]
         self._kind = kind = epochs[0].weights.kind
         self._rules = {name: rule for rule, names in zip(rules, kind.groups, strict=True) for name in names}
-        self._means = [MeanLoss(kind.losses.example.criterion) for _ in epochs]
         weights = [epoch.weights for epoch in self._epochs]
+        self._means = [MeanLoss(kind.losses.criterion_with(each.values)) for each in weights]
         self._values = {
             name: self._joined([each.values[name] for each in weights]) for name in weights[0].values
         }
@@ -276,18 +295,72 @@ class _Stack:
     def train(self) -> str | None:
         """Train the epochs. If no such modules can be stacked, return the reason."""
         kind = self._kind
-        for members in self._steps():
+        steps = list(self._steps())
+        # each epoch compares one step, and the next epoch compares a later one
+        turn = kind.checked_steps % max(len(steps), 1)
+        for number, members in enumerate(steps):
             check_cancelled()
             try:
-                self._step(members)
+                reason = self._checked_step(members, self._places_to_check(members, is_due=number == turn))
             except Exception as error:  # noqa: BLE001  # a user's module, whose client will raise it again
                 return _reason_in(error) if self._works_alone(members) else None
-        if kind.unproven is not None and any(self._batches):
-            if kind.unproven != _structure(kind.losses.example, kind.losses.example.tensors()):
-                return "the module changes attributes that are not parameters or buffers"
-            kind.unproven = None
+            if reason:
+                return reason
+        if self._has_changed_attributes():
+            return _CHANGES_ATTRIBUTES
+        if self._has_changed_loss():
+            return "the loss changes its own buffers, and clients may share one loss"
         self._hand_out()
         return None
+
+    def _has_changed_attributes(self) -> bool:
+        example = self._kind.losses.example
+        return self._kind.structure != _structure(example, example.tensors())
+
+    def _has_changed_loss(self) -> bool:
+        for name in self._values.keys() - self._rules.keys():
+            if name.startswith("criterion."):
+                before = torch.stack([epoch.weights.values[name] for epoch in self._epochs])
+                if not torch.equal(before, self._values[name]):
+                    return True
+        return False
+
+    def _places_to_check(self, members: list[tuple[int, int]], *, is_due: bool) -> list[int]:
+        """Choose the members of a step that are compared with plain training. Return their places."""
+        kind = self._kind
+        row, at = members[0]
+        batch = self._batches[row][at]
+        # the user's code may take another path for another shape, but plain layers do not
+        form = _form(batch, int(kind.losses.pads(batch)))
+        if kind.checked_steps < CHECKED_STEPS:
+            number = min(CHECKED_CLIENTS, len(members))
+        elif is_due or form not in kind.checked_forms:
+            number = 1
+        else:
+            return []
+        first = kind.checked_steps * number
+        kind.checked_steps += 1
+        kind.checked_forms.add(form)
+        return [(first + i) % len(members) for i in range(number)]
+
+    def _checked_step(self, members: list[tuple[int, int]], places: list[int]) -> str | None:
+        """Make a step. Return a reason if its numbers are not those of plain training at these places."""
+        check = self._kind.check
+        expected: list[tuple[PlainStep, StepResult]] = []
+        for place in places:
+            step = self._plain_step(*members[place])
+            result = check.run(step)
+            if isinstance(result, str):
+                return result
+            expected.append((step, result))
+        for (step, plain), stacked in zip(expected, self._step(members, places), strict=True):
+            if reason := check.difference(step, plain, stacked):
+                return _CHANGES_ATTRIBUTES if self._has_changed_attributes() else reason
+        return None
+
+    def _plain_step(self, row: int, at: int) -> PlainStep:
+        values = {name: each[row].clone() for name, each in self._values.items()}
+        return PlainStep(values, self._batches[row][at], self._before(row, at))
 
     def _steps(self) -> Iterator[list[tuple[int, int]]]:
         """Yield the members of each step: the rows of clients, each with the position of its batch."""
@@ -309,17 +382,22 @@ class _Stack:
         batches = self._batches[row]
         return batches[at - 1] if at and self._kind.losses.needs_before(batches[at]) else None
 
-    def _step(self, members: list[tuple[int, int]]) -> None:
+    def _step(self, members: list[tuple[int, int]], places: list[int]) -> list[StepResult]:
+        """Train each member on its batch. Return the numbers of the members at these places."""
         numbers = [row for row, _ in members]
         is_slice = numbers[-1] - numbers[0] == len(numbers) - 1
         rows = slice(numbers[0], numbers[-1] + 1) if is_slice else numbers
         values = {name: each[rows] for name, each in self._values.items()}
         trained = [values[name].requires_grad_() for name in self._rules]
         before = [each for member in members if (each := self._before(*member))]
-        losses, labels = self._kind.losses.of(values, [self._batches[row][at] for row, at in members], before)
+        batches = [self._batches[row][at] for row, at in members]
+        with SeparateEmbeddings() if self._kind.check.has_embeddings else nullcontext():
+            losses, labels = self._kind.losses.of(values, batches, before)
         gradients: Sequence[torch.Tensor | None] = torch.autograd.grad(
             losses.sum(), trained, allow_unused=True
         )
+        found = {name: each for name, each in zip(self._rules, gradients, strict=True) if each is not None}
+        results = [step_result(losses[place], _row(found, place), _row(values, place)) for place in places]
         with torch.no_grad():
             for (name, rule), weight, gradient in zip(self._rules.items(), trained, gradients, strict=True):
                 if gradient is None:
@@ -334,14 +412,13 @@ class _Stack:
                 self._values[name][rows] = values[name]
         for row, loss, y in zip(numbers, losses.tolist(), labels.unbind(), strict=True):
             self._means[row].add(loss, y)
+        return results
 
     def _works_alone(self, members: list[tuple[int, int]]) -> bool:
         """Tell whether the error of a step is one of the stack, and not of a client."""
         try:
-            with rng_state.preserved(), torch.no_grad():
-                for row, at in members:
-                    values = self._epochs[row].weights.values
-                    self._kind.losses.alone(values, self._batches[row][at], self._before(row, at))
+            for row, at in members:
+                self._kind.check.run(self._plain_step(row, at))
         except Exception:  # noqa: BLE001  # as in `train`
             return False
         return True
@@ -365,6 +442,10 @@ def _reason_in(error: Exception) -> str:
     if "randomness" in sentence:
         return "the module draws random numbers, as dropout does"
     return f"torch cannot stack the module ({sentence or type(error).__name__})"
+
+
+def _row(stacked: Tensors, place: int) -> Tensors:
+    return {name: each[place] for name, each in stacked.items()}
 
 
 def _form(batch: Batch, first: int = 0) -> Hashable:
@@ -395,6 +476,8 @@ class _Structure(pickle.Pickler):
             if self._within:  # a copy of the module has the same function, with the weights of the original
                 raise pickle.PicklingError("it has a local function or a lambda that refers to its weights")
             return str, (f"{name} {tuple(part.shape)} {part.dtype} {part.device} {part.requires_grad}",)
+        if self._is_view_of_values(part):
+            raise pickle.PicklingError("it holds a view of its weights")
         if isinstance(part, torch.Tensor):  # its usual form has the address of its memory
             return str, (f"{part.dtype} {part.tolist()}",)
         if not (isinstance(part, type | FunctionType) and "<" in part.__qualname__):
@@ -403,6 +486,13 @@ class _Structure(pickle.Pickler):
         if isinstance(part, FunctionType) and part not in self._within:
             variables = [part.__defaults__, *(cell.cell_contents for cell in part.__closure__ or ())]
         return str, (str(id(part)),), _structure(variables, self._values, (*self._within, part))
+
+    def _is_view_of_values(self, part: Any) -> bool:
+        while isinstance(part, np.ndarray):  # an array of NumPy may have the memory of a tensor
+            part = part.base
+        if not isinstance(part, torch.Tensor) or address_of(part) is None:
+            return False
+        return address_of(part) in map(address_of, self._values.values())
 
 
 def _structure(module: object, values: Tensors, within: Sequence[Any] = ()) -> bytes:

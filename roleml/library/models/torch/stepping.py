@@ -11,7 +11,7 @@ from torch.optim.sgd import sgd
 
 from roleml.library.models.torch.hooks import hooks_at, step_hooks
 
-__all__ = ["step_of"]
+__all__ = ["has_plain_step", "step_of"]
 
 #: The options of SGD that define its step, and those that only choose an implementation.
 FORMULA = frozenset({"lr", "momentum", "dampening", "weight_decay", "nesterov", "maximize"})
@@ -27,6 +27,16 @@ def step_of(optimizer: Optimizer, device: torch.device | str) -> Callable[[], ob
         return optimizer.step
     hooks = (*_GLOBAL_HOOKS, *step_hooks(optimizer))
     return lambda: optimizer.step() if any(hooks) or "step" in vars(optimizer) else _step(optimizer)
+
+
+def has_plain_step(optimizer: Optimizer) -> bool:
+    """Tell whether only torch's own code runs for the step of any optimiser, and for the methods of this one.
+
+    A scheduler wraps `step`, but only to count the calls.
+    """
+    methods = (optimizer.step, optimizer.zero_grad)
+    modules = [getattr(each, "__globals__", {}).get("__name__", "") for each in methods]
+    return all(name.startswith("torch.") for name in modules) and not any(_GLOBAL_HOOKS)
 
 
 def _is_usual(optimizer: SGD) -> bool:
