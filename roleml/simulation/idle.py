@@ -129,7 +129,10 @@ class IdleModels:
         for attribute in type(role).elements.values():
             element = getattr(role, attribute)
             if isinstance(element, ElementInstance) and (nbytes := self._size(element)):
-                replaced = attribute == "model" and bool(_replaced_params(role))
+                # no task follows the last one, so a model that is saved at the end needs its parameters
+                replaced = (
+                    attribute == "model" and bool(_replaced_params(role)) and not element.is_read_at_end
+                )
                 self._add(element, _Idle(role, nbytes, replaced))
         self._shrink()
 

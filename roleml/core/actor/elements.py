@@ -185,6 +185,11 @@ class ElementInstance(Generic[T]):
             and self._holder.get() is not None
         )
 
+    @property
+    def is_read_at_end(self) -> bool:
+        """True if a serializer or a destructor gets the object when the role terminates."""
+        return self.saves_at_end or self._options.destructor is not None
+
     def serialize(self, file: IO[Any] | None = None) -> None:
         """Write the object to `file`, or replace the configured destination by it.
 

@@ -18,11 +18,14 @@ class Shared(Protocol):
     @property
     def fingerprint(self) -> bytes | None: ...
 
+    def is_known_outside(self) -> bool:
+        """Tell whether code may recognise this new model, or a part of it. Only its element may hold it."""
+
     def enter(self, modes: bytes | None) -> None:
         """Give the layers the modes of a client, or those of a new model."""
 
     def leave(self) -> tuple[bytes, bool]:
-        """Return the modes of the layers, and whether anything else but the weights has changed."""
+        """Return the modes of the layers, and whether the task has left any other trace than new weights."""
 
     def is_part_of(self, value: Any) -> bool:
         """Tell whether a value may refer to a part of this model."""
@@ -49,6 +52,9 @@ class _SharedMLP:
     def __init__(self, model: Any) -> None:
         self.model = model
         self.fingerprint = self._attributes()
+
+    def is_known_outside(self) -> bool:
+        return False  # it runs only the library's code
 
     def enter(self, modes: bytes | None) -> None:
         pass

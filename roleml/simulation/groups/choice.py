@@ -190,12 +190,24 @@ def _objections_of_roles(actor: str, roles: Sequence[RoleBuilder], clients: Coll
         if cls is None:
             yield f"{name} has errors"
         elif actor in clients:
-            if not is_passive_role(role):
-                yield f"{name} has an element that is made at the start, or saved at the end"
+            if not is_passive_role(role) or any(map(_is_used_at_end, _implementations(role))):
+                yield f"{name} has an element that is made at the start, or saved or destructed at the end"
         elif not declared(cls, "asks_only_pools") and not declared(cls, "trains_in_groups"):
             yield f"{name} ({cls.__qualname__}) may call single clients, or listen to their events"
         elif reason := getattr(cls, "why_single_clients", lambda *_: "")(role.config.options, role.impls):
             yield f"{name} {reason}"
+
+
+def _implementations(builder: RoleBuilder) -> Iterator[ElementImplementation]:
+    """Yield the implementation of each element of a resolved role, with the defaults of its declaration."""
+    cls = builder.role_class
+    assert cls is not None
+    for name, attribute in cls.elements.items():
+        yield builder.impls.get(name, ElementImplementation()).with_defaults(getattr(cls, attribute))
+
+
+def _is_used_at_end(impl: ElementImplementation) -> bool:
+    return impl.destructor is not None or bool(impl.serializer_destination)
 
 
 def is_passive_role(builder: RoleBuilder) -> bool:
@@ -204,10 +216,9 @@ def is_passive_role(builder: RoleBuilder) -> bool:
     assert cls is not None
     if issubclass(cls, Runnable) or cls.event_handlers or cls.member_handlers:
         return False
-    for name, attribute in cls.elements.items():
-        impl = builder.impls.get(name, ElementImplementation()).with_defaults(getattr(cls, attribute))
+    for impl in _implementations(builder):
         at_start = impl.reads_source or impl.construct_strategy is ConstructStrategy.ONCE_EAGER
-        if at_start or (impl.impl is not None and (impl.destructor or impl.serializer_destination)):
+        if at_start or (impl.impl is not None and _is_used_at_end(impl)):
             return False
     plugins = [type(getattr(cls, name)) for names in cls.plugin_attributes.values() for name in names]
     return all(vars(each).get("made_on_demand") for each in plugins) and all(

@@ -23,6 +23,7 @@ from roleml.core.builders.errors import placed
 from roleml.core.builders.role import RoleBuilder
 from roleml.core.context import ActorProfile, Context, Relationships, RoleInstanceID, as_instance
 from roleml.core.role.base import Role, RoleHost
+from roleml.core.role.elements import ElementImplementation
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Args, Message, MessageHandler, Payloads
 from roleml.library.compat import declared
@@ -109,8 +110,10 @@ class Client:
         model = self._elements.find(name, "model")
         # a checkpoint has the client's own model, and an own `apply_update` may read the old weights
         if model is not None and not self._checkpoints.enabled and declared(role, "only_sets_params"):
-            lender = self._surroundings.lenders.setdefault(name, Lender(builder.impls.get("model")))
-            if lender.serves(builder.impls.get("model")):
+            declaration = getattr(type(role), type(role).elements["model"])
+            complete = builder.impls.get("model", ElementImplementation()).with_defaults(declaration)
+            lender = self._surroundings.lenders.setdefault(name, Lender(complete))
+            if lender.serves(complete):
                 self._borrowers[name] = Borrower(lender, role, model)
 
     def serve(self, call: Call) -> tuple[Any, int]:

@@ -1,8 +1,8 @@
 """Models that clients use in turn, as long as that cannot change a result.
 
 A client borrows a model for one task, which replaces the weights. If the task changes anything else, such as
-an optimiser's momentum or a counter, the client keeps that model. It also does if its answer or its algorithm
-still refers to the model. The next client then makes a new one.
+an optimiser's momentum or a counter, the client keeps that model. It also does if anything still refers to
+the model, such as its answer or a global dict of optimisers. The next client then makes a new one.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.core.actor.elements import ElementInstance
 from roleml.core.role.base import Role
-from roleml.core.role.elements import ElementImplementation
+from roleml.core.role.elements import ConstructStrategy, ElementImplementation
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Message
 
@@ -29,7 +29,7 @@ COMPARED = 8
 class Lender:
     """The free models for one role of the clients. There are as many as clients compute at a time."""
 
-    def __init__(self, impl: ElementImplementation | None) -> None:
+    def __init__(self, impl: ElementImplementation) -> None:
         self._impl = impl
         self._lock = threading.Lock()
         self._free: list[Shared] = []
@@ -38,12 +38,13 @@ class Lender:
         self._compared = 0
         self._is_open = True
 
-    def serves(self, impl: ElementImplementation | None) -> bool:
-        """Tell whether an element is known to make the same models as that of the first client."""
-        if impl is None or self._impl is None:
-            return False
-        plain = ElementImplementation(impl.cls, None, impl.constructor, None, impl.constructor_args)
-        is_plain = all(vars(impl)[name] is value for name, value in vars(plain).items())
+    def serves(self, impl: ElementImplementation) -> bool:
+        """Tell whether an element is known to make the same models as that of the first client.
+
+        `impl` includes the defaults of the element's declaration.
+        """
+        users = (impl.impl, impl.initializer, impl.serializer, impl.deserializer, impl.destructor)
+        is_plain = all(each is None for each in users) and impl.construct_strategy is ConstructStrategy.ONCE
         made_by = (impl.cls, impl.constructor) == (self._impl.cls, self._impl.constructor)
         return is_plain and made_by and _are_same(impl.constructor_args, self._impl.constructor_args)
 
@@ -61,6 +62,8 @@ class Lender:
         from roleml.library.models.sharing import shared_form  # needs NumPy
 
         shared = shared_form(element(), names)
+        if shared is not None and shared.is_known_outside():
+            shared = None
         with self._lock:
             own = names, None if shared is None else shared.fingerprint
             self._first = self._first or own
@@ -111,7 +114,7 @@ class Borrower:
             finally:
                 self._modes, self._owns = shared.leave()
                 if not self._owns and (algorithm := _own_algorithm(self._role)) is not None:
-                    self._owns = shared.is_part_of((answer, vars(algorithm)))
+                    self._owns = shared.is_part_of((answer, vars(algorithm))) or _uses_identities(algorithm)
                 if not self._owns:
                     self._element.swap(None)
                     self._names = names
@@ -156,6 +159,12 @@ def _own_algorithm(role: Role) -> object:
     memory = getattr(getattr(role, "round_memory", None), "resident", None)
     algorithm = getattr(memory, "algorithm", None)
     return None if type(algorithm).__module__.startswith("roleml.") else algorithm
+
+
+def _uses_identities(algorithm: object) -> bool:
+    from roleml.library.models.own_code import OwnCode  # needs NumPy
+
+    return OwnCode(type(algorithm)).uses_identities()
 
 
 def _are_same(first: Any, second: Any) -> bool:

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import io
 import pickle
+import sys
+import weakref
 import zlib
+from collections import Counter
 from collections.abc import Collection, Mapping
 from types import FunctionType, ModuleType
 from typing import Any
@@ -15,6 +18,8 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.library.compat import declared
+from roleml.library.models.own_code import OwnCode, contents_of, referents_of
+from roleml.library.models.torch.aliases import aliased_ids
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.hooks import hooks_at, tensor_hooks
 
@@ -29,6 +34,9 @@ class SharedModel:
 
     The fingerprint covers the attributes of the model, its layers, its loss and its optimiser, and all that
     they refer to. The modes of the layers (training or evaluation) are not in it: each client has its own.
+
+    Code can also keep a state outside of the model, such as an optimiser in a dict with the model as its key.
+    So the references to the model and its parts are counted, too.
     """
 
     def __init__(self, model: SimpleTorchModel, names: Collection[str]) -> None:
@@ -38,6 +46,9 @@ class SharedModel:
         self._layers = {id(layer): layer for layer in model.module.modules()}
         self._first_modes = self._modes()
         self.fingerprint = self._take_fingerprint()
+        #: the objects by which code can tell this model from another one
+        self._parts = [model, model.optimizer, *self._layers.values(), *self._weights.values()]
+        self._references: list[int] = []
 
     @staticmethod
     def of(model: Any, names: Collection[str]) -> SharedModel | None:
@@ -49,13 +60,31 @@ class SharedModel:
         shared = SharedModel(model, names)
         return shared if shared.fingerprint is not None else None
 
+    def is_known_outside(self) -> bool:
+        if OwnCode(self.model).uses_identities():
+            return True
+        inside, held = _references_within(self)
+        inside[id(self.model)] += 1  # that of its element
+        if self._has_outside_holder(inside, held):
+            return True
+        # a loss that others hold is usually one object for all clients, so its references tell nothing
+        if isinstance(self.model.criterion, nn.Module):
+            self._parts.append(self.model.criterion)
+            inside[id(self.model.criterion)] += 1
+            if self._has_outside_holder(inside, held):
+                self._parts.pop()
+        return False
+
     def enter(self, modes: bytes | None) -> None:
+        self._references = self._count_references()  # before a variable of this method refers to a layer
         for layer, mode in zip(self._layers.values(), modes or self._first_modes, strict=True):
             if layer.training != mode:
                 layer.training = bool(mode)
 
     def leave(self) -> tuple[bytes, bool]:
-        return self._modes(), self._take_fingerprint() != self.fingerprint
+        counts = zip(self._count_references(), self._references, strict=True)
+        is_kept = any(now > before for now, before in counts)
+        return self._modes(), is_kept or self._take_fingerprint() != self.fingerprint
 
     def is_part_of(self, value: Any) -> bool:
         """Tell whether a value may refer to a layer of this model, or to the memory of its weights."""
@@ -69,8 +98,22 @@ class SharedModel:
         """Free the memory of large weights, which the next task replaces. New memory is free until then."""
         weights = [each for each in self._weights.values() if each.is_cpu]
         if sum(each.nbytes for each in weights) >= LARGE_BYTES:
+            tied = aliased_ids(self.model.module)
             for each in weights:
-                each.data = torch.empty_like(each)
+                if id(each) not in tied:
+                    each.data = torch.empty_like(each)
+
+    def _has_outside_holder(self, inside: Counter[int], held: set[int]) -> bool:
+        """Tell whether a part has references beside those that `_references_within` has found."""
+        for number, part in zip(_reference_counts(self._parts), self._parts, strict=True):
+            if number > inside[id(part)]:
+                return True
+            if part is not self.model and not held.issuperset(map(id, weakref.getweakrefs(part))):
+                return True
+        return False
+
+    def _count_references(self) -> list[int]:
+        return [*_reference_counts(self._parts), *map(weakref.getweakrefcount, self._parts)]
 
     def _modes(self) -> bytes:
         return bytes(layer.training for layer in self._layers.values())
@@ -82,6 +125,19 @@ class SharedModel:
         except Exception:  # noqa: BLE001  # pickling runs the code of any class, and the answer is then no
             return None
         return file.getvalue()
+
+
+def _reference_counts(parts: list[Any]) -> list[int]:
+    """Return the number of references to each object, without those that the counting itself needs."""
+    *counts, of_unused = map(sys.getrefcount, [*parts, object()])
+    return [count - of_unused for count in counts]
+
+
+def _references_within(root: object) -> tuple[Counter[int], set[int]]:
+    """Return how often the contents of an object refer to each `id`, and the `id` of each content."""
+    contents = contents_of(root)
+    references = Counter(id(each) for holder in contents for each in referents_of(holder))
+    return references, set(map(id, contents))
 
 
 def set_modes(model: SimpleTorchModel, modes: bytes) -> None:
