@@ -1,0 +1,108 @@
+"""Varied modules, each trained by a plain loop, by separate actors, by the group trainer and in a stack.
+
+The loop takes from RoleML only the samples of each client, and the seed of each epoch.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+import torch
+from torch.utils.data import TensorDataset
+
+from roleml import federated
+from roleml.core.actor import rng_state
+from roleml.core.builders.errors import ConfigError
+from roleml.core.logs import logged_warnings
+from roleml.library.rounds.local_training import LocalTrainer
+from roleml.simulation.groups import lending
+from tests.federated.varied_modules import CLASSES, EXAMPLES, FEATURES, WORDS, Example
+
+CLIENTS, ROUNDS, EPOCHS, BATCH, LR, SAMPLES = 3, 2, 2, 8, 0.1, 66
+
+
+def samples_for(example: Example) -> tuple[torch.Tensor, torch.Tensor]:
+    generator = torch.Generator().manual_seed(1)
+    if example.reads_words:
+        words = torch.randint(WORDS, (SAMPLES, FEATURES), generator=generator)
+        return words, words[:, 0] % CLASSES
+    numbers = torch.randn(SAMPLES, FEATURES, generator=generator)
+    return numbers, numbers[:, :CLASSES].argmax(dim=1)
+
+
+def plain_loop(example: Example, shares: list[Any], tested: Any) -> dict[str, torch.Tensor]:
+    """Run federated averaging. Each client keeps its own module, loss and optimiser."""
+    x, y = samples_for(example)
+    modules = [example.build() for _ in shares]
+    losses = [example.make_loss() for _ in shares]
+    optimizers = [example.optimizer(each.parameters(), LR, **example.optimizer_options) for each in modules]
+    server = example.build().eval()
+    total = sum(map(len, shares))
+    for number in range(ROUNDS):
+        for client, share in enumerate(shares):
+            modules[client].load_state_dict(server.state_dict())
+            for epoch in range(number * EPOCHS, (number + 1) * EPOCHS):
+                with rng_state.seeded(f"0/client{client + 1}/trainer/{epoch}"):
+                    for batch in torch.as_tensor(share).split(BATCH):
+                        optimizers[client].zero_grad()
+                        losses[client](modules[client](x[batch]), y[batch]).backward()
+                        optimizers[client].step()
+        states = [each.state_dict() for each in modules]
+        merged = {}
+        for name in states[0]:
+            weighted = [
+                state[name].double() * len(share) for state, share in zip(states, shares, strict=True)
+            ]
+            merged[name] = sum(weighted) / total
+        server.load_state_dict(merged)
+        with torch.no_grad():
+            server(x[tested])  # the test changes the weights of an embedding with `max_norm`
+    return server.state_dict()
+
+
+def simulate(example: Example, **options: Any) -> federated.Trained:
+    return federated.train(
+        example.build() if example.is_copied else example.build,
+        TensorDataset(*samples_for(example)),
+        loss=example.make_loss(),
+        optimizer={"type": example.optimizer, "options": example.optimizer_options},
+        clients=CLIENTS,
+        rounds=ROUNDS,
+        epochs=EPOCHS,
+        batch_size=BATCH,
+        lr=LR,
+        shuffle=False,
+        validation=0,
+        test=0.1,
+        quiet=True,
+        **options,
+    )
+
+
+@pytest.mark.filterwarnings("ignore:`torch.nn.utils.weight_norm` is deprecated")
+@pytest.mark.filterwarnings("ignore:There is a performance drop")  # `vmap` loops over the clients of a bag
+@pytest.mark.parametrize("name", EXAMPLES)
+def test_all_ways_give_the_same_weights_or_say_why_not(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    example = EXAMPLES[name]
+    logged_warnings.clear()
+    monkeypatch.setattr(lending, "COMPARED", 1)  # so that these few clients share a model
+
+    separate = simulate(example, separate_actors=True)
+    weights = separate.model.state_dict()
+    shares = [separate.data.indices("train", client) for client in range(CLIENTS)]
+    expected = plain_loop(example, shares, separate.data.indices("test"))
+    torch.testing.assert_close(weights, expected, rtol=1e-5, atol=1e-5)
+    assert not all(map(torch.equal, separate.model.parameters(), example.build().parameters()))
+
+    grouped = simulate(example)
+    assert "one for each client" not in str(grouped)
+    torch.testing.assert_close(grouped.model.state_dict(), weights, rtol=0, atol=0)
+
+    if example.obstacle is not None:
+        with pytest.raises(ConfigError, match=f"'stack' has no effect, since .*{example.obstacle}"):
+            simulate(example, stack=CLIENTS)
+        return
+    monkeypatch.delattr(LocalTrainer, "run_epoch")  # no client may train by itself
+    stacked = simulate(example, stack=CLIENTS)
+    torch.testing.assert_close(stacked.model.state_dict(), weights, rtol=1e-5, atol=1e-5)
