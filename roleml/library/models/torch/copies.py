@@ -64,13 +64,16 @@ def copy_error(reason: str) -> Exception:
 
 
 def first_difference(module: nn.Module, copied: nn.Module) -> str | None:
-    """Return the name of an attribute that a copy lacks, or of a tensor that has other values there."""
+    """Return the name of a layer or function that a copy lacks, or of a tensor with other values there.
+
+    Other attributes may be missing, since a module may leave its caches out of its copies.
+    """
     layers = dict(copied.named_modules())
     for path, layer in module.named_modules():
         if path not in layers:
             return str(path)
         for name, value in vars(layer).items():
-            if not name.startswith("_") and value is not None and getattr(layers[path], name, None) is None:
+            if _is_own_function(name, value) and getattr(layers[path], name, None) is None:
                 return f"{path}.{name}".lstrip(".")
     tensors = {**dict(copied.named_parameters()), **dict(copied.named_buffers())}
     for name, tensor in (*module.named_parameters(), *module.named_buffers()):
@@ -79,6 +82,13 @@ def first_difference(module: nn.Module, copied: nn.Module) -> str | None:
         if address_of(tensor) is not None and checksum(tensor) != checksum(tensors[name]):
             return name
     return None
+
+
+def _is_own_function(name: str, value: Any) -> bool:
+    """Tell whether an attribute can be called, and is not one of the helpers that `torch.compile` adds."""
+    if name.startswith("_"):
+        return False
+    return callable(value) and not str(getattr(value, "__module__", "")).startswith("torch._")
 
 
 # what torch leaves out of a copy

@@ -27,7 +27,7 @@ __all__ = ["changing_frozen_weights", "require_equal_copy", "require_independent
 
 
 def require_equal_copy(module: nn.Module) -> None:
-    """Raise ValueError if a copy of a module lacks one of its attributes, or has other values."""
+    """Raise ValueError if a copy of a module lacks a layer or a function, or has other weights."""
     name = first_difference(module, copy_module(module, shared=_frozen_parameters(module)))
     if name is not None:
         raise copy_error(f"a copy does not have the same {name!r}")
