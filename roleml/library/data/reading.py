@@ -28,13 +28,13 @@ def read_once(read: Callable[P, T]) -> Callable[P, T]:
     """Decorate a function that reads data, so that all clients of a simulation use the same data.
 
     It runs once for the same arguments, which must be hashable. The workers of a simulation share the memory
-    of NumPy arrays in the result. Nobody may change the result.
+    of NumPy arrays in the result, unless the function is local or a lambda. Nobody may change the result.
     """
     reading = threading.Lock()
 
     def read_or_share(*args: P.args, **kwargs: P.kwargs) -> T:
         folder = os.environ.get(SHARED_DATA)
-        if folder is None:
+        if folder is None or "<" in read.__qualname__:  # lambdas and local functions have no unique name
             return read(*args, **kwargs)
         name = pickle.dumps((read.__module__, read.__qualname__, args, sorted(kwargs.items())))
         file = Path(folder) / hashlib.sha256(name).hexdigest()

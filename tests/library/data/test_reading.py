@@ -73,9 +73,22 @@ def test_several_processes_read_a_file_once_and_share_its_memory(
     assert (tmp_path / "reads").read_text() == "100000 3 "
 
 
+def numbers_below(size: int) -> np.ndarray:
+    return np.arange(size)
+
+
 def test_a_file_system_without_locks_lets_each_process_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("ROLEML_SHARED_DATA", str(tmp_path))
     monkeypatch.setattr("fcntl.flock", Mock(side_effect=OSError(errno.ENOLCK, "No locks available")))
-    assert read_once(lambda size: np.arange(size))(3).tolist() == [0, 1, 2]
+    assert read_once(numbers_below)(3).tolist() == [0, 1, 2]
+
+
+def test_two_local_functions_with_one_name_keep_their_own_data(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("ROLEML_SHARED_DATA", str(tmp_path))
+    first = read_once(lambda: np.zeros(1))
+    second = read_once(lambda: np.ones(1))
+    assert [first().item(), second().item()] == [0, 1]
