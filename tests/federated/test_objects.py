@@ -334,3 +334,55 @@ class Sized(nn.Linear):
 def test_sizes_that_follow_from_the_data_are_named(given, named, capsys) -> None:
     train(Sized, (X, Y), model_args=given)
     assert re.findall("is made with (.*); else set 'model_args'", capsys.readouterr().out) == named
+
+
+class Graph:
+    """A sample that hides its label, as those of libraries for graphs do."""
+
+    def __init__(self, x: torch.Tensor, y: torch.Tensor) -> None:
+        self.x = x
+        self.y = y
+
+
+def train_on_graphs(items: list[Any], **way: Any) -> list[set[int]]:
+    """Return the classes that each call of `fit` has seen."""
+    seen = []
+
+    def collate(items: list[Any]) -> Any:
+        if isinstance(items[0], tuple):
+            graphs = collate([graph for graph, _ in items])
+            return graphs, graphs.y
+        return Graph(torch.stack([each.x for each in items]), torch.stack([each.y for each in items]))
+
+    def fit(model: nn.Module, batches: Any, optimizer: Any) -> None:
+        classes = set()
+        for graphs, _ in batches:
+            classes.update(graphs.y.tolist())
+            optimizer.zero_grad()
+            nn.functional.cross_entropy(model(graphs.x), graphs.y).backward()
+            optimizer.step()
+        seen.append(classes)
+
+    def evaluate(model: nn.Module, batches: Any) -> dict[str, float]:
+        return {"loss": model(X).square().mean().item()}
+
+    train(
+        nn.Linear(4, 2),
+        DataLoader(items, 8, collate_fn=collate),
+        fit=fit,
+        evaluate=evaluate,
+        metric="loss",
+        **way,
+    )
+    return seen
+
+
+@pytest.mark.parametrize("way", [{"classes_per_client": 1}, {"alpha": 0.1}])
+def test_a_division_by_classes_is_refused_if_objects_hide_their_labels(way: dict[str, Any]) -> None:
+    with pytest.raises(ConfigError, match=f"{next(iter(way))}.*sees no labels"):
+        train_on_graphs(list(map(Graph, X, Y)), **way)
+
+
+def test_objects_in_pairs_with_their_labels_are_divided_by_classes() -> None:
+    seen = train_on_graphs([(Graph(x, y), y) for x, y in zip(X, Y, strict=True)], classes_per_client=1)
+    assert sorted(map(sorted, seen[-2:])) == [[0], [1]]

@@ -83,6 +83,8 @@ class Compiled:
 
 def compile_plan(plan: Plan, config: Mapping[str, Any]) -> Compiled:
     """Compile a short form within its `planning`. Its other keys change single parts of the result."""
+    if plan.data is not None:
+        plan.data.require_division()
     with not_warning(plan.data.warnings if plan.data else ()):  # the run has them
         layout, description = _compile_tables(plan) if uses_columns(config) else _compile_training(plan)
         actor = coordinating_actor(layout["roles"])

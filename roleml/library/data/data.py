@@ -19,6 +19,7 @@ from roleml.core.logs import warn_once
 from roleml.library.data.cache import Cache
 from roleml.library.data.copies import checksum
 from roleml.library.data.description import describe
+from roleml.library.data.divisions import error_of_division, warnings_of_division
 from roleml.library.data.guard import enough_rows, require_client
 from roleml.library.data.leaks import leaks
 from roleml.library.data.loading import Batches, Finish, Share
@@ -53,6 +54,11 @@ class Data:
         self.warnings = [*source.warnings, *targets.warnings]
         given = np.where(targets.usable, source.parts, LEFT_OUT)
         classes = targets.task == "classification"
+        self._division_error = error_of_division(targets, options)
+        if self._division_error is None:
+            self.warnings += warnings_of_division(targets, options)
+        else:
+            options = replace(options, alpha=None, classes_per_client=None)
         self.parts = Parts(
             targets.strata,
             options,
@@ -76,9 +82,18 @@ class Data:
         self.schema = replace(self.schema, shape=shape)
         self._unfit = self._why_unfit()
 
+    def require_division(self) -> None:
+        """Raise ValueError if the labels do not allow `alpha` or `classes_per_client`.
+
+        Reading does not raise it, since only a trial of the model may tell which field has the labels.
+        """
+        if self._division_error is not None:
+            raise option_error(*self._division_error)
+
     def indices(self, part: str = "train", client: int | str | None = None) -> Array:
         """Return the positions of samples in the source."""
         if client is not None and self.clients:
+            self.require_division()
             require_client(self.parts, client)
         indices = self.parts.indices(part, client)
         if floors().least_rows == 1:
@@ -156,6 +171,7 @@ class Data:
 
     def describe(self) -> list[tuple[str, str]]:
         """Return labelled lines that say what was understood, guessed and left out."""
+        self.require_division()
         schema = self.schema
         if self.options.schema and len(schema.target_mean) == 1 and self.size():  # its mean is of other data
             schema = replace(schema, target_mean=[float(self.targets.y[self.indices()].mean(dtype=float))])

@@ -11,10 +11,20 @@ import numpy as np
 from roleml.library.data.options import DataOptions
 from roleml.library.data.partition import generator_of, split_dirichlet, split_evenly
 from roleml.library.data.sources import Array
+from roleml.library.data.targets import Targets
 from roleml.shared.errors import option_error
 from roleml.shared.importing import load
 
-__all__ = ["ClassesPerClient", "Dirichlet", "Division", "Equal", "Sizes", "division_of"]
+__all__ = [
+    "ClassesPerClient",
+    "Dirichlet",
+    "Division",
+    "Equal",
+    "Sizes",
+    "division_of",
+    "error_of_division",
+    "warnings_of_division",
+]
 
 
 class Division(ABC):
@@ -113,3 +123,56 @@ def division_of(options: DataOptions) -> Division:
     if options.classes_per_client is not None:
         return ClassesPerClient(options.classes_per_client)
     return Equal() if options.sizes is None else Sizes(options.sizes)
+
+
+def error_of_division(targets: Targets, options: DataOptions) -> tuple[str, str] | None:
+    """Return the option that divides by classes and the text of its error, if the labels do not allow it."""
+    if options.alpha is None and options.classes_per_client is None:
+        return None
+    if options.clients is None:  # `Parts` asks for their number
+        return None
+    (option,) = options.ways
+    if targets.task in ("none", "text", "custom"):
+        return option, (
+            "divides the samples by their classes, and RoleML sees no labels that are classes or numbers; "
+            "name them as 'target', make the items pairs (sample, label), or use 'sizes' or a list of the "
+            "clients' data"
+        )
+    if targets.y.ndim > 1 and len(np.unique(targets.strata[targets.usable])) == 1:
+        return option, (
+            "cannot tell these samples apart: it goes by one of each sample's labels, which is the same for "
+            "all; use 'sizes' or a list of the clients' data"
+        )
+    return None
+
+
+def warnings_of_division(targets: Targets, options: DataOptions) -> list[str]:
+    """Return a warning if `classes_per_client` cannot count classes, since a sample has none or several."""
+    if options.classes_per_client is None:
+        return []
+    if targets.task == "regression":
+        return [
+            "a regression has no classes, so 'classes_per_client' counts ten ranges of the target; if the "
+            "labels are classes, write 'task: classification'"
+        ]
+    if _has_several_classes(targets):
+        return [
+            "samples have several classes, and 'classes_per_client' counts only one of each sample, so a "
+            "client may see more classes; to choose them exactly, pass a list of the clients' data"
+        ]
+    return []
+
+
+def _has_several_classes(targets: Targets) -> bool:
+    """Tell whether a sample has several labels. In a mask or a sequence, the class 0 is the background."""
+    if targets.y.ndim == 1:
+        return False
+    y = targets.y[targets.usable]
+    if targets.task == "multilabel":
+        if y.ndim > 2:  # masks, with a channel for each class
+            return len(targets.classes) > 1
+        return bool((y.sum(axis=1) > 1).any())
+    y = y.reshape(len(y), -1)
+    is_class = (y > 0) & (y != targets.ignored)
+    largest = np.where(is_class, y, 0).max(axis=1, keepdims=True)
+    return bool((is_class & (y != largest)).any())
