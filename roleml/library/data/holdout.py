@@ -42,6 +42,11 @@ def check_keys(source: Source, options: DataOptions) -> None:
                 "name image files, or pass your own parts as 'test' and 'validation'",
             )
         lacking = (keys == NO_GROUP if option == "group" else np.isnan(keys)) & (source.parts == 0)
+        if lacking.any() and np.array_equal(lacking, source.parts == 0):
+            raise option_error(
+                option,
+                f"is {name!r}, which is empty in all {source.noun} for training; choose another column",
+            )
         if lacking.any():
             source.parts[lacking] = LEFT_OUT
             source.warnings.append(f"{lacking.sum():,} {source.noun} are left out, as they have no {name!r}")

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+import os
+import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -73,6 +75,12 @@ class Preparation:
         if not self.schema.shape and isinstance(samples, list) and all(type(each) is str for each in samples):
             yield from (np.array(each, object) for each in _groups(samples, size))
             return
+        if self.schema.shape and not self.schema.inputs and _are_texts(samples):
+            raise ValueError(
+                f"the model was trained on numbers of the shape {self._shape}, and these samples are texts "
+                "that name no file; encode them as for the training. For LEAF's Shakespeare, pass the ASCII "
+                "codes of each line, as in np.array([list(line.encode())])"
+            )
         source = open_source(self._as_rows(samples) if self.schema.inputs else samples, options)
         if source.noun == "rows" and not self.schema.inputs:
             raise ValueError(f"the model was not trained on a table; pass samples of the shape {self._shape}")
@@ -115,3 +123,14 @@ def _groups(samples: Any, size: int | None) -> Iterator[Any]:
     """Yield slices of up to `size` samples. Without samples, there is one empty slice."""
     step = size or len(samples) or 1
     return (samples[start : start + step] for start in range(0, len(samples) or 1, step))
+
+
+def _are_texts(samples: Any) -> bool:
+    """Tell whether samples are strings that are neither paths nor the names of RoleML's own data."""
+    first = samples
+    if isinstance(samples, list | tuple | np.ndarray) and getattr(samples, "ndim", 1) == 1:
+        first = next(iter(samples), None)
+    if not isinstance(first, str):
+        return False
+    looks_like_path = isinstance(samples, str) and re.fullmatch(r"digits|mnist|\S*[./]\w+", first)
+    return not looks_like_path and not os.path.exists(os.path.expanduser(first))

@@ -210,3 +210,26 @@ def test_images_of_hugging_face_follow_their_columns():
     dataset = Dataset.from_dict({"image": [Image.new("L", (2, 2))] * len(rows), **columns})
     for options in ({"group": "patient"}, {"time_column": "day"}):
         assert are_apart(in_parts(read(dataset, **options), *options.values(), rows))
+
+
+@pytest.mark.parametrize("nothing", [None, np.nan, ""])
+@pytest.mark.parametrize("option", ["by", "group", "time_column"])
+def test_an_empty_column_is_named_as_the_cause(option, nothing):
+    with pytest.raises(ValueError, match=f"'{option}' is 'ward', which .*(empty|no dates)"):
+        read(ROWS.assign(ward=nothing), target="label", **{option: "ward"})
+
+
+@pytest.mark.parametrize(
+    ("first", "second"), [("train", "validation"), ("train", "test"), ("validation", "test")]
+)
+def test_any_two_parts_of_the_user_that_share_a_group_are_refused(first, second):
+    parts = {part: ROWS[ROWS.patient % 3 == at] for at, part in enumerate(PARTS)}
+
+    def read_parts():
+        own = {"validation": parts["validation"], "test": parts["test"]}
+        return read(parts["train"], target="label", group="patient", **own)
+
+    assert read_parts().size("test") == len(parts["test"])
+    parts[second] = pd.concat([parts[second], parts[first][:1].assign(pulse=9.0)])
+    with pytest.raises(ValueError, match=f"1 of its values are in both '{first}' and '{second}'"):
+        read_parts()

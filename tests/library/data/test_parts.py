@@ -93,6 +93,20 @@ def test_the_users_of_leaf_are_clients(tmp_path: Path, x: Any, y: Any, shape: An
     assert data.arrays("test", "f1")[1].tolist() == [0, 1]
 
 
+@pytest.mark.parametrize("texts", ["To be", "Exit.", ["To be", "or no"], np.array(["To be"])])
+def test_a_text_for_a_model_of_leafs_characters_is_refused_with_its_encoding(
+    tmp_path: Path, texts: Any
+) -> None:
+    content = {"users": ["a"], "user_data": {"a": {"x": ["To be"] * 4, "y": [" ", "a"] * 2}}}
+    (tmp_path / "plays.json").write_text(json.dumps(content))
+    data = read(tmp_path / "plays.json", test=0, validation=0)
+    with pytest.raises(ValueError, match=r"these samples are texts.* np.array\(\[list\(line.encode"):
+        data.encode(texts)
+    assert data.encode(np.array([list(b"To be")])).tolist() == data.arrays()[0][:1].tolist()
+    with pytest.raises(FileNotFoundError, match=r"absent\.json"):
+        data.encode("absent.json")
+
+
 def test_all_clients_of_a_process_share_one_division(monkeypatch: pytest.MonkeyPatch) -> None:
     calls, split, y = [], Equal.split, Y.copy()
     monkeypatch.setattr(Equal, "split", lambda *args: calls.append(args) or split(*args))

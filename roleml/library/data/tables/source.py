@@ -165,6 +165,10 @@ def _read_structure(source: TableSource, by: list[str], splits: list[str]) -> No
         source.structure.append(name)
         source.owners = table.values(name)
         nobody = ~source.owners.astype(bool) & (source.parts == 0)
+        if nobody.any() and np.array_equal(nobody, source.parts == 0):
+            raise option_error(
+                "by", f"is {name!r}, which is empty in all rows for training; choose another column"
+            )
         if nobody.any():
             source.parts[nobody] = LEFT_OUT
             source.warnings.append(f"{nobody.sum():,} rows are left out, as they have no {name!r}")
