@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 import codecs
+import re
 from pathlib import Path
 
-__all__ = ["decoded", "read_text"]
+__all__ = ["TOTAL", "decoded", "read_text"]
+
+#: the words with which a spreadsheet marks a row of totals
+TOTAL = re.compile(
+    r"(?i:(grand |sub-?)?(totals?|totale|totaal|sum|summe|gesamt|mittelwert|合计|合計|итого)|average|mean):?"
+)
 
 
 def read_text(file: Path) -> str:

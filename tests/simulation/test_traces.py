@@ -56,6 +56,41 @@ def test_a_bad_trace_is_refused_with_its_line(tmp_path: Path, content: str | byt
         check_section({"devices": {"a": {"trace": saved(tmp_path, content), "trace_period_s": 50}}}, None)
 
 
+@pytest.mark.parametrize(
+    "row",
+    [
+        "Total,35.5,60",
+        "TOTAL:,,60",
+        "Grand Total,9",
+        "a Total,30,40",
+        "Total (2 devices),1,2",
+        ",Sum,60",
+        "Average,9,15",
+    ],
+)
+def test_a_row_of_totals_is_left_out_with_a_warning(
+    tmp_path: Path, row: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    intervals = read_trace(saved(tmp_path, TRACE + row)).intervals
+    assert intervals == {"a": [(0, 10), (30, math.inf)], "b": [(5.5, 20)]}
+    assert "has totals, first in line 5, which are left out" in caplog.text
+
+
+def test_subtotals_between_the_devices_are_left_out(tmp_path: Path) -> None:
+    trace = read_trace(saved(tmp_path, "a,0,10\nSubtotal,0,10\nb,5,20\nSubtotal,5,20\nTotal,5,30"))
+    assert trace.intervals == {"a": [(0, 10)], "b": [(5, 20)]}
+    assert trace.end_s == 20
+
+
+@pytest.mark.parametrize("devices", ["slow average fast", "slow average average", "totalphone summer"])
+def test_a_device_may_have_a_name_that_resembles_a_total(
+    tmp_path: Path, devices: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    content = "".join(f"{name},{at},{at + 1}\n" for at, name in enumerate(devices.split()))
+    assert read_trace(saved(tmp_path, content)).intervals.keys() == set(devices.split())
+    assert not caplog.records
+
+
 def test_a_missing_trace_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"devices.a.trace: cannot use .*absent.csv"):
         check_section({"devices": {"a": {"trace": str(tmp_path / "absent.csv")}}}, None)

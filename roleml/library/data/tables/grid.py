@@ -18,6 +18,7 @@ from roleml.library.data.tables.cells import Cells, Words
 from roleml.library.data.tables.values import UNKNOWN, is_value, number_of
 from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
+from roleml.shared.text_files import TOTAL
 
 __all__ = [
     "Block",
@@ -36,10 +37,6 @@ Row = tuple[int, list[str]]
 Rows = Generator[Row, None, None]
 #: the numbers of some lines, and their cells by column: strings, `Cells`, or an array of numbers
 Chunk = tuple[Sequence[int], Sequence[Any]]
-
-_TOTAL = re.compile(
-    r"(?i:(grand |sub-?)?(totals?|totale|totaal|sum|summe|gesamt|mittelwert|合计|合計|итого)|average|mean):?"
-)
 
 
 @dataclass
@@ -95,7 +92,7 @@ class Body(NamedTuple):
         names: list[str] = []
         for cells in (each.parsed() for each in [*columns[:3], columns[-1]]):
             if isinstance(cells, Words):
-                for word in filter(_TOTAL.fullmatch, cells.words):
+                for word in filter(TOTAL.fullmatch, cells.words):
                     found[(cells.codes == cells.words.index(word)) & (found < 0)] = len(names)
                     names.append(word)
         totals = Counter(names[at] for at in found[found >= 0].tolist())
@@ -269,7 +266,7 @@ def _body(rows: Iterable[Row | Block], header: list[str] | None, grid: Grid) -> 
             continue
         apart, previous = bool(end) or line > previous + 1 > 1, line
         row = line, cells if len(cells) == width else (cells + [""] * width)[:width]
-        if total := next(filter(_TOTAL.fullmatch, cells[:3] + cells[-1:]), None):
+        if total := next(filter(TOTAL.fullmatch, cells[:3] + cells[-1:]), None):
             totals[total] += 1
         remark = apart and width > 1 and not any(cells[1:]) and " " in cells[0] and not is_value(cells[0])
         if len(end) < 20 and (remark or (total and totals[total] == 1)):
