@@ -102,6 +102,20 @@ def test_a_client_alone_breaks_ties_of_its_accuracy_by_the_loss():
     assert [row["local"]["loss"] for row in found.values()] == pytest.approx(expected, rel=1e-4)
 
 
+def test_baselines_train_as_many_epochs_in_a_round_as_the_run():
+    def best_of_rounds(training, validation):
+        models = [FIRST]
+        for _ in range(4 * 3):
+            models.append(epoch(models[-1], *training))
+        return min(models[3::3], key=lambda weight: loss(weight, *validation))
+
+    rows = train(baselines=True, epochs=3).result["baselines"]["clients"].values()
+    pooled = best_of_rounds(*WHOLE[:2])
+    for row, (own, validation, test) in zip(rows, PARTS, strict=True):
+        assert row["local"]["loss"] == pytest.approx(loss(best_of_rounds(own, validation), *test), rel=1e-4)
+        assert row["pooled"]["loss"] == pytest.approx(loss(pooled, *test), rel=1e-4)
+
+
 class InPairs(LocalObserver):
     def train_round(self, this):
         clients = self.clients()
