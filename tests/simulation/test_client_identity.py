@@ -92,6 +92,12 @@ def linear():
     return nn.Linear(4, 2)
 
 
+def weakly_registered():
+    module = linear()
+    MADE.append(weakref.ref(module, lambda _: None))
+    return module
+
+
 def fading(layer, _, outputs):
     return outputs / count(BY_OBJECT, layer) if layer.training else outputs
 
@@ -271,3 +277,10 @@ def test_a_declared_initializer_runs_for_each_client(groups):
     simulate(config)
     assert groups
     assert len(MADE) == CLIENTS
+
+
+@pytest.mark.parametrize("is_registered", [False, True])
+def test_an_earlier_compilation_does_not_stop_the_sharing_of_models(is_registered, groups):
+    torch.compile(linear(), backend="eager")(torch.zeros(1, 4))  # torch now refers weakly to each new module
+    simulate(with_client_model(module=weakly_registered if is_registered else linear))
+    assert sharing_clients(groups[0]) == (0 if is_registered else CLIENTS)

@@ -9,7 +9,7 @@ import weakref
 import zlib
 from collections import Counter
 from collections.abc import Collection, Mapping
-from types import FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 import numpy as np
@@ -105,11 +105,15 @@ class SharedModel:
 
     def _has_outside_holder(self, inside: Counter[int], held: set[int]) -> bool:
         """Tell whether a part has references beside those that `_references_within` has found."""
+        of_torch = _callbacks_of_new_modules()
         for number, part in zip(_reference_counts(self._parts), self._parts, strict=True):
             if number > inside[id(part)]:
                 return True
-            if part is not self.model and not held.issuperset(map(id, weakref.getweakrefs(part))):
-                return True
+            if part is self.model:
+                continue
+            for reference in weakref.getweakrefs(part):
+                if id(reference) not in held and _callback_code(reference) not in of_torch:
+                    return True
         return False
 
     def _count_references(self) -> list[int]:
@@ -131,6 +135,24 @@ def _reference_counts(parts: list[Any]) -> list[int]:
     """Return the number of references to each object, without those that the counting itself needs."""
     *counts, of_unused = map(sys.getrefcount, [*parts, object()])
     return [count - of_unused for count in counts]
+
+
+def _callbacks_of_new_modules() -> set[CodeType]:
+    """Return the code of the callbacks of those weak references that every new module gets.
+
+    Once anything in the process has been compiled, torch registers each new module in a weak dictionary.
+    """
+    module = nn.Module()
+    codes = map(_callback_code, weakref.getweakrefs(module))
+    return {code for code in codes if code is not None}
+
+
+def _callback_code(reference: object) -> CodeType | None:
+    """Return the code that runs when the object of a weak reference dies, or None if there is none."""
+    if not issubclass(type(reference), weakref.ref):  # a proxy passes even `__class__` on to its object
+        return None
+    callback = getattr(reference, "__callback__", None)
+    return getattr(callback, "__code__", None)
 
 
 def _references_within(root: object) -> tuple[Counter[int], set[int]]:
