@@ -120,11 +120,9 @@ class Provision:
         These belong to somebody else. ``users`` are those of the exported definitions, with salted hashes.
         """
         ours = {self.user_of(actor): password for actor, password in self.passwords.items()}
-        return [
-            user["name"]
-            for user in users
-            if user["name"] in ours and not _opens(user["password_hash"], ours[user["name"]])
-        ]
+        hashes = {user["name"]: user["password_hash"] for user in users if user["name"] in ours}
+        # The export has no fixed order, so the names are in the order of our actors.
+        return [name for name in ours if name in hashes and not _opens(hashes[name], ours[name])]
 
     def definitions(self) -> dict[str, Any]:
         """Return the definitions for ``load_definitions``, ``import_definitions`` or the management API.
