@@ -107,6 +107,7 @@ OF_OTHERS = {
     "DistributedSampler",
     "GradScaler",
     "SubsetRandomSampler",
+    "WeakKeyDictionary",
     "WeightedRandomSampler",
     "ProcedureInvoker",
     "Random",
@@ -118,7 +119,9 @@ OF_OTHERS = {
     "GroupNorm",
     "LayerNorm",
     "flatten",
+    "rand",
     "read_csv",
+    "requires_grad_",
 }
 WITH_CODE = [page for page in PAGES if code_blocks(page, "python")]
 #: The commands of security.md need the administrator of a RabbitMQ, and test_readme.py runs them.

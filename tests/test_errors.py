@@ -131,6 +131,7 @@ NOT_SEEN = {
     "Refused": "a type of the codec refuses a value; the codec adds the place",
     "RejectedError": "a message from outside that is rejected, logged and counted",
     "RemoteTraceback": "the cause of another error, from another actor",
+    "SwappedDimensionsError": "it ends the trial of a module, which the short form reports as a ConfigError",
     "TransferError": "an invalid transfer, which the receiver rejects",
     "Unsupported": "a type of the codec refuses a value; the codec adds the place",
 }

@@ -94,7 +94,7 @@ def test_data_that_cannot_keep_the_meaning_are_refused(first, table, options, te
 
 
 def test_other_options_and_bare_weights_get_a_warning(first, caplog):
-    train("mlp", TABLE, target="y", start_from=first, **STILL)
+    train("mlp", TABLE, target="y", start_from=first, rounds=1)  # STILL would warn of unmoved weights
     assert "WARNING" not in caplog.text
     train("mlp", TABLE, target="y", start_from=first, normalize=False, **STILL)
     assert "has learnt with normalize=True" in caplog.text
