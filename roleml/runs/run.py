@@ -132,7 +132,7 @@ class Run:
             stack.enter_context(locked(folder))
             run = Run.read(folder.absolute())
             if run.state == "complete":
-                if settings is None or plain(settings) == run.settings:
+                if settings is None or _as_json(plain(settings)) == _as_json(run.settings):
                     run._expected = run.result
                 run._end_keeping(restore=False)  # if its process was killed in between
                 run.details[COMPLETED] = {"ended": run.ended or run.began, "result": run.result}
@@ -151,7 +151,8 @@ class Run:
         """Continue the run in a folder if it has this name and these settings, or else begin one."""
         if resume and holds_run(folder):
             run = Run.read(folder)
-            if (run.name, run.settings) in ((name, plain(settings)), ("", None)):  # or an earlier version's
+            is_same = run.name == name and _as_json(run.settings) == _as_json(plain(settings))
+            if is_same or (run.name, run.settings) == ("", None):  # or an earlier version's
                 return Run.resume(folder)
         return Run.begin(folder, name=name, settings=settings, keep=keep)
 
@@ -321,3 +322,8 @@ def _text(time: datetime) -> str:
 
 def _seconds(text: str) -> float:
     return datetime.fromisoformat(text).timestamp()
+
+
+def _as_json(settings: Any) -> str:
+    """Return a text by which settings are compared. In it, the count 1 differs from the share 1.0."""
+    return json.dumps(settings, sort_keys=True)

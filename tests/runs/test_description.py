@@ -63,10 +63,16 @@ def test_a_resumed_run_loses_its_end_and_keeps_its_settings() -> None:
 
 @pytest.mark.parametrize(
     ("name", "number", "resume", "same"),
-    [("x", 1, True, True), ("y", 1, True, False), ("x", 2, True, False), ("x", 1, False, False)],
+    [
+        ("x", 1, True, True),
+        ("y", 1, True, False),
+        ("x", 2, True, False),
+        ("x", 1.0, True, False),
+        ("x", 1, False, False),
+    ],
 )
 def test_a_run_is_continued_only_on_request_with_its_name_and_settings(
-    name: str, number: int, resume: bool, same: bool
+    name: str, number: float, resume: bool, same: bool
 ) -> None:
     Run.begin(Path("a"), name="x", settings={"n": 1}).end()
     with Run.begin_or_resume(Path("a"), name, {"n": number}, resume=resume) as run:

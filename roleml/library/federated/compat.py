@@ -150,9 +150,10 @@ class Neighbours(ServerRoles):
                     f"selects clients as it is told; that of this actor lacks the argument {name!r}",
                 )
         elif self.decides_number:
-            selected, wanted = self.select_first(
-                None if by_default and wanted == 1 else wanted, known, without
-            )
+            is_one_client = wanted == 1 and not isinstance(wanted, float)  # the share 1.0 is all clients
+            if by_default and is_one_client:
+                wanted = None
+            selected, wanted = self.select_first(wanted, known, without)
             return selected, wanted, max(known, len(selected))
         return None, wanted, known
 

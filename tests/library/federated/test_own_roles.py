@@ -62,6 +62,7 @@ def run(host: Host) -> Run:
         options: Mapping[str, Any] | None = None,
         data: Callable[[int], Any] = lambda n: [n] * n,
         model: Model | None = None,
+        select_ratio: float | None = 1.0,
         **roles: rml.Role,
     ) -> float:
         for n in (1, 2, 3):
@@ -83,7 +84,7 @@ def run(host: Host) -> Run:
         }
         clients = [rml.RoleInstanceID(f"c{n}", "trainer") for n in (1, 2, 3)]
         host("server", server, relationships={"client": clients})
-        task = caller.call_task("coordinator", "run", {"num_rounds": rounds, "select_ratio": 1.0})
+        task = caller.call_task("coordinator", "run", {"num_rounds": rounds, "select_ratio": select_ratio})
         return float(task.result(120)["w"])
 
     return start
@@ -345,6 +346,22 @@ class OneOfAll(ClientSelector):
 @pytest.mark.parametrize("selector", [OneOfAny, OneWithParts, OneOfAll])
 def test_a_selector_may_select_another_number_of_clients(run: Run, selector: type[rml.Role]) -> None:
     assert run(client_selector=selector(), rounds=2) == 2.0
+
+
+class PassingOn(ClientSelector):
+    @rml.Service(expand=True)
+    def select_client(self, caller: Any, **options: Any) -> Any:  # type: ignore[override]
+        self.selected = super().select_client(caller, options, {})
+        return self.selected
+
+
+@pytest.mark.parametrize(("clients", "number"), [(1.0, 3), (1, 1), (2, 2)])
+def test_a_selector_that_passes_its_options_on_tells_a_share_from_a_count(
+    run: Run, clients: float, number: int
+) -> None:
+    selector = PassingOn()
+    run(client_selector=selector, options={"clients": clients}, select_ratio=None)
+    assert len(selector.selected) == number
 
 
 class Doubled(ClientConfigurator):

@@ -62,6 +62,7 @@ def test_poisson_sampling_waits_for_all_and_needs_nobody(share: float, expected:
         ((0.0, 1.0, 1), True, "write a share"),
         ((1.5, 1.0, 1), True, "write a share"),
         ((0.5, 0.9, 1), True, "quick clients would win"),
+        ((0.5, 1, 1), True, "quick clients would win"),
     ],
 )
 def test_an_impossible_number_of_clients_is_named(given: Any, poisson: bool, error: str) -> None:
