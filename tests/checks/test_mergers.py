@@ -58,11 +58,23 @@ def test_krum_with_a_wrong_argument_is_reported_at_its_aggregator() -> None:
 
 @pytest.mark.parametrize("cls", [CoordinateMedian, TrimmedMean])
 def test_a_merger_of_single_numbers_is_warned_of_top_k(cls: type) -> None:
-    assert found(cls) == found(ArrayDictAverager, updates=TOP_K) == []
-    assert found(cls, updates=TOP_K) == [
+    merger = {"class": cls, "constructor_args": {"beta": 0.2} if cls is TrimmedMean else {}}
+    assert found(merger, clients=6) == found(ArrayDictAverager, updates=TOP_K) == []
+    assert found(merger, clients=6, updates=TOP_K) == [
         f"warning aggregator: {cls.__name__} changes only numbers that most clients send, which are few "
         "with 'top-k'; use a large 'share', or the merger 'average'"
     ]
+
+
+def test_a_merger_that_would_take_the_plain_mean_of_a_quorum_is_warned_of() -> None:
+    assert found(TrimmedMean, clients=1.0) == [
+        "warning aggregator: with beta=0.1, the trimmed mean of 6 models trims nothing, so it tolerates no "
+        "bad one; let at least 10 clients answer in each round, or raise its option 'beta' to 0.167"
+    ]
+    advised = {"class": TrimmedMean, "constructor_args": {"beta": 0.167}}
+    assert found(advised, clients=1.0) == found(CoordinateMedian, clients=3) == []
+    assert "of 5 models trims nothing" in found(advised, clients=1.0, enough=5)[0]
+    assert "the median of 2 models is the plain mean" in found(CoordinateMedian, clients=2)[0]
 
 
 def test_a_robust_merger_cannot_compare_random_numbers() -> None:

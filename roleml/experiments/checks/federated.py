@@ -91,10 +91,10 @@ class _Rounds:
         self._tried(self._coordinator, partial(coordinator.clients.require_rounds, rounds), "clients")
         members = self._actor.members(CLIENT)
         for clients in coordinator.clients.values if members else ():  # else they join during the run
-            cohort = self._tried(
+            planned = self._tried(
                 self._coordinator, partial(_plan, coordinator, clients, len(members), rounds)
             )
-            if cohort is None or not self._merges(coordinator, cohort):
+            if planned is None or not self._merges(coordinator, *planned):
                 break
         configurator = self._actor.roles.get("configurator")
         if configurator is not None and configurator.cls is ClientConfigurator:
@@ -123,7 +123,7 @@ class _Rounds:
             )
             self._check.warn((*aggregator.path, "options", "optimizer"), text, Code.ROUNDS)
 
-    def _merges(self, coordinator: FLCoordinator, cohort: Cohort) -> bool:
+    def _merges(self, coordinator: FLCoordinator, cohort: Cohort, quorum: int) -> bool:
         """Check that the merger suits its aggregator and noise, and that it gets enough models."""
         aggregator = self._actor.roles.get("aggregator")
         merger = aggregator.impls.get("merger") if aggregator else None
@@ -164,6 +164,12 @@ class _Rounds:
                 "use a large 'share', or the merger 'average'"
             )
             self._check.warn(aggregator.path, text, Code.ROUNDS)
+        if cls in (CoordinateMedian, TrimmedMean):
+            robust = self._tried(aggregator, partial(cls, **merger.constructor_args))
+            if robust is None:
+                return False
+            if (warning := robust.why_plain_mean(quorum)) is not None:
+                self._check.warn(aggregator.path, warning, Code.ROUNDS)
         if issubclass(cls, MultiKrum):
             made = self._tried(aggregator, partial(cls, **merger.constructor_args))
             if made is None:
@@ -303,11 +309,11 @@ def _metrics(hosted: Hosted) -> Collection[str]:
     return names
 
 
-def _plan(coordinator: FLCoordinator, clients: Any, known: int, rounds: int) -> Cohort:
-    """Return whom a round asks. Raise ValueError if it cannot begin."""
-    cohort, _ = coordinator.plan(clients, known, rounds)
+def _plan(coordinator: FLCoordinator, clients: Any, known: int, rounds: int) -> tuple[Cohort, int]:
+    """Return whom a round asks, and its quorum. Raise ValueError if it cannot begin."""
+    cohort, quorum = coordinator.plan(clients, known, rounds)
     coordinator.updates.end(cohort)
-    return cohort
+    return cohort, quorum
 
 
 def _made(cls: type[T], hosted: Hosted) -> T:

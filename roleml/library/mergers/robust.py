@@ -6,6 +6,8 @@ arrays, or torch state dicts. The result has the types of the first one. Pushed 
 
 from __future__ import annotations
 
+import logging
+import math
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
@@ -14,11 +16,13 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from roleml.core.logs import warn_once
 from roleml.library.mergers.numpy import require_dict
 from roleml.library.models.arrays import as_array, as_like
 from roleml.shared.collections.merger import ValueMerger
 from roleml.shared.importing import as_class
 from roleml.shared.shares import share_of
+from roleml.shared.units import counted
 
 __all__ = [
     "CoordinateMedian",
@@ -29,6 +33,8 @@ __all__ = [
     "least_models",
     "merger_factory",
 ]
+
+logger = logging.getLogger("roleml.rounds")
 
 Array = npt.NDArray[Any]
 Model = Mapping[str, Any]
@@ -68,7 +74,13 @@ class RobustMerger(ValueMerger[Model, dict[str, Any]]):
         """Return the merged model, or `{}` without any."""
         if not self._models:
             return {}
+        if (text := self.why_plain_mean(len(self._models))) is not None:
+            warn_once(logger, text)
         return {name: as_like(array, self._first[name]) for name, array in self._merged().items()}
+
+    def why_plain_mean(self, models: int) -> str | None:
+        """Return a warning if so few models are merged into their plain mean, and else None."""
+        return None
 
     def _merged(self) -> dict[str, Array]:
         """Merge one or more models. By default, call `_along` for each array."""
@@ -88,6 +100,15 @@ class CoordinateMedian(RobustMerger):
     """
 
     merges_only_models = True
+
+    def why_plain_mean(self, models: int) -> str | None:
+        has_own_rule = type(self)._along is not CoordinateMedian._along
+        if has_own_rule or models >= 3:
+            return None
+        return (
+            f"the median of {counted(models, 'model')} is the plain mean, so it tolerates no bad one; let at "
+            "least 3 clients answer in each round"
+        )
 
     def _along(self, stacked: Array) -> Array:
         # not np.median, which returns NaN for a single NaN: any client could cause that
@@ -115,8 +136,24 @@ class TrimmedMean(RobustMerger):
             raise ValueError(f"beta must be at least 0 and below 0.5, not {beta}: it is cut off at both ends")
         self.beta = beta
 
+    def why_plain_mean(self, models: int) -> str | None:
+        has_own_rule = type(self)._along is not TrimmedMean._along
+        if has_own_rule or not self.beta or self.__number_trimmed(models):
+            return None
+        advice = f"let at least {_least_for_trimming(self.beta)} clients answer in each round"
+        if models >= 3:
+            advice += f", or raise its option 'beta' to {math.ceil(1000 / models) / 1000:g}"
+        return (
+            f"with beta={self.beta:g}, the trimmed mean of {counted(models, 'model')} trims nothing, so it "
+            f"tolerates no bad one; {advice}"
+        )
+
+    def __number_trimmed(self, models: int) -> int:
+        """Return the number of values that are removed at each end."""
+        return min(share_of(models, self.beta), (models - 1) // 2)
+
     def _along(self, stacked: Array) -> Array:
-        cut = min(share_of(len(stacked), self.beta), (len(stacked) - 1) // 2)
+        cut = self.__number_trimmed(len(stacked))
         kept = np.sort(stacked, axis=0)[cut : len(stacked) - cut]
         return np.asarray(kept.mean(axis=0, dtype=np.float64))
 
@@ -204,5 +241,10 @@ def least_models(spec: Any) -> int:
     if (make := merger_factory(spec)) is None:
         return 1
     if isinstance(merger := make(), TrimmedMean) and merger.beta:
-        return max(3, share_of(1, 1 / merger.beta, up=True))
+        return _least_for_trimming(merger.beta)
     return merger.least if isinstance(merger, MultiKrum) else 3
+
+
+def _least_for_trimming(beta: float) -> int:
+    """Return the number of models of which the share `beta` is at least one."""
+    return max(3, share_of(1, 1 / beta, up=True))

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 import torch
 
+from roleml.core.logs import logged_warnings
 from roleml.library.mergers.robust import (
     CoordinateMedian,
     Krum,
@@ -190,3 +191,19 @@ def test_two_models_of_nine_with_infinite_values_have_no_effect(make: Make, lie:
 def test_a_value_that_is_not_a_model_is_refused() -> None:
     with pytest.raises(TypeError, match="cannot merge a NoneType"):
         CoordinateMedian().push(None)  # type: ignore[arg-type]
+
+
+class Shrunk(TrimmedMean):
+    def _along(self, stacked: Any) -> Any:
+        return stacked.min(axis=0) / 2
+
+
+@pytest.mark.parametrize("make", [CoordinateMedian, TrimmedMean, lambda: TrimmedMean(beta=0.25), Shrunk])
+@pytest.mark.parametrize("n", [1, 2, 3, 4, 9, 10])
+def test_a_merger_warns_exactly_if_it_gives_the_plain_mean(
+    make: Make, n: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    logged_warnings.clear()
+    values = models(n)
+    is_plain_mean = np.allclose(flat(merged(make(), values)), np.mean(list(map(flat, values)), axis=0))
+    assert ("tolerates no bad one" in caplog.text) == is_plain_mean
