@@ -1,4 +1,4 @@
-"""Confidence intervals with the level 95%, for a share, for a mean, and for a test score over seeds."""
+"""Confidence intervals with the level 95%, for a share, an AUC, a mean, and a test score over seeds."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import statistics
 from collections.abc import Sequence
 from functools import cache
 
-__all__ = ["ENDS", "SHARES", "Interval", "of_mean", "of_share", "over_seeds", "student"]
+__all__ = ["ENDS", "SHARES", "Interval", "of_auc", "of_mean", "of_share", "over_seeds", "student"]
 
 Interval = tuple[float, float]
 
@@ -28,6 +28,32 @@ def of_share(share: float, samples: float) -> Interval:
     return max(0.0, (share + added / 2 - half) / (1 + added)), min(
         1.0, (share + added / 2 + half) / (1 + added)
     )
+
+
+def of_auc(area: float, positives: float, negatives: float) -> Interval:
+    """Return the areas under the ROC curve from which this one is at most 1.96 standard errors away.
+
+    Like Wilson's interval, it takes the error at each end, so it also has a width if the area is 1. The
+    variance is that of Hanley and McNeil (1982), with the mean of both sizes as in Newcombe (2006).
+    """
+    others = max((positives + negatives) / 2 - 1, 0)
+
+    def is_plausible(true: float) -> bool:
+        shape = (1 - true) / (2 - true) + true / (1 + true)
+        variance = true * (1 - true) * (1 + others * shape) / (positives * negatives)
+        return (area - true) ** 2 <= _NORMAL**2 * variance
+
+    def end_towards(outside: float) -> float:
+        inside = area
+        while abs(outside - inside) > 1e-12:
+            middle = (inside + outside) / 2
+            if is_plausible(middle):
+                inside = middle
+            else:
+                outside = middle
+        return inside
+
+    return end_towards(0.0), end_towards(1.0)
 
 
 def of_mean(mean: float, error: float, degrees: int, skew: float = 0.0) -> Interval:

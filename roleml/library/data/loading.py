@@ -134,6 +134,7 @@ class Batches(DatasetBatchView):
             combiner=combine,
             index_sampler=sampler_for(client, seed, shuffle=training and options.shuffle),
         )
+        self.is_for_training = training
         self.joins_single = training and not options.drop_last
         self.prefetch = options.prefetch
         #: a last batch with fewer samples belongs to the one before it

@@ -66,6 +66,7 @@ class Measuring:
         """
         tests: dict[str | None, dict[str, Any]] = {}
         tallies: dict[str | None, Tally] = {}
+        clients_with_groups = []
 
         def take(answer: Answer, part: str | None) -> None:
             size, metrics = checked_test(answer.value)
@@ -73,12 +74,15 @@ class Measuring:
             if self.scores and size:
                 tallies.setdefault(part, Tally(self.scores)).add(tally)
             tests.setdefault(part, {})[str(answer.client)] = size, of_part(part, metrics), tally
+            if answer.value.get("has_groups"):
+                clients_with_groups.append(answer.client)
 
         self._read(answers, take, logger)
         self.tests = tests
         found = summary([test[:2] for each in tests.values() for test in each.values()], goal.mode_of)
         samples = sum(size for size, own, _ in tests.get("test", {}).values() if "test_accuracy" in own)
-        found |= interval_of_accuracy(found, samples, f"{CLIENTS}test_accuracy")
+        if not clients_with_groups:  # else the interval would need the results of single groups
+            found |= interval_of_accuracy(found, samples, f"{CLIENTS}test_accuracy")
         for part, tally in tallies.items():
             found |= of_part(part, {CLIENTS + name: value for name, value in tally.scores().items()})
         return found

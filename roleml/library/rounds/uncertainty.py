@@ -11,17 +11,19 @@ from typing import Any
 import numpy as np
 
 from roleml.library.data.counting import count_samples
-from roleml.library.models.arrays import as_array
+from roleml.library.data.holdout import NO_GROUP
+from roleml.library.data.loading import Batches, Share
+from roleml.library.models.arrays import are_distributions, as_array
 from roleml.library.models.bases import Scoring
 from roleml.library.rounds.scores import Array, Tally
-from roleml.shared.intervals import ENDS, SHARES, Interval, of_mean, of_share, student
+from roleml.shared.intervals import ENDS, SHARES, Interval, of_auc, of_mean, of_share, student
 
-__all__ = ["interval_of_accuracy", "intervals_of"]
+__all__ = ["has_groups", "interval_of_accuracy", "intervals_of"]
 
 logger = logging.getLogger("roleml.rounds")
 
-#: the number of groups of samples in the jackknife
-_GROUPS = 20
+#: the number of folds that the jackknife leaves out in turn
+_FOLDS = 20
 #: the limit for the predicted numbers that are kept in memory
 _MOST_NUMBERS = 20_000_000
 #: the relative difference of two means of the same losses, one of which may have 32 bits
@@ -34,24 +36,59 @@ def intervals_of(
     """Return the ends of the intervals of `metrics`, such as `loss.ci_low`, as far as they can be known.
 
     `scores` names the metrics that a `Tally` has counted. Any other metric but the accuracy gets an interval
-    if it equals the mean of a usual loss over the model's predictions.
+    if it equals the mean of a usual loss over the model's predictions. If the data have groups, whole
+    groups take the place of samples, and the accuracy needs the predictions too.
     """
     if isinstance(data, Iterator):  # the test has used it up
         return {}
     numbers = {
         name: each for name, each in metrics.items() if isinstance(each, float) and math.isfinite(each)
     }
-    predictions = _predictions(model, data) if numbers.keys() - {"accuracy"} else None
+    is_grouped = has_groups(data)
+    predictions = _predictions(model, data) if is_grouped or numbers.keys() - {"accuracy"} else None
     if predictions is None:
-        return interval_of_accuracy(metrics, count_samples(data) or 0)
+        return {} if is_grouped else interval_of_accuracy(metrics, count_samples(data) or 0)
+    samples = len(predictions[1])
+    groups = _groups_in_order(data) if is_grouped else np.arange(samples)
+    if groups is None or len(groups) != samples or groups.max() == 0:
+        return {}
     counted = {name: numbers[name] for name in scores if name in numbers}
+    found = {}
     with np.errstate(all="ignore"):
-        found = _by_jackknife(counted, *predictions) if counted else {}
+        if counted:
+            found = _of_scores(counted, *predictions, groups, getattr(model, "ignore_index", None))
         for losses in _losses(*predictions):
             for name in numbers.keys() - {"accuracy"}:
                 if math.isclose(numbers[name], losses.mean(), rel_tol=_ROUNDING):
-                    found[name] = _of_losses(numbers[name], losses)
-    return interval_of_accuracy(metrics, len(predictions[1])) | _named(dict(sorted(found.items())))
+                    found[name] = _of_losses(numbers[name], _group_means(losses, groups))
+    if not is_grouped:
+        return interval_of_accuracy(metrics, samples) | _named(dict(sorted(found.items())))
+    for hits in _hits(*predictions) if "accuracy" in numbers else ():
+        if math.isclose(numbers["accuracy"], hits.mean(), rel_tol=_ROUNDING):
+            found.setdefault("accuracy", _of_grouped_accuracy(numbers["accuracy"], hits, groups))
+    return _named(dict(sorted(found.items())))
+
+
+def has_groups(data: Any) -> bool:
+    """Tell whether samples belong together, because their data were read with the option `group`."""
+    return _group_keys(data) is not None
+
+
+def _group_keys(data: Any) -> Array | None:
+    """Return the key of each sample's group, for a `Share` or a loader of one. None without groups."""
+    share = data if isinstance(data, Share) else getattr(data, "dataset", None)
+    if not isinstance(share, Share) or share.data is None or share.data.source.groups is None:
+        return None
+    return np.asarray(share.data.source.groups[share.indices])
+
+
+def _groups_in_order(data: Any) -> Array | None:
+    """Number the groups from 0, and return that of each sample. None if the batches may be shuffled."""
+    keys = _group_keys(data)
+    if keys is None or not isinstance(data, Batches) or data.is_for_training:
+        return None
+    keys = np.where(keys == NO_GROUP, -1 - np.arange(len(keys)), keys)  # such a sample is a group of its own
+    return np.asarray(np.unique(keys, return_inverse=True)[1])
 
 
 def interval_of_accuracy(
@@ -84,7 +121,8 @@ def _predictions(model: Any, data: Any) -> tuple[Array, Array] | None:
     except (TypeError, ValueError, LookupError, AttributeError, RuntimeError) as error:
         logger.info("the loss has no confidence interval, as the batches are not plain (x, y): %s", error)
         return None
-    return found if len(found[1]) > 1 else None
+    has_row_for_each = count_samples(data) in (None, len(found[1]))  # else time may be the first dimension
+    return found if len(found[1]) > 1 and has_row_for_each else None
 
 
 def _losses(scores: Array, labels: Array) -> Iterator[Array]:
@@ -93,6 +131,8 @@ def _losses(scores: Array, labels: Array) -> Iterator[Array]:
         errors = abs(scores - labels)
         huber = np.where(errors < 1, errors**2 / 2, errors - 0.5)
         yield from (each.mean(axis=1) for each in (errors**2, errors, huber))
+        if are_distributions(labels):  # one-hot or soft
+            yield -(labels * np.log(scores.clip(1e-300))).sum(axis=1)
         right = np.where(labels > 0.5, scores, 1 - scores)
     elif np.isin(labels, np.arange(scores.shape[1])).all():
         right = np.take_along_axis(scores, labels.astype(int), axis=1)
@@ -103,6 +143,47 @@ def _losses(scores: Array, labels: Array) -> Iterator[Array]:
         yield from (entropies.mean(axis=1), entropies.sum(axis=1))
 
 
+def _hits(scores: Array, labels: Array) -> Iterator[Array]:
+    """Yield for each usual meaning of an accuracy how right the prediction of each sample is, from 0 to 1."""
+    true, predicted = _class_indicators(scores, labels)
+    yield (true == predicted).all(axis=1).astype(float)
+    yield (true == predicted).mean(axis=1)
+
+
+def _class_indicators(scores: Array, labels: Array) -> tuple[Array, Array]:
+    """Return the true and the predicted classes, as a column of booleans for each class."""
+    classes = np.arange(scores.shape[1])
+    most_likely = scores.argmax(axis=1)[:, None] == classes
+    if scores.shape != labels.shape:
+        return labels == classes, most_likely
+    if are_distributions(labels) and are_distributions(scores):
+        return labels.argmax(axis=1)[:, None] == classes, most_likely
+    return labels > 0.5, scores > 0.5
+
+
+def _group_means(values: Array, groups: Array) -> Array:
+    """Return an independent number for each group, such that their mean has the error of that of `values`.
+
+    If all groups have the same size, these are their means.
+    """
+    deviations = np.bincount(groups, values - values.mean())
+    return np.asarray(values.mean() + deviations * len(deviations) / len(values))
+
+
+def _design_effect(values: Array, groups: Array) -> float:
+    """Return how many of these values tell as much about their mean as one independent value does."""
+    means = _group_means(values, groups)
+    if not values.var():  # nothing shows that the samples of a group differ
+        return len(values) / len(means)
+    return max(1.0, float(means.var(ddof=1) / len(means) / (values.var(ddof=1) / len(values))))
+
+
+def _of_grouped_accuracy(accuracy: float, hits: Array, groups: Array) -> Interval:
+    """Return Wilson's interval for the effective number of samples (Korn and Graubard, 1998)."""
+    wider = student(int(groups.max())) / student(len(hits) - 1)
+    return of_share(accuracy, len(hits) / _design_effect(hits, groups) / wider**2)
+
+
 def _of_losses(mean: float, losses: Array) -> Interval:
     count, deviation = len(losses), losses.std(ddof=1)
     skew = (((losses - losses.mean()) / deviation) ** 3).mean() if deviation else 0.0
@@ -110,25 +191,73 @@ def _of_losses(mean: float, losses: Array) -> Interval:
     return max(low, 0.0), high
 
 
-def _by_jackknife(values: Mapping[str, float], scores: Array, labels: Array) -> dict[str, Interval]:
-    """Return intervals from the scores without each of several random groups of the samples."""
-    count, groups = len(labels), min(_GROUPS, len(labels))
-    group = np.random.default_rng(0).permutation(count) % groups
-    labels = labels.ravel() if labels.shape[1] == 1 else labels
-    model = SimpleNamespace(scores=lambda given: given)
-    rests = [
-        Tally(list(values)).count(model, [(scores[group != each], labels[group != each])]).scores()
-        for each in range(groups)
-    ]
+def _of_scores(
+    values: Mapping[str, float], scores: Array, labels: Array, groups: Array, ignored: int | None
+) -> dict[str, Interval]:
+    """Return the intervals of the scores that a `Tally` counts."""
+    folds = min(_FOLDS, int(groups.max()) + 1)
+    errors = _jackknife_errors(list(values), scores, labels, groups, folds, ignored)
     found = {}
     for name, value in values.items():
-        error = math.sqrt((groups - 1) * np.var([rest.get(name, math.nan) for rest in rests]))
-        if not error > 0:  # a perfect score does not tell its error
-            continue
-        if name in SHARES:  # as many samples as would give a share this error
-            wider = student(groups - 1) / student(count)
-            found[name] = of_share(value, max(value * (1 - value), 1 / count) / (error * wider) ** 2)
-        else:
-            low, high = of_mean(value, error, groups - 1)
+        error = errors[name]
+        if name in SHARES:
+            candidates = [_from_class_sizes(name, value, scores, labels, groups)]
+            if error > 0:  # as many samples as would give a share this error
+                wider = student(folds - 1) / student(len(labels))
+                variance = max(value * (1 - value), 1 / len(labels))
+                candidates.append(of_share(value, variance / (error * wider) ** 2))
+            if intervals := [each for each in candidates if each is not None]:
+                found[name] = min(low for low, _ in intervals), max(high for _, high in intervals)
+        elif error > 0:  # a perfect score does not tell its error
+            low, high = of_mean(value, error, folds - 1)
             found[name] = (low, min(high, 1.0)) if name == "r2" else (max(low, 0.0), high)
     return found
+
+
+def _jackknife_errors(
+    names: list[str], scores: Array, labels: Array, groups: Array, folds: int, ignored: int | None
+) -> dict[str, float]:
+    """Return standard errors from the scores without each of several random folds of whole groups."""
+    fold = (np.random.default_rng(0).permutation(int(groups.max()) + 1) % folds)[groups]
+    labels = labels.ravel() if labels.shape[1] == 1 else labels
+    model = SimpleNamespace(scores=lambda given: given, ignore_index=ignored)
+    rests = [
+        Tally(names).count(model, [(scores[fold != each], labels[fold != each])]).scores()
+        for each in range(folds)
+    ]
+    return {
+        name: math.sqrt((folds - 1) * np.var([rest.get(name, math.nan) for rest in rests])) for name in names
+    }
+
+
+def _from_class_sizes(
+    name: str, value: float, scores: Array, labels: Array, groups: Array
+) -> Interval | None:
+    """Return the interval that the numbers of samples in the classes allow, or None if a class lacks any.
+
+    A jackknife sees only the mistakes that have occurred. The few samples of a rare class often have none.
+    """
+    true, predicted = _class_indicators(scores, labels)
+    if scores.shape[1] == 2 and (labels.shape[1] == 1 or are_distributions(scores)):
+        true, predicted = true[:, 1:], predicted[:, 1:]  # the scores are those of the second class
+
+    def effective_size(members: Array) -> float:
+        """Return the number of independent samples that gives a share the error of a mean over classes."""
+        columns = [each.astype(float) for each in members.T if each.any()]
+        reciprocals = [_design_effect(each, groups) / each.sum() for each in columns]
+        if not columns:
+            return 0.0
+        return float(min(len(columns) ** 2 / sum(reciprocals), len(members)))
+
+    if name == "auc":
+        is_ranked = true.any(axis=0) & ~true.all(axis=0)
+        positives, negatives = effective_size(true[:, is_ranked]), effective_size(~true[:, is_ranked])
+        return of_auc(value, positives, negatives) if positives else None
+    if name == "f1":
+        # F1 is a function of the share of hits among the samples that are in the class, or predicted in it
+        if not (size := effective_size(true | predicted)):
+            return None
+        low, high = of_share(value / (2 - value), size)
+        return 2 * low / (1 + low), 2 * high / (1 + high)
+    size = effective_size(predicted if name == "precision" else true)
+    return of_share(value, size) if size else None

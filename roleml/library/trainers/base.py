@@ -23,6 +23,7 @@ from roleml.library.models.bases import Kind, Testable, TrainableModel
 from roleml.library.models.entries import Entries
 from roleml.library.rounds.local_training import load_params, names_of
 from roleml.library.rounds.scores import Tally
+from roleml.library.rounds.uncertainty import has_groups
 
 __all__ = ["BaseModelMaintainer"]
 
@@ -131,7 +132,8 @@ class BaseModelMaintainer(Role):
         used. This role's model is not changed.
 
         If there is a `dataset_validation`, it is used unless `part` is `test`, and the answer names the
-        `part`. With `scores`, the answer has the counts of a `Tally` as `tally`.
+        `part`. With `scores`, the answer has the counts of a `Tally` as `tally`. The answer for the part
+        `test` has `has_groups` if its samples are not independent, since they were read with `group`.
         """
         self.require_public()
         self.require(part in (None, "test"), f"'part' is {part!r}; write test, or leave it out")
@@ -144,6 +146,8 @@ class BaseModelMaintainer(Role):
             metrics, size = self._test(data)
             if scores:
                 answer["tally"] = Tally(scores).count(self.model(), data()).to_message()
+            if part == "test" and has_groups(data()):
+                answer["has_groups"] = True
         self._report_test(metrics)
         return {"data_size": size, "metrics": metrics if size else {}, **answer}
 

@@ -6,9 +6,12 @@ from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
+import pandas as pd
 import pytest
 from scipy import stats
 
+from roleml import federated
+from roleml.library.data.data import read
 from roleml.library.rounds.evaluation import Measuring
 from roleml.library.rounds.scores import Tally
 from roleml.library.rounds.uncertainty import intervals_of
@@ -87,3 +90,81 @@ def test_only_the_test_has_intervals_and_an_accuracy_needs_no_scores() -> None:
     assert ends == list(
         zip(["test_accuracy.ci_low", "test_accuracy.ci_high"], of_share(0.7, 10), strict=True)
     )
+
+
+def coverage(found: list[dict[str, float]], name: str, truth: float) -> float:
+    return float(np.mean([each[f"{name}.ci_low"] <= truth <= each[f"{name}.ci_high"] for each in found]))
+
+
+def probabilities(odds: Any) -> Any:
+    return np.c_[1 / (1 + np.exp(odds)), 1 / (1 + np.exp(-odds))]
+
+
+def intervals_of_rare_positives(trials: int, separation: float, rate: float = 0.04) -> list[dict[str, float]]:
+    """Test on 200 samples, of which about 8 are positive. Their normal scores are `separation` higher."""
+    random, found = np.random.default_rng(0), []
+    while len(found) < trials:
+        y = (random.random(200) < rate).astype(int)
+        if y.any():
+            batches = [(probabilities(random.normal(size=200) + separation * y), y)]
+            found.append(intervals_of(MODEL, batches, Tally(["auc"]).count(MODEL, batches).scores(), ["auc"]))
+    return found
+
+
+def test_the_interval_of_auc_holds_the_truth_with_few_positives() -> None:
+    found = intervals_of_rare_positives(150, separation=2)
+    assert coverage(found, "auc", stats.norm.cdf(2 / 2**0.5)) >= 0.93
+    assert np.mean([each["auc.ci_high"] - each["auc.ci_low"] for each in found]) < 0.35
+
+
+def visits(random: Any, patients: int, similarity: float = 0.9) -> pd.DataFrame:
+    """Return 1 to 19 visits of each patient, with the same diagnosis and a similar measurement."""
+    patient = np.arange(patients).repeat(random.integers(1, 20, patients))
+    ill = random.integers(0, 2, patients)[patient]
+    common = similarity**0.5 * random.normal(size=patients)[patient]
+    own = (1 - similarity) ** 0.5 * random.normal(size=len(patient))
+    return pd.DataFrame({"patient": patient, "odds": ill - 0.5 + common + own, "ill": ill})
+
+
+def metrics_of_visits(rows: pd.DataFrame) -> dict[str, float]:
+    said, y = probabilities(rows.odds.to_numpy()), rows.ill.to_numpy()
+    loss = -np.log(said[np.arange(len(y)), y]).mean()
+    scores = Tally(["f1", "auc"]).count(MODEL, [(said, y)]).scores()
+    return {"accuracy": float((said.argmax(axis=1) == y).mean()), "loss": float(loss), **scores}
+
+
+def intervals_of_patients(trials: int, patients: int, similarity: float = 0.9) -> list[dict[str, float]]:
+    """Test on the visits of some patients, which are a fifth of those in the table."""
+    random, found = np.random.default_rng(0), []
+    model = SimpleNamespace(scores=lambda x: probabilities(x[:, 0].astype(float)))
+    for _ in range(trials):
+        rows = visits(random, 5 * patients, similarity)
+        data = read(rows, target="ill", group="patient", normalize=False, batch_size=1000)
+        metrics = metrics_of_visits(rows.iloc[data.indices("test")])
+        found.append(intervals_of(model, data.batches("test"), metrics, ["f1", "auc"]))
+    return found
+
+
+def test_the_intervals_hold_the_truth_if_the_samples_of_a_group_are_alike() -> None:
+    found = intervals_of_patients(80, patients=30)
+    for name, truth in metrics_of_visits(visits(np.random.default_rng(1), 20_000)).items():
+        assert coverage(found, name, truth) >= 0.88, name
+    assert np.mean([each["accuracy.ci_high"] - each["accuracy.ci_low"] for each in found]) < 0.4
+
+
+def test_groups_give_no_interval_without_the_predictions_for_their_samples() -> None:
+    data = read(visits(np.random.default_rng(0), 50), target="ill", group="patient")
+    assert intervals_of(SimpleNamespace(), data.batches("test"), {"accuracy": 0.7}, []) == {}
+
+
+@pytest.mark.parametrize("architecture", ["server", "gossip"])
+def test_a_run_with_groups_counts_patients_instead_of_visits(architecture: str, tmp_path: Any) -> None:
+    random = np.random.default_rng(0)
+    patients = pd.DataFrame({"patient": range(100), "age": random.normal(size=100), "ill": [0, 1] * 50})
+    rows = patients.loc[patients.index.repeat(20)]
+    options: dict[str, Any] = {"clients": 3, "rounds": 1, "quiet": True, "architecture": architecture}
+    result = federated.train("mlp", rows, target="ill", group="patient", output=tmp_path, **options).result
+    low, high = stats.binomtest(round(20 * result["test_accuracy"]), 20).proportion_ci(method="wilson")
+    assert result["test_accuracy.ci_low"] == pytest.approx(low, abs=0.03)
+    assert result["test_accuracy.ci_high"] == pytest.approx(high, abs=0.03)
+    assert "clients.test_accuracy.ci_low" not in result
