@@ -20,7 +20,7 @@ class Alias(NamedTuple):
 
 
 def aliases_in(module: nn.Module) -> list[Alias]:
-    """Return the views whose memory lies within that of another tensor. One tensor with two names is none."""
+    """Return the views whose memory lies within that of another tensor. A second name is not a view."""
     by_memory: dict[int, list[tuple[nn.Module, str, torch.Tensor, bool]]] = {}
     for layer in module.modules():
         registered = dict((*layer.named_parameters(recurse=False), *layer.named_buffers(recurse=False)))

@@ -92,7 +92,7 @@ class FrozenWeights:
     def watching(self) -> Iterator[None]:
         """Record which parameters a training freezes, unfreezes, or changes although they are frozen."""
         trainable = {name: weight for name, weight in self._parameters().items() if weight.requires_grad}
-        checksums = {name: checksum(weight) for name, weight in self.skipped().items()}
+        checksums = self._checksums(self.skipped())
         try:
             yield
         finally:
@@ -105,10 +105,26 @@ class FrozenWeights:
                 record.frozen_later.add(name)
         if not checksums:
             return
-        for name, weight in self._parameters().items():  # the training may have replaced a parameter
-            if name in checksums and (weight.requires_grad or checksum(weight) != checksums[name]):
+        # the training may have replaced a parameter
+        watched = {name: weight for name, weight in self._parameters().items() if name in checksums}
+        for name, after in self._checksums(watched).items():
+            if watched[name].requires_grad or after != checksums[name]:
                 record.changing.add(name)
                 record.unreported.add(name)
+
+    def _checksums(self, weights: Mapping[str, nn.Parameter]) -> dict[str, int]:
+        """Return the checksum of each weight, and 0 for that of an embedding with `max_norm`.
+
+        Such an embedding shortens a row whenever it reads the row. All copies do, so nothing has to be sent.
+        """
+        if not weights:
+            return {}
+        shortened = {
+            id(layer.weight)
+            for layer in self._module.modules()
+            if isinstance(layer, nn.Embedding | nn.EmbeddingBag) and layer.max_norm is not None
+        }
+        return {name: 0 if id(weight) in shortened else checksum(weight) for name, weight in weights.items()}
 
     def state_dict(self) -> dict[str, Any]:
         """Return the record for a checkpoint, or an empty dict if nothing unusual has happened."""
@@ -196,7 +212,9 @@ def checksum(weight: torch.Tensor) -> int:
         values = values.int_repr()
     if values.layout is not torch.strided:
         values = values.to_dense()
-    content = values.contiguous().reshape(-1).view(torch.uint8)
+    numbers = values.resolve_conj().resolve_neg().contiguous()
+    # a single number counts as contiguous with any stride, but `view` needs a stride of 1
+    content = numbers.as_strided((numbers.numel(),), (1,)).view(torch.uint8)
     if content.storage_offset() % 8:  # only aligned bytes can be read as larger numbers
         content = content.clone()
     in_blocks = len(content) - len(content) % _BLOCK_BYTES
