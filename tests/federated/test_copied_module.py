@@ -14,6 +14,7 @@ from torch import nn
 from torch.nn.utils import parametrizations, prune
 
 from roleml import federated
+from roleml.library.models.torch import sharing
 from roleml.library.models.torch.copies import copy_module
 from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.shared.named import as_named
@@ -144,7 +145,7 @@ def plain_loop(net: nn.Module, x: torch.Tensor = X, y: torch.Tensor = Y) -> dict
     return net.state_dict()
 
 
-def train(net: nn.Module, **options: Any) -> Any:
+def train(net: Any, **options: Any) -> Any:
     """Train with one step for each round, so that the mean of the clients is a step with all samples."""
     usual = {"clients": 1, "rounds": 3, "lr": LR, "batch_size": len(X), "validation": 0, "quiet": True}
     return federated.train(net, (X, Y), test=(X[:8] + 1, Y[:8]), **(usual | options))
@@ -178,6 +179,62 @@ def test_an_idle_model_keeps_its_ties(change: Change) -> None:
     fill(values)
     model.set_params(params)
     torch.testing.assert_close(plain_loop(model.module.train()), plain_loop(build(change)))
+
+
+@pytest.mark.parametrize("change", [with_transposed_parameter, with_transposed_attribute])
+def test_a_shared_model_keeps_its_ties_when_it_frees_its_weights(
+    change: Change, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sharing, "LARGE_BYTES", 1)
+    model = ModuleModel(module=build(change), shape=[4], outputs=4)
+    params = model.get_params()
+    untied = model.module.body.bias.detach()
+    sharing.SharedModel(model, params).rest()
+    assert model.module.body.bias.data_ptr() != untied.data_ptr()
+    model.set_params(params)
+    torch.testing.assert_close(plain_loop(model.module.train()), plain_loop(build(change)))
+
+
+def around(body: nn.Module) -> nn.Module:
+    torch.manual_seed(0)
+    return nn.Sequential(body, nn.Linear(4, 4))
+
+
+@pytest.mark.parametrize("kind", ["whole", "closure", "argument"])
+def test_layers_that_a_function_returns_in_each_call_are_copied(kind: str) -> None:
+    body = build()
+    whole = around(body)
+    options = {"clients": 3, "separate_actors": True}
+    if kind == "whole":
+        run = train(lambda: whole, **options)
+    elif kind == "closure":
+        run = train(lambda: around(body), **options)
+    else:
+        run = train(around, model_args={"body": body}, **options)
+    torch.testing.assert_close(run.model.state_dict(), plain_loop(around(build())))
+    torch.testing.assert_close(body.state_dict(), build().state_dict(), rtol=0, atol=0)
+
+
+def test_clients_share_frozen_layers_only_if_these_have_no_buffers() -> None:
+    body = build().requires_grad_(False)
+    assert train(lambda: around(body)).model[0] is body
+    normalisation = nn.BatchNorm1d(4).requires_grad_(False)
+    run = train(lambda: around(normalisation))
+    assert normalisation.num_batches_tracked == 0
+    expected = plain_loop(around(nn.BatchNorm1d(4).requires_grad_(False)))
+    torch.testing.assert_close(run.model.state_dict(), expected)
+
+
+@pytest.mark.filterwarnings("ignore:.*torch.jit.* is deprecated")
+def test_torchscript_is_copied() -> None:
+    scripted = torch.jit.script(around(nn.Tanh()))
+    torch.testing.assert_close(train(scripted, clients=2).model.state_dict(), plain_loop(around(nn.Tanh())))
+    assert all(weight.grad is None for weight in scripted.parameters())
+
+
+def test_a_lazy_normalisation_is_copied() -> None:
+    run = train(around(nn.LazyBatchNorm1d()))
+    torch.testing.assert_close(run.model.state_dict(), plain_loop(around(nn.BatchNorm1d(4))))
 
 
 def test_a_module_that_a_hook_finds_in_a_global_variable_is_refused() -> None:

@@ -13,6 +13,7 @@ from torch import nn
 
 from roleml import federated
 from roleml.library.models.torch.frozen import checksum
+from roleml.library.rounds.local_training import LocalTrainer
 
 X = torch.randn(96, 4, generator=torch.Generator().manual_seed(1))
 Y = X[:, :3].argmax(1)
@@ -136,6 +137,65 @@ def test_a_moving_average_in_forward_reaches_the_result(options: Any) -> None:
     assert_same_weights(frozen.model, plain.model)
 
 
+class Calibrated(nn.Module):
+    """A module that takes a frozen offset from its first training batch."""
+
+    def __init__(self, *, frozen: bool) -> None:
+        super().__init__()
+        self.net = small_net(frozen_body=False)
+        self.offset = nn.Parameter(torch.zeros(4), requires_grad=not frozen)
+
+    def forward(self, x: torch.Tensor) -> Any:
+        if self.training and not self.offset.any():
+            self.offset.data.copy_(x.mean(0))
+        return self.net(x - self.offset.detach())
+
+
+def test_the_trial_finds_a_frozen_weight_that_changes_only_in_the_first_step() -> None:
+    frozen = train(Calibrated(frozen=True), architecture="gossip")
+    assert frozen.model.offset.any()
+    assert_same_weights(frozen.model, train(Calibrated(frozen=False), architecture="gossip").model)
+
+
+class LateAverage(Averaged):
+    """A module whose average stands still in the first round, and in the trial before the run."""
+
+    def __init__(self, *, frozen: bool) -> None:
+        super().__init__(frozen=frozen)
+        self.register_buffer("steps", torch.zeros(()))
+
+    def forward(self, x: torch.Tensor) -> Any:
+        if not self.training:
+            return self.teacher(x)
+        with torch.no_grad():
+            share = 0.2 * (self.steps.add_(1) > 4)
+            for mean, weight in zip(self.teacher.parameters(), self.student.parameters(), strict=True):
+                mean.add_(share * (weight - mean))
+        return self.student(x)
+
+
+def test_a_stack_merges_frozen_weights_that_begin_to_change_late(monkeypatch: pytest.MonkeyPatch) -> None:
+    options = {"lr": 0.3, "batch_size": 8}
+    plain = train(LateAverage(frozen=False), **options)
+    monkeypatch.delattr(LocalTrainer, "run_epoch")  # no client may train by itself
+    stacked = train(LateAverage(frozen=True), stack=3, **options)
+    assert not torch.equal(plain.model.teacher[0].weight, LateAverage(frozen=True).teacher[0].weight)
+    assert_same_weights(stacked.model, plain.model)
+
+
+@pytest.mark.parametrize("options", [{"architecture": "gossip"}, {"algorithm": "scaffold"}])
+def test_a_frozen_embedding_with_max_norm_trains_like_one_with_short_rows(options: Any) -> None:
+    rows = 3 * torch.randn(50, 4, generator=torch.Generator().manual_seed(2))
+    words = torch.arange(96)[:, None] % 50
+
+    def trained_head(embedding: nn.Module) -> Any:
+        module = nn.Sequential(embedding, nn.Flatten(), small_net(frozen_body=False))
+        return federated.train(module, (words, Y), clients=3, rounds=2, quiet=True, **options).model[2]
+
+    shortening = trained_head(nn.Embedding.from_pretrained(rows, max_norm=1.0))
+    assert_same_weights(shortening, trained_head(nn.Embedding.from_pretrained(rows.renorm(2, 0, 1.0))))
+
+
 def test_a_moving_average_is_refused_with_noise() -> None:
     with pytest.raises(ValueError, match=r"teacher\.0\.bias.*a run with noise cannot merge"):
         train(Averaged(frozen=True), epsilon=8)
@@ -214,3 +274,12 @@ def test_the_checksum_notices_one_changed_number(dtype: torch.dtype, position: i
     assert checksum(weight.clone()) == before
     weight[position] = 2
     assert checksum(weight) != before
+
+
+@pytest.mark.parametrize(
+    "view",
+    [X[:1, 1], X[3, 2], X[:0], X.T, X[0].expand(2, 4), X.cfloat().mul(1j).conj(), X.cfloat().conj().imag],
+    ids=["one of a column", "number", "empty", "transposed", "expanded", "conjugate", "negated"],
+)
+def test_the_checksum_of_a_view_is_that_of_its_values(view: torch.Tensor) -> None:
+    assert checksum(view) == checksum(torch.empty(view.shape, dtype=view.dtype).copy_(view))

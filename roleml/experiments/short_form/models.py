@@ -10,6 +10,7 @@ from typing import Any
 
 import numpy as np
 
+from roleml.core.actor import rng_state
 from roleml.experiments.short_form.plan import Plan
 from roleml.experiments.short_form.scaling import predicts_target, scale_of, scales_own_outputs
 from roleml.library.data.data import Data
@@ -128,8 +129,12 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
         arguments["dtype"] = "int64"
     if (ignored := plan.reading.get("ignore_index")) is not None:
         arguments["ignore_index"] = ignored
-    if plan.data is not None and (trial := _trial(plan, plan.data, arguments | _passed(plan))):
-        arguments["trial"] = trial
+    if plan.data is not None:
+        trial, tried = _trial(plan, plan.data, arguments | _passed(plan))
+        if trial:
+            arguments["trial"] = trial
+        if _reuses_layers(plan, example, tried, more.get("arguments", {})):
+            arguments["copies"] = True
     if not all(each.requires_grad for each in example.parameters()):
         arguments |= {"skip_frozen": True, "seed": max(plan.options.seed, 0)}  # equal frozen weights
     raw = {"class": "torch-module", "constructor_args": arguments | _passed(plan)}
@@ -152,6 +157,22 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
     return found
 
 
+def _reuses_layers(plan: Plan, example: Any, tried: Any, arguments: Config) -> bool:
+    """Tell whether the user's class or function returns the same layers in each call, as `lambda: net` does.
+
+    `example` is the result of one call, and `tried` that of another one, or None.
+    """
+    from roleml.library.models.torch.copies import have_common_state  # needs torch
+
+    make = as_definition(plan.options.model)
+    if make is example or plan.options.script:
+        return False
+    if tried is None:
+        with rng_state.preserved():
+            tried = make(**with_objects(arguments))
+    return have_common_state(example, tried)
+
+
 def _rehearse(plan: Plan, element: Config, example: Any) -> list[str]:
     """Train a copy of the module for a moment. Return the frozen weights that this changes.
 
@@ -163,32 +184,36 @@ def _rehearse(plan: Plan, element: Config, example: Any) -> list[str]:
     from roleml.library.models.torch import rehearsal  # needs torch
 
     arguments = element["constructor_args"]
-    is_copied = example is as_definition(plan.options.model)
+    is_copied = example is as_definition(plan.options.model) or "copies" in arguments
     if plan.options.script or not (is_copied or "skip_frozen" in arguments):
         return []
     if is_copied:
         rehearsal.require_equal_copy(example)
     if plan.data is None:
         return []
-    model = build_model({**element, "constructor_args": {**arguments, "fit": None}})
+    without_fit = {**element, "constructor_args": {**arguments, "fit": None}}
     batch = plan.data.sample(min(plan.data.options.batch_size, _FEW))
     if is_copied:
-        rehearsal.require_independent_copy(model, example, batch)
+        rehearsal.require_independent_copy(build_model(without_fit), example, batch)
     if "skip_frozen" not in arguments or "failure" in trial_in(element):
         return []
-    changing = rehearsal.changing_frozen_weights(model, batch)
+    # a new model, since some weights change only in the first call
+    changing = rehearsal.changing_frozen_weights(build_model(without_fit), batch)
     if changing and plan.options.epsilon:
         raise changed_frozen_error(changing, "a run with noise")
     return changing
 
 
-def _trial(plan: Plan, data: Data, arguments: Config) -> Config | None:
-    """Try a module and its loss with a few real samples, or with a whole batch if they need one."""
+def _trial(plan: Plan, data: Data, arguments: Config) -> tuple[Config, Any]:
+    """Try a module and its loss with a few real samples, or with a whole batch if they need one.
+
+    Return the findings, and the module if it has passed the trial.
+    """
     from roleml.library.models.torch.trial import SwappedDimensionsError  # needs torch
 
     is_raw, whole = data.source.raw, data.options.batch_size
     if plan.options.script and not is_raw:
-        return None
+        return {}, None
     failure = None
     for size in dict.fromkeys((_distinct_size(data, min(whole, _FEW) if is_raw else _FEW), whole)):
         try:
@@ -200,12 +225,12 @@ def _trial(plan: Plan, data: Data, arguments: Config) -> Config | None:
             if isinstance(error, SwappedDimensionsError):
                 break
         else:
-            return _for_all_labels(data, dict(model.findings or {}))
+            return _for_all_labels(data, dict(model.findings or {})), model.module
     assert failure is not None
     if not (plan.options.fit or plan.options.script):
         raise failure
     reason = str(failure.__cause__ or failure).partition("\n")[0]  # the user's loop calls them in its own way
-    return {"raw": is_raw, "match": None, "accuracy": False, "unusual": True, "failure": reason}
+    return {"raw": is_raw, "match": None, "accuracy": False, "unusual": True, "failure": reason}, None
 
 
 def _distinct_size(data: Data, least: int) -> int:

@@ -25,7 +25,7 @@ from roleml.library.models.torch.hooks import tensor_hooks
 from roleml.shared.errors import option_error
 from roleml.shared.named import for_pickling
 
-__all__ = ["copy_error", "copy_module", "first_difference"]
+__all__ = ["copy_error", "copy_module", "first_difference", "have_common_state"]
 
 T = TypeVar("T")
 
@@ -84,6 +84,20 @@ def first_difference(module: nn.Module, copied: nn.Module) -> str | None:
     return None
 
 
+def have_common_state(first: nn.Module, second: nn.Module) -> bool:
+    """Tell whether the training of one module would change the other one.
+
+    That is so if they have a trainable parameter in common, or a layer with buffers.
+    """
+    return not _ids_of_state(first).isdisjoint(_ids_of_state(second))
+
+
+def _ids_of_state(module: nn.Module) -> set[int]:
+    trainable = [weight for weight in module.parameters() if weight.requires_grad]
+    with_buffers = [layer for layer in module.modules() if list(layer.buffers(recurse=False))]
+    return set(map(id, [*trainable, *with_buffers]))
+
+
 def _is_own_function(name: str, value: Any) -> bool:
     """Tell whether an attribute can be called, and is not one of the helpers that `torch.compile` adds."""
     if name.startswith("_"):
@@ -130,6 +144,8 @@ def _repairs_of(module: nn.Module, without: Collection[int]) -> list[Callable[[]
             offset = int(alias.tensor.storage_offset() - alias.base.storage_offset())
             view = (tuple(alias.tensor.shape), alias.tensor.stride(), offset)
             repairs.append(partial(_tie, alias.layer, alias.name, alias.base, view, alias.tensor.is_leaf))
+    if any(isinstance(layer, torch.jit.ScriptModule) for layer in module.modules()):
+        repairs.append(partial(_detach_parameters, module))
     for weight in module.parameters():
         if id(weight) in without or nn.parameter.is_lazy(weight):
             continue
@@ -152,6 +168,13 @@ def _tie(layer: nn.Module, name: str, base: torch.Tensor, view: tuple[Any, Any, 
             setattr(layer, name, base.as_strided(shape, stride, base.storage_offset() + offset))
 
 
+def _detach_parameters(module: nn.Module) -> None:
+    """Make the parameters of copied TorchScript trainable. Their gradients would go to the original."""
+    for weight in module.parameters():
+        if not weight.is_leaf:
+            weight.detach_().requires_grad_()
+
+
 def _add_hooks(weight: Any, before_accumulation: Iterable[Any], after_accumulation: Iterable[Any]) -> None:
     for hook in before_accumulation:
         weight.register_hook(hook)
@@ -164,13 +187,18 @@ def _add_attributes(weight: nn.Parameter, attributes: Mapping[str, Any]) -> None
 
 
 class _DetachingCopies(TorchFunctionMode):
-    """A context in which `deepcopy` accepts computed tensors, such as the weight that `prune` leaves."""
+    """A context in which `deepcopy` accepts lazy buffers, and computed tensors such as those of `prune`."""
 
     def __torch_function__(
         self, func: Any, types: Any, args: Any = (), kwargs: Mapping[str, Any] | None = None
     ) -> Any:
-        if func is torch.Tensor.__deepcopy__ and not args[0].is_leaf:
-            return args[0].detach().clone()
+        if func is torch.Tensor.__deepcopy__:
+            tensor = args[0]
+            if isinstance(tensor, nn.UninitializedBuffer):
+                lazy_buffer: Any = nn.UninitializedBuffer  # its type stub lacks these arguments
+                return lazy_buffer(device=tensor.device, dtype=tensor.dtype)
+            if not tensor.is_leaf:
+                return tensor.detach().clone()
         return func(*args, **(kwargs or {}))
 
 

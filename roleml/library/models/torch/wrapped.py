@@ -75,6 +75,7 @@ class ModuleModel(SimpleTorchXYModel):
         trial: Mapping[str, Any] | None = None,
         sample: Any = None,
         changing: Sequence[str] = (),
+        copies: bool = False,
     ) -> tuple[nn.Module, Optimizer, nn.Module]:
         """
         Args:
@@ -95,16 +96,12 @@ class ModuleModel(SimpleTorchXYModel):
             sample: a real batch, with which the module and the loss are tried.
             changing: frozen parameters that the training changes, so that `skip_frozen` must not leave them
                 out.
+            copies: copy the module that the class or function returns, since its calls share layers.
 
         Raises:
             TypeError, ValueError: the module does not fit the data.
         """
-        given = as_definition(module)
-        made = (
-            _copied(given) if isinstance(given, nn.Module) else given(**with_objects(dict(arguments or {})))
-        )
-        if not isinstance(made, nn.Module):
-            raise TypeError(f"{module} makes a {type(made).__qualname__}; a torch module is needed")
+        made = _own_module(module, arguments or {}, copies=copies)
         is_lazy = any(map(nn.parameter.is_lazy, chain(made.parameters(), made.buffers())))
         if is_lazy and (isinstance(sample, RawBatch) or (trial or {}).get("raw")):
             raise ValueError("the model has lazy layers, and the batches are raw; call it once with a batch")
@@ -368,8 +365,15 @@ class _Logits(nn.Module):
         return logits
 
 
-def _copied(module: nn.Module) -> nn.Module:
-    """Return a copy of the user's module. Raises ValueError if it cannot be copied."""
+def _own_module(definition: Any, arguments: Mapping[str, Any], *, copies: bool) -> nn.Module:
+    """Build the user's module, or copy it. Raises ValueError if it cannot be copied."""
+    module = as_definition(definition)
+    if not isinstance(module, nn.Module):
+        module = module(**with_objects(dict(arguments)))
+        if not isinstance(module, nn.Module):
+            raise TypeError(f"{definition} makes a {type(module).__qualname__}; a torch module is needed")
+        if not copies:
+            return module
     try:
         return copy_module(module)
     except (TypeError, RuntimeError, PicklingError) as error:  # such as a module with a lock
