@@ -39,6 +39,9 @@ class Forecaster(nn.Module):
         self.deep = nn.Sequential(nn.Linear(PAST, 8), nn.LayerNorm(8), nn.ReLU(), nn.Linear(8, FUTURE))
         self.heads = nn.ModuleList(nn.Linear(PAST, FUTURE) for _ in range(6))
         self.gain = nn.Parameter(torch.ones(1))
+        self.steps = nn.Linear(1, FUTURE)
+        self.wide = nn.Linear(PAST, 16)
+        self.matrix = nn.Parameter(torch.randn(16, FUTURE))
         self.register_buffer("mean", torch.tensor(float(offset)))
         self.register_buffer("scale", torch.tensor(float(amplitude)))
 
@@ -74,6 +77,11 @@ PLAIN = {
     "sum of heads": lambda module, past: sum(head(past) for head in module.heads),
     "mean of heads": lambda module, past: sum(head(past) for head in module.heads) / len(module.heads),
     "gate": lambda module, past: module.layer(past) * module.deep(past).sigmoid(),
+    "sum of steps": lambda module, past: module.steps(past[:, :, None]).sum(1),
+    "dot product": lambda module, past: (
+        (module.wide(past) * module.wide(past.flip(1))).sum(1, keepdim=True).expand(-1, FUTURE)
+    ),
+    "own matrix": lambda module, past: module.wide(past).relu() @ module.matrix,
     "without layers": lambda module, past: past @ module.unbiased.weight.T,
 }
 
@@ -99,6 +107,24 @@ def test_a_module_whose_outputs_are_standardised_is_scaled(name):
     for offset, amplitude in UNITS:
         module = Forecaster((PLAIN | SELF_SCALING)[name])
         assert is_scaled(module, (past, future * amplitude + offset)), (offset, amplitude)
+
+
+class Factorisation(nn.Module):
+    """The rating of an item by a user is the dot product of their embeddings."""
+
+    def __init__(self):
+        super().__init__()
+        self.embeddings = nn.Embedding(20, 32)
+
+    def forward(self, pairs):
+        return self.embeddings(pairs).prod(1).sum(1, keepdim=True)
+
+
+def test_a_matrix_factorisation_learns_standardised_ratings():
+    generator = torch.Generator().manual_seed(0)
+    pairs = torch.randint(20, (200, 2), generator=generator)
+    ratings = 3.5 + 1.2 * torch.randn(200, generator=generator)
+    assert is_scaled(Factorisation(), (pairs, ratings))
 
 
 def test_scale_target_overrides_the_guess():

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -21,6 +21,8 @@ _LAYERS = (
     *(nn.Linear, nn.Bilinear, nn.Embedding, nn.EmbeddingBag),
     *(nn.Conv1d, nn.Conv2d, nn.Conv3d, nn.ConvTranspose1d, nn.ConvTranspose2d, nn.ConvTranspose3d),
 )
+#: a function that writes ones into a layer's result of zeros
+_Fill = Callable[[torch.Tensor], None]
 
 
 class OutputUnit(NamedTuple):
@@ -38,33 +40,67 @@ class OutputUnit(NamedTuple):
 def measure_output_unit(model: ModuleModel, batches: Sequence[Any]) -> OutputUnit | None:
     """Measure the conversion on batches of inputs. Return None if the module needs its layers' real results.
 
-    The results of the layers are replaced in forward hooks, so the module's weights do not change.
+    The module is the same afterwards.
     """
     try:
-        offsets, called = _outputs_with_constant_layers(model, batches, ones=())
-        first_offsets = offsets[: len(batches[0])]
-        factors = []
-        # A sum of several heads has the factor 1 for its last head, and their mean has it for all heads.
-        for layers in (called[-1:], called):
-            outputs, _ = _outputs_with_constant_layers(model, batches[:1], ones=set(layers))
-            factors.append(float(np.mean(abs(outputs - first_offsets))))
+        with _without_loose_weights(model.module):
+            offsets, called = _outputs_with_constant_layers(model, batches)
+            factor = _measure_factor(model, batches[0], offsets[: len(batches[0])], called)
     except FAILURES:
         return None
     if not np.isfinite(offsets).all():
         return None
+    return OutputUnit(offsets, factor)
+
+
+def _measure_factor(
+    model: ModuleModel, batch: Any, offsets: npt.NDArray[np.float64], called: Sequence[nn.Module]
+) -> float:
+    """Return the `factor` of an `OutputUnit`. `called` has the layers in the order of their calls."""
+
+    def changes(layers: Sequence[nn.Module], fill: _Fill) -> npt.NDArray[np.float64]:
+        outputs, _ = _outputs_with_constant_layers(model, [batch], set(layers), fill)
+        return abs(outputs - offsets)
+
+    factors = []
+    # A sum of several heads has the factor 1 for its last head, and their mean has it for all heads.
+    for layers in (called[-1:], called):
+        # A sum of many results, such as a dot product of embeddings, is large without a conversion.
+        for fill in (_set_first_number, _set_first_feature):
+            if np.isclose(changes(layers, fill).max(), 1, atol=1e-3):
+                return 1.0
+        factors.append(float(changes(layers, _set_all).mean()))
     effective = [factor for factor in factors if 0 < factor < np.inf]
-    return OutputUnit(offsets, min(effective, key=lambda factor: abs(np.log(factor)), default=0.0))
+    return min(effective, key=lambda factor: abs(np.log(factor)), default=0.0)
+
+
+def _set_all(result: torch.Tensor) -> None:
+    result.fill_(1)
+
+
+def _set_first_feature(result: torch.Tensor) -> None:
+    result[..., 0] = 1
+
+
+def _set_first_number(result: torch.Tensor) -> None:
+    result[(0,) * result.dim()] = 1
 
 
 def _outputs_with_constant_layers(
-    model: ModuleModel, batches: Sequence[Any], ones: Collection[nn.Module]
+    model: ModuleModel, batches: Sequence[Any], filled: Collection[nn.Module] = (), fill: _Fill = _set_all
 ) -> tuple[npt.NDArray[np.float64], list[nn.Module]]:
-    """Let the layers in `ones` return 1, and all others 0. Return the outputs, and the layers as called."""
+    """Let all layers return zeros, among which `fill` writes ones for the `filled` layers.
+
+    Return the outputs, and the layers in the order of their calls.
+    """
     called = []
 
     def replace_result(layer: nn.Module, _: Any, result: torch.Tensor) -> torch.Tensor:
         called.append(layer)
-        return torch.full_like(result, float(layer in ones))
+        constant = torch.zeros_like(result)
+        if layer in filled:
+            fill(constant)
+        return constant
 
     with eagerly(), ExitStack() as hooks:
         for layer in model.module.modules():
@@ -72,3 +108,20 @@ def _outputs_with_constant_layers(
                 hooks.callback(layer.register_forward_hook(replace_result).remove)
         outputs = [model.scores(x).reshape(len(x), -1).numpy() for x in batches]
     return np.concatenate(outputs), called
+
+
+@contextmanager
+def _without_loose_weights(module: nn.Module) -> Iterator[None]:
+    """Set the random weights outside of the known layers to 0 for a while, such as `w` in `features @ w`.
+
+    They are learnt like a layer, so their size is not a unit. A scale differs from them by having one sign.
+    """
+    with ExitStack() as restoring:
+        for layer in module.modules():
+            if isinstance(layer, _LAYERS):
+                continue
+            for weight in layer.parameters(recurse=False):
+                if weight.requires_grad and (weight > 0).any() and (weight < 0).any():
+                    restoring.callback(setattr, weight, "data", weight.data)
+                    weight.data = torch.zeros_like(weight)
+        yield
