@@ -93,6 +93,12 @@ def test_one_hot_and_soft_labels_give_one_class(labels: Any, last: Any, loss: An
     assert run.result["test_f1"] == pytest.approx(right)
 
 
+@pytest.mark.parametrize("loss", ["mse", nn.L1Loss(), lambda outputs, y: (outputs - y).square().mean()])
+def test_a_regression_of_shares_predicts_the_shares(loss: Any) -> None:
+    run = train(nn.Sequential(nn.Linear(4, 3), nn.Softmax(dim=1)), (X, SOFT), loss=loss, quiet=True)
+    assert torch.allclose(torch.tensor(run.predict(X)), run.model(X))
+
+
 def test_a_named_task_keeps_the_probabilities_of_soft_labels() -> None:
     run = train(nn.Linear(4, 3), (X, SOFT), loss=LOSS, task="regression", quiet=True)
     assert torch.allclose(torch.tensor(run.predict(X)), run.model(X).softmax(dim=1))

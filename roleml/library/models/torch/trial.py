@@ -26,7 +26,7 @@ from roleml.library.models.torch.calls import (
     unpacked,
 )
 from roleml.library.models.torch.copies import copy_module
-from roleml.library.models.torch.losses import OWN, criterion_of, usual_loss
+from roleml.library.models.torch.losses import OWN, CrossEntropyOfProbabilities, criterion_of, usual_loss
 from roleml.shared.errors import option_error
 
 __all__ = ["FAILURES", "Settings", "SwappedDimensionsError", "convert_inputs", "findings_of", "tried"]
@@ -134,7 +134,11 @@ def findings_of(
         found["link"] = "sigmoid"
     elif task != "classification" and match == "each" and type(criterion) is nn.CrossEntropyLoss:
         found["link"] = "softmax"
-    if task != "classification" and match == "each" and settings.loss and are_distributions(y):
+    # a regression of shares, such as those of a mixture, may also end with a softmax
+    is_cross_entropy = type(criterion) in (nn.CrossEntropyLoss, CrossEntropyOfProbabilities)
+    predicts_shares = task == "regression" and last == "Softmax" and not is_cross_entropy
+    has_distributions = match == "each" and not predicts_shares and are_distributions(y)
+    if task != "classification" and settings.loss and has_distributions:
         if last == "Softmax":
             found.pop("link", None)
         elif last == "LogSoftmax" or _applies_softmax(criterion, given, targets):
