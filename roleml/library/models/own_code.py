@@ -10,9 +10,10 @@ import dis
 import gc
 import itertools
 import random
+import re
 import sysconfig
 from collections import Counter, deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from functools import lru_cache
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
@@ -29,6 +30,13 @@ _LIBRARIES = (Path(__file__).parents[2], Path(sysconfig.get_path("stdlib")))
 MOST_ITEMS = 32
 #: Objects that change when code takes a number from them.
 _GENERATORS = (random.Random, np.random.Generator, np.random.RandomState, itertools.count)
+#: The functions of torch, NumPy and `random` that draw numbers. `rand` stands for all names that begin so.
+_DRAWING = re.compile(
+    r"rand.*|(dropout([123]d)?|bernoulli|multinomial|normal|uniform|poisson)_?|r?sample|gumbel_softmax"
+    r"|gauss|choices?|shuffle|permutation"
+)
+#: The names of functions that draw only the first weights, such as `__init__` and `reset_parameters`.
+_INITIALISING = re.compile(r"init|reset")
 
 
 def referents_of(holder: object) -> list[Any]:
@@ -75,6 +83,7 @@ class OwnCode:
         self._attributes: Counter[str] = Counter()
         self._variables: dict[tuple[int, str], _Variable] = {}
         self._visited: set[int] = set()
+        self._codes: list[CodeType] = []
         for each in contents_of(root):
             self._visit(each)
 
@@ -83,6 +92,22 @@ class OwnCode:
         if self._globals["id"] or self._globals["hash"] or self._attributes["data_ptr"]:
             return True
         return any(isinstance(each.value, WeakKeyDictionary) for each in self._variables.values())
+
+    def may_draw_numbers(self, layer_names: Collection[str]) -> bool:
+        """Tell whether the code names a function that draws random numbers, or sets the `p` of a dropout.
+
+        Code that sets the first weights does not count, nor do `layer_names`, as in `self.dropout`.
+        """
+        for code in self._codes:
+            if _INITIALISING.search(code.co_name):
+                continue
+            global_names, attribute_names = _names_read(code)
+            names = {*global_names, *attribute_names}.difference(layer_names)
+            if any(map(_DRAWING.fullmatch, names)):
+                return True
+            if any(each.opname == "STORE_ATTR" and each.argval == "p" for each in _instructions(code)):
+                return True
+        return False
 
     def outside_state(self) -> list[tuple[str, Any]]:
         """Return the name and a summary of each variable whose value can affect what the code computes.
@@ -121,6 +146,7 @@ class OwnCode:
                 self._add_variable(id(cls), _Variable(name, vars(cls)))
 
     def _visit_function(self, function: FunctionType) -> None:
+        self._codes.append(function.__code__)
         global_names, attribute_names = _names_read(function.__code__)
         self._globals.update(global_names)
         self._attributes.update(attribute_names)

@@ -6,6 +6,8 @@ import random
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
+from types import CodeType, FunctionType, MethodType
 from typing import Any
 
 from roleml.core.actor import rng_state
@@ -16,7 +18,7 @@ __all__ = ["LIKE_THE_SERVER", "seeded_training"]
 LIKE_THE_SERVER = {"model": "server/coordinator.model"}
 """With this as `_seeded_like`, a role's model has the same first weights as that of the classic server."""
 
-#: For each kind of model and data, whether its first step has drawn a number.
+#: For each kind of model and data, whether its steps may draw a number.
 _draws: dict[tuple[Any, ...], bool] = {}
 
 
@@ -25,7 +27,7 @@ def seeded_training(role: Role, step: int, model: Any, data: Any) -> Iterator[No
     """Seed the global generators for one step of a role, if its actor has a seed.
 
     Only one thread can use these generators at a time. So the first step of each kind of model runs alone,
-    and later ones run side by side unless it has drawn a number.
+    and later ones run side by side unless it has drawn a number, or the model may begin to draw later.
     """
     kind = _kind(model, data) if role.ctx.seeded else None
     if kind is None or not _draws.get(kind, True):
@@ -34,17 +36,48 @@ def seeded_training(role: Role, step: int, model: Any, data: Any) -> Iterator[No
     with rng_state.seeded(f"{role.ctx.seed}/{role.id}/{step}"):
         before = _positions()
         yield
-        _draws.setdefault(kind, _positions() != before)
+        if kind not in _draws:
+            _draws[kind] = _positions() != before or _may_draw_later(model)
 
 
 def _kind(model: Any, data: Any) -> tuple[Any, ...] | None:
-    """Return the classes of a model and its data, and its layers with their rates. None without layers."""
+    """Return the classes, functions, rates and switches of a model and its data. None without layers."""
+    layers = _layers_of(model)
+    if not layers:
+        return None
+    settings: list[Any] = []
+    for layer in layers:
+        for name, value in vars(layer).items():
+            if isinstance(value, float | bool) and name != "training":
+                settings.append(value)
+    is_random = getattr(data, "is_random", False) is True
+    return (type(model), type(data), is_random, *map(type, layers), *settings, *_functions_of(model))
+
+
+def _layers_of(model: Any) -> list[Any]:
     module: Any = getattr(sys.modules.get("torch.nn"), "Module", ())
     parts = [part for part in (model, *getattr(model, "__dict__", {}).values()) if isinstance(part, module)]
-    layers = [layer for part in parts for layer in part.modules()]
-    rates = [value for layer in layers for value in vars(layer).values() if isinstance(value, float)]
-    is_random = getattr(data, "is_random", False) is True
-    return (type(model), type(data), is_random, *map(type, layers), *rates) if layers else None
+    return [layer for part in parts for layer in part.modules()]
+
+
+def _functions_of(model: Any) -> Iterator[CodeType]:
+    """Yield the code of the functions that a model holds, such as the user's `fit`."""
+    for value in getattr(model, "__dict__", {}).values():
+        while isinstance(value, partial):
+            value = value.func
+        if isinstance(value, FunctionType | MethodType):
+            yield value.__code__
+
+
+def _may_draw_later(model: Any) -> bool:
+    """Guess whether a model that has not drawn a number yet will do so, as with dropout after a warm-up."""
+    from roleml.library.models.own_code import OwnCode  # needs NumPy
+
+    layers = _layers_of(model)
+    if any("Dropout" in type(layer).__name__ and getattr(layer, "p", 0) for layer in layers):
+        return True
+    layer_names = {name for layer in layers for name, _ in layer.named_children()}
+    return OwnCode(model).may_draw_numbers(layer_names)
 
 
 def _positions() -> list[Any]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import zlib
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
@@ -50,6 +51,66 @@ def test_with_a_seed_chance_depends_only_on_the_role_and_the_step() -> None:
 
     assert drawn() == drawn() == drawn()
     assert len({drawn(), drawn("b"), drawn(step=1), drawn(seed=2), drawn(seeded=False)}) == 5
+
+
+class WarmingUp(nn.Module):
+    """A layer that returns its inputs in its first call, and `later(self, x)` from then on."""
+
+    def __init__(self, later: Any, rate: float = 0.0) -> None:
+        super().__init__()
+        self.later = later
+        self.weight = nn.Parameter(torch.randn(1))
+        self.dropout = nn.Dropout(rate)
+        self.calls = 0
+
+    def forward(self, x: torch.Tensor) -> Any:
+        self.calls += 1
+        return x if self.calls == 1 else self.later(self, x)
+
+
+def switch_dropout_on(layer: Any, x: torch.Tensor) -> Any:
+    layer.dropout.p = 0.5
+    return layer.dropout(x)
+
+
+def is_seeded(model: Any, step: int) -> bool:
+    role: Any = SimpleNamespace(id="a", ctx=SimpleNamespace(seed=1, seeded=True))
+    with seeding.seeded_training(role, step, model, []):
+        return torch.initial_seed() == zlib.crc32(f"1/a/{step}".encode())
+
+
+@pytest.mark.parametrize(
+    ("later", "rate"),
+    [
+        (lambda layer, x: layer.dropout(x), 0.5),
+        (switch_dropout_on, 0.0),
+        (lambda _, x: x + torch.randn_like(x), 0.0),
+        (lambda _, x: nn.functional.dropout1d(x[:, None]), 0.0),
+    ],
+)
+def test_a_module_that_begins_to_draw_after_its_first_epoch_is_reproducible(later: Any, rate: float) -> None:
+    role: Any = SimpleNamespace(id="a", ctx=SimpleNamespace(seed=1, seeded=True))
+
+    def outputs() -> list[Any]:
+        layer = WarmingUp(later, rate)
+        for step in range(2):
+            with seeding.seeded_training(role, step, layer, []):
+                result = layer(torch.ones(64))
+        return list(result.tolist())
+
+    assert outputs() == outputs()
+
+
+def test_modules_that_never_draw_do_not_wait_for_the_generators() -> None:
+    layer = WarmingUp(lambda layer, x: layer.dropout(x))
+    assert [is_seeded(layer, step) for step in range(2)] == [True, False]
+
+
+def test_an_earlier_run_with_the_same_layers_and_another_fit_does_not_end_the_seeding() -> None:
+    quiet = model(fit=lambda module, batches: 0.0)
+    assert [is_seeded(quiet, step) for step in range(2)] == [True, False]
+    noisy = model(fit=lambda module, batches: torch.rand(()))
+    assert [is_seeded(noisy, step) for step in range(2)] == [True, True]
 
 
 def test_a_resumed_loader_continues_with_its_generator(start: Start) -> None:
