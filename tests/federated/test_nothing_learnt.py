@@ -90,6 +90,26 @@ def test_trainable_parameters_of_a_loss_are_named(is_trainable: bool, caplog: An
     assert ("never trained: centres; to train them, move them" in caplog.text) is is_trainable
 
 
+class Penalised(nn.Module):
+    """A loss with a penalty on the weights of a module that it holds."""
+
+    def __init__(self, module: nn.Linear) -> None:
+        super().__init__()
+        self.module = module
+
+    def forward(self, outputs: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
+        return nn.functional.cross_entropy(outputs, y) + self.module.weight.abs().sum()
+
+
+@pytest.mark.parametrize("is_function", [True, False])
+def test_a_penalty_on_the_weights_of_the_original_module_is_named(is_function: bool, caplog: Any) -> None:
+    module = nn.Linear(4, 3)
+    loss = Penalised(module)
+    train(module, loss=(lambda outputs, y: loss(outputs, y)) if is_function else loss, rounds=1)
+    assert "the loss reads weight of the module that you have passed" in caplog.text
+    assert "never trained" not in caplog.text
+
+
 @pytest.mark.parametrize(
     ("options", "cause"),
     [

@@ -20,6 +20,7 @@ from roleml.library.models.files import load_params, model_file
 from roleml.library.rounds.metrics import plain_name
 from roleml.library.rounds.scores import SCORES
 from roleml.shared.errors import option_error
+from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.units import some_of
 
@@ -87,7 +88,14 @@ def loss_warnings(plan: Plan, described: Description, model: Any) -> Iterator[st
     classes_last = trial_in(described.model.element).get("match") == "classes-last"
     with not_warning(data.warnings if data else ()):
         batch = None if data is None else data.sample(min(data.options.batch_size, 5))
-    if names := weights_of_loss(model, batch, classes_last=classes_last):
+    untrained = weights_of_loss(model, batch, as_definition(plan.options.model), classes_last=classes_last)
+    if names := untrained.of_original:
+        yield (
+            f"the loss reads {some_of(names)} of the module that you have passed, but each client trains a "
+            "copy, so a penalty on these weights has no effect; compute it in the module's forward and "
+            "return it for the loss, or use 'fit', or the optimiser's weight_decay"
+        )
+    if names := untrained.of_loss:
         yield (
             f"the loss has parameters that are never trained: {some_of(names)}; to train them, move them "
             "into the module, and let its forward apply them or return them for the loss. If they are meant "

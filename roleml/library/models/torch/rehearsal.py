@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from torch import nn
@@ -66,29 +66,47 @@ def changing_frozen_weights(model: SimpleTorchModel, batch: Any) -> list[str]:
     return sorted(frozen.record.changing)
 
 
-def weights_of_loss(model: SimpleTorchModel, batch: Any, *, classes_last: bool) -> list[str]:
-    """Describe the parameters outside of a model's module to which its loss passes a gradient.
+class UntrainedWeights(NamedTuple):
+    """The parameters to which a loss passes a gradient, although no client trains them."""
+
+    #: the names of those in the module that the user has passed, of which the clients train copies
+    of_original: list[str]
+    #: descriptions of all others
+    of_loss: list[str]
+
+
+def weights_of_loss(
+    model: SimpleTorchModel, batch: Any, original: object, *, classes_last: bool
+) -> UntrainedWeights:
+    """Find the parameters outside of a model's module to which its loss passes a gradient.
 
     Without a batch that fits, these are all parameters of the loss that are not frozen.
+
+    Args:
+        original: the module that the user has passed, or its class or function.
     """
     loss = model.criterion
     if is_usual(loss):
-        return []
-    names = {}
+        return UntrainedWeights([], [])
+    originals = dict(original.named_parameters()) if isinstance(original, nn.Module) else {}
+    trainable = {}
     if isinstance(loss, nn.Module):  # the user's loss may have a state
-        loss = copy_module(loss, shared=_frozen_parameters(loss))
-        names = {id(weight): name for name, weight in loss.named_parameters() if weight.requires_grad}
-    if batch is None:
-        return list(names.values())
-    found = list(names.values())  # if the loss fails
-    with _rehearsing():
-        x, targets, _ = unpacked(batch, model.module, loss, model.device)
-        outputs = call(model.module.eval(), x, model.device)
-        used = _parameters_behind(loss_for(loss, outputs, targets, classes_last=classes_last))
-        own = set(map(id, model.module.parameters()))
-        others = [weight for weight in used if id(weight) not in own]
-        found = [names.get(id(each), f"one of the shape {tuple(each.shape)}") for each in others]
-    return sorted(found)
+        loss = copy_module(loss, shared=[*_frozen_parameters(loss), *originals.values()])
+        trainable = {name: weight for name, weight in loss.named_parameters() if weight.requires_grad}
+    used = list(trainable.values())  # if the loss fails
+    if batch is not None:
+        with _rehearsing():
+            x, targets, _ = unpacked(batch, model.module, loss, model.device)
+            outputs = call(model.module.eval(), x, model.device)
+            used = list(_parameters_behind(loss_for(loss, outputs, targets, classes_last=classes_last)))
+    used_ids = set(map(id, used))
+    in_modules = set(map(id, [*model.module.parameters(), *originals.values()]))
+    names = {id(weight): name for name, weight in trainable.items()}
+    others = [weight for weight in used if id(weight) not in in_modules]
+    return UntrainedWeights(
+        of_original=[name for name, weight in originals.items() if id(weight) in used_ids],
+        of_loss=sorted(names.get(id(each), f"one of the shape {tuple(each.shape)}") for each in others),
+    )
 
 
 def _parameters_behind(result: torch.Tensor) -> Iterator[nn.Parameter]:
