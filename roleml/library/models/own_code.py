@@ -37,6 +37,8 @@ _DRAWING = re.compile(
 )
 #: The names of functions that draw only the first weights, such as `__init__` and `reset_parameters`.
 _INITIALISING = re.compile(r"init|reset")
+#: The names of methods that torch or RoleML may call in a training.
+_TRAINING = re.compile(r"forward|backward|train|step|loss|__call__")
 
 
 def referents_of(holder: object) -> list[Any]:
@@ -84,6 +86,7 @@ class OwnCode:
         self._variables: dict[tuple[int, str], _Variable] = {}
         self._visited: set[int] = set()
         self._codes: list[CodeType] = []
+        self._codes_of_methods: set[CodeType] = set()
         for each in contents_of(root):
             self._visit(each)
 
@@ -96,11 +99,9 @@ class OwnCode:
     def may_draw_numbers(self, layer_names: Collection[str]) -> bool:
         """Tell whether the code names a function that draws random numbers, or sets the `p` of a dropout.
 
-        Code that sets the first weights does not count, nor do `layer_names`, as in `self.dropout`.
+        Only code that a training may run counts. The `layer_names` do not, as in `self.dropout`.
         """
-        for code in self._codes:
-            if _INITIALISING.search(code.co_name):
-                continue
+        for code in filter(self._may_run_in_training, self._codes):
             global_names, attribute_names = _names_read(code)
             names = {*global_names, *attribute_names}.difference(layer_names)
             if any(map(_DRAWING.fullmatch, names)):
@@ -122,6 +123,13 @@ class OwnCode:
                 state.append((variable.name, _summary(variable.value, depth=3)))
         return state
 
+    def _may_run_in_training(self, code: CodeType) -> bool:
+        """Return False for code that sets the first weights, and for an unused method such as `generate`."""
+        name = code.co_name
+        if _INITIALISING.search(name):
+            return False
+        return code not in self._codes_of_methods or bool(self._attributes[name] or _TRAINING.search(name))
+
     def _visit(self, value: Any) -> None:
         if not isinstance(value, type | FunctionType):
             value = type(value)
@@ -140,6 +148,7 @@ class OwnCode:
             self._visit(base)
         methods = _own_methods(cls)
         for method in methods:
+            self._codes_of_methods.add(method.__code__)
             self._visit(method)
         if methods:
             for name in vars(cls):

@@ -67,6 +67,10 @@ class WarmingUp(nn.Module):
         self.calls += 1
         return x if self.calls == 1 else self.later(self, x)
 
+    def generate(self) -> Any:
+        """Draw a number, which no training does."""
+        return torch.rand(())
+
 
 def switch_dropout_on(layer: Any, x: torch.Tensor) -> Any:
     layer.dropout.p = 0.5
