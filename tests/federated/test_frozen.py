@@ -257,6 +257,27 @@ def test_a_best_model_from_before_the_change_has_the_first_values() -> None:
     assert torch.equal(run.model[0].weight, small_net(frozen_body=True)[0].weight)
 
 
+def unfreeze_with_own_rate(model: Any, batches: Any, optimizer: Any) -> None:
+    run_epoch(model, batches, optimizer)
+    if len(optimizer.param_groups) == 1:
+        optimizer.add_param_group({"params": model[0].requires_grad_(True).parameters(), "lr": 0.01})
+
+
+def test_a_continued_run_has_the_parameter_groups_that_fit_has_added(tmp_path: Path) -> None:
+    options = {"fit": unfreeze_with_own_rate, "optimizer": "adam", "lr": 0.05}
+    train(small_net(frozen_body=True), rounds=2, checkpoint=tmp_path / "saved", **options)
+    continued = train(
+        small_net(frozen_body=True), rounds=4, checkpoint=tmp_path / "saved", resume=True, **options
+    )
+    assert not torch.equal(continued.model[0].weight, small_net(frozen_body=True)[0].weight)
+    assert_same_weights(continued.model, train(small_net(frozen_body=True), rounds=4, **options).model)
+
+
+def test_baselines_begin_without_the_parameter_groups_that_fit_has_added() -> None:
+    run = train(small_net(frozen_body=True), fit=unfreeze_with_own_rate, validation=0.2, baselines=True)
+    assert run.result["baselines"]
+
+
 def test_a_continued_run_trains_the_unfrozen_weights_on(tmp_path: Path) -> None:
     options = {"fit": unfreeze_only_meanwhile, "optimizer": "adam", "lr": 0.05}
     train(small_net(frozen_body=True), rounds=2, checkpoint=tmp_path / "saved", **options)

@@ -175,7 +175,7 @@ class SimpleTorchModel(FreeableModel, ABC):
             "optimizer": copied(optimizer),
             "parts": copied(parts),
         }
-        if frozen := self._view_frozen_weights().state_dict():
+        if frozen := self._view_frozen_weights().state_dict(self.optimizer):
             state["frozen"] = frozen
         return state
 
@@ -189,7 +189,8 @@ class SimpleTorchModel(FreeableModel, ABC):
             self._module.load_state_dict(module, strict=False)
         else:
             self.set_params(module)
-        self._view_frozen_weights().load_state_dict(state_dict.get("frozen", {}), self.optimizer)
+        frozen = self._view_frozen_weights()
+        frozen.load_state_dict(state_dict.get("frozen", {}), self.optimizer, state_dict["optimizer"])
         self.optimizer.load_state_dict(copied(state_dict["optimizer"]))  # it would keep these tensors
         saved = state_dict.get("parts")
         for name, part in (saved or {}).items():

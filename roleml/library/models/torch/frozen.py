@@ -126,25 +126,32 @@ class FrozenWeights:
         }
         return {name: 0 if id(weight) in shortened else checksum(weight) for name, weight in weights.items()}
 
-    def state_dict(self) -> dict[str, Any]:
+    def state_dict(self, optimizer: Optimizer) -> dict[str, Any]:
         """Return the record for a checkpoint, or an empty dict if nothing unusual has happened."""
         record = self.record
         names = sorted(record.changing | record.frozen_later)
         if not names and not record.added_to_optimizer:
             return {}
         weights = self._parameters()
+        name_of = {id(weight): name for name, weight in weights.items()}
+        groups = [[name_of.get(id(each)) for each in group["params"]] for group in optimizer.param_groups]
         return {
             "changing": sorted(record.changing),
             "unreported": sorted(record.unreported),
             "frozen_later": sorted(record.frozen_later),
             "added_to_optimizer": list(record.added_to_optimizer),
             "requires_grad": {name: weights[name].requires_grad for name in names},
+            "groups": groups,
         }
 
-    def load_state_dict(self, state_dict: Mapping[str, Any], optimizer: Optimizer) -> None:
+    def load_state_dict(
+        self, state_dict: Mapping[str, Any], optimizer: Optimizer, optimizer_state: Mapping[str, Any]
+    ) -> None:
         """Go back or forward to a `state_dict`. Call this before the optimiser loads its own state.
 
         A parameter that is sent stays so, since the model may have a server's values for it.
+        The optimiser gets the parameter groups of `optimizer_state`, since a training that unfreezes a layer
+        may add a group for it.
         """
         record = self.record
         record.changing.update(state_dict.get("changing", ()))
@@ -163,6 +170,10 @@ class FrozenWeights:
             from_start = [weight for weight in optimized if id(weight) not in added_before]
             optimized[:] = [*from_start, *(weights[name] for name in added)]
             record.added_to_optimizer = added
+        saved_groups = optimizer_state.get("param_groups", optimizer.param_groups)
+        del optimizer.param_groups[len(saved_groups) :]
+        for names in state_dict.get("groups", [])[len(optimizer.param_groups) :]:
+            optimizer.add_param_group({"params": [weights[name] for name in names if name is not None]})
 
     def _parameters(self) -> dict[str, nn.Parameter]:
         return dict(self._module.named_parameters(remove_duplicate=False))

@@ -23,7 +23,13 @@ from roleml.library.models.torch.calls import call, is_usual, loss_for, unpacked
 from roleml.library.models.torch.copies import copy_error, copy_module, first_difference
 from roleml.library.models.torch.trial import FAILURES, eagerly
 
-__all__ = ["changing_frozen_weights", "require_equal_copy", "require_independent_copy", "weights_of_loss"]
+__all__ = [
+    "UntrainedWeights",
+    "changing_frozen_weights",
+    "require_equal_copy",
+    "require_independent_copy",
+    "weights_of_loss",
+]
 
 
 def require_equal_copy(module: nn.Module) -> None:
