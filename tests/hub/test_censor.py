@@ -46,6 +46,7 @@ def test_a_message_keeps_its_column_and_its_fault_without_the_cell(censor: Censo
         ("ValueError: weight is not allowed here", "ValueError: weight is not allowed here"),
         ("ValueError: Jones is not allowed here", "ValueError: … is not allowed here"),
         ("ValueError: +++ 💊", "ValueError: …"),
+        ("the threshold is *", "the threshold is …"),  # the source has this text, but it is not a word
     ],
 )
 def test_only_known_phrases_and_public_names_pass(censor: Censor, text: str, expected: str) -> None:
@@ -58,12 +59,32 @@ def test_signed_code_keeps_its_own_words_but_no_path_and_no_cell_from_the_librar
     assert "Smith" not in censor.text(OF_DATA.format("Smith"))
 
 
-def test_a_log_line_leaves_without_the_remains_of_its_traceback(censor: Censor) -> None:
-    text = "a background job failed\nTraceback (most recent call last):\n  File 'a.py'\nKeyError: 'Smith'"
+def test_signed_code_may_use_a_phrase_of_a_module_that_reads_no_cells() -> None:
+    text = "a background job failed in MyTrainer at step 17"
+    assert Censor(lenient=True).text(text) == text
+
+
+def logged(censor: Censor, text: str) -> str:
+    """Return the text of a log line as it leaves the device."""
     codec = Codec(usual=Message)
     envelope = Envelope(Kind.EVENT, "1", ("north", "actor"), ("hub", ""), "log")
     sent = codec.decode(censor.body(envelope, codec.encode(Message({"records": [{"text": text}]}))))
-    assert sent.args["records"] == [{"text": "a background job failed (the device's own log has the rest)"}]
+    (record,) = sent.args["records"]
+    return record["text"]
+
+
+def test_a_log_line_leaves_without_the_remains_of_its_traceback(censor: Censor) -> None:
+    text = "a background job failed\nTraceback (most recent call last):\n  File 'a.py'\nKeyError: 'Smith'"
+    assert logged(censor, text) == "a background job failed (the device's own log has the rest)"
+
+
+def test_a_complete_log_line_does_not_refer_to_the_log_of_the_device(censor: Censor) -> None:
+    assert logged(censor, "a background job failed") == "a background job failed"
+
+
+def test_signed_code_keeps_the_traceback_of_a_log_line_without_its_folders() -> None:
+    text = "my job failed\nTraceback (most recent call last):\n  File '{}/a.py'\nKeyError: 'mine'"
+    assert logged(Censor(lenient=True), text.format("/home/bob")) == text.format("…")
 
 
 def test_the_owner_reads_the_whole_error(censor: Censor, capsys: pytest.CaptureFixture[str]) -> None:
