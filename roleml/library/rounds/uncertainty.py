@@ -24,6 +24,8 @@ logger = logging.getLogger("roleml.rounds")
 
 #: the number of folds that the jackknife leaves out in turn
 _FOLDS = 20
+#: the number of groups from which their samples tell how alike they are
+_LEAST_GROUPS = 10
 #: the limit for the predicted numbers that are kept in memory
 _MOST_NUMBERS = 20_000_000
 #: the relative difference of two means of the same losses, one of which may have 32 bits
@@ -239,25 +241,38 @@ def _from_class_sizes(
     """
     true, predicted = _class_indicators(scores, labels)
     if scores.shape[1] == 2 and (labels.shape[1] == 1 or are_distributions(scores)):
-        true, predicted = true[:, 1:], predicted[:, 1:]  # the scores are those of the second class
-
-    def effective_size(members: Array) -> float:
-        """Return the number of independent samples that gives a share the error of a mean over classes."""
-        columns = [each.astype(float) for each in members.T if each.any()]
-        reciprocals = [_design_effect(each, groups) / each.sum() for each in columns]
-        if not columns:
-            return 0.0
-        return float(min(len(columns) ** 2 / sum(reciprocals), len(members)))
-
+        true, predicted, scores = true[:, 1:], predicted[:, 1:], scores[:, 1:]  # only the second class counts
     if name == "auc":
         is_ranked = true.any(axis=0) & ~true.all(axis=0)
-        positives, negatives = effective_size(true[:, is_ranked]), effective_size(~true[:, is_ranked])
+        positives = _effective_size(true & is_ranked, scores, groups)
+        negatives = _effective_size(~true & is_ranked, scores, groups)
         return of_auc(value, positives, negatives) if positives else None
+    hits = true == predicted
     if name == "f1":
         # F1 is a function of the share of hits among the samples that are in the class, or predicted in it
-        if not (size := effective_size(true | predicted)):
+        size = _effective_size(true | predicted, hits, groups)
+        if not size:
             return None
         low, high = of_share(value / (2 - value), size)
         return 2 * low / (1 + low), 2 * high / (1 + high)
-    size = effective_size(predicted if name == "precision" else true)
+    size = _effective_size(predicted if name == "precision" else true, hits, groups)
     return of_share(value, size) if size else None
+
+
+def _effective_size(members: Array, values: Array, groups: Array) -> float:
+    """Return the number of independent samples that gives a share the error of a mean over classes.
+
+    `members` and `values` have a column for each class. The values show how alike a group's members are.
+    """
+    sizes = []
+    for is_member, column in zip(members.T, values.T, strict=True):
+        if not is_member.any():
+            continue
+        _, own_groups, counts = np.unique(groups[is_member], return_inverse=True, return_counts=True)
+        if len(counts) < _LEAST_GROUPS:  # assume that the members of a group are copies (Kish, 1965)
+            sizes.append(counts.sum() ** 2 / (counts**2).sum())
+        else:
+            sizes.append(counts.sum() / _design_effect(column[is_member].astype(float), own_groups))
+    if not sizes:
+        return 0.0
+    return float(min(len(sizes) ** 2 / sum(1 / size for size in sizes), len(members)))

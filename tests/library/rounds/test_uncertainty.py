@@ -152,6 +152,14 @@ def test_the_intervals_hold_the_truth_if_the_samples_of_a_group_are_alike() -> N
     assert np.mean([each["accuracy.ci_high"] - each["accuracy.ci_low"] for each in found]) < 0.4
 
 
+def test_samples_of_a_group_that_differ_narrow_the_intervals() -> None:
+    (alike,) = intervals_of_patients(1, patients=60, similarity=1)
+    (different,) = intervals_of_patients(1, patients=60, similarity=0)
+    for name in ("accuracy", "loss", "f1", "auc"):
+        widths = [each[f"{name}.ci_high"] - each[f"{name}.ci_low"] for each in (alike, different)]
+        assert widths[1] < 0.7 * widths[0], name
+
+
 def test_groups_give_no_interval_without_the_predictions_for_their_samples() -> None:
     data = read(visits(np.random.default_rng(0), 50), target="ill", group="patient")
     assert intervals_of(SimpleNamespace(), data.batches("test"), {"accuracy": 0.7}, []) == {}
