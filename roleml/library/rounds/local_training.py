@@ -145,8 +145,12 @@ class LocalTrainer:
 
         def run(prefix: str) -> dict[str, Any]:
             with nullcontext() if frozen is None else frozen.watching():
-                metrics = finish(self, model, prefix) if (finish := trained_ahead.get()) else None
-                metrics = self.run(model, data, request, prefix) if metrics is None else metrics
+                metrics = None
+                finish = trained_ahead.get()
+                if finish is not None:
+                    metrics = finish(self, model, prefix)
+                if metrics is None:
+                    metrics = self.run(model, data, request, prefix)
             if frozen is not None and sent is not None:
                 self._require_mergeable(frozen.record, algorithm)
             if ends_early:
