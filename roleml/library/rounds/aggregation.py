@@ -72,8 +72,10 @@ class Aggregation(ServerStep):
         self._merger, self.weighted = merger, weighted
         self._refuse_conflicts()
         step = self.updates.secure
-        self.sums = step and SecureSums(role, step.threshold, step.timeout_s, pool=self.pool)
+        self.sums: SecureSums | None = None
         """The secure sums of the role, if the clients reveal values only in them."""
+        if step is not None:
+            self.sums = SecureSums(role, step.threshold, step.timeout_s, pool=self.pool)
         self._described: Any = None
 
     def change(self, algorithm: Algorithm, *, late_answers: bool) -> None:
