@@ -153,9 +153,8 @@ docs: $(VENV)/.docs ## build the manual as HTML in docs/_build
 notebook: $(VENV)/.dev ## write examples/tutorial/fedavg.ipynb from fedavg.py, with its output
 	$(BIN)/python examples/tutorial/notebook.py
 
-schema: $(VENV)/.dev ## write the generated pages of the manual: keys, schema, errors, API; and the stubs of old paths
+schema: $(VENV)/.dev ## write the generated pages of the manual: keys, schema, errors, API
 	$(BIN)/python docs/generate.py
-	$(BIN)/python -m tests.released.stubs
 
 clean: ## delete .venv, caches and build output, but not runs/
 	rm -rf $(VENV) $(VENV)-bench .venv-unit* .venv-newest .venv-oldest build dist docs/_build docs/errors docs/repository .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants

@@ -9,7 +9,8 @@ There are three tables instead of files:
   replaced them: a component can still be imported and configured, but only logs a warning, once.
 
 :func:`install` makes the tables importable, through one import hook that it adds at ``import roleml``. Type
-checkers do not run the hook, so ``make schema`` writes stubs for them into ``roleml-stubs/``.
+checkers do not run the hook, so ``hatch_build.py`` adds stubs for the old paths to the wheel. It runs this
+file without the rest of RoleML, so import only the standard library here.
 """
 
 from __future__ import annotations

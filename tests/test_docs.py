@@ -345,6 +345,7 @@ def test_the_pages_that_messages_and_comments_name_exist() -> None:
 def test_the_python_files_that_the_manual_names_exist() -> None:
     folders = ("benchmarks", "docs", "examples", "roleml", "tests")
     files = {path.as_posix() for folder in folders for path in (ROOT / folder).rglob("*.py")}
+    files |= {path.as_posix() for path in ROOT.glob("*.py")}
     for page in [*PAGES, ROOT / "CONTRIBUTING.md"]:
         text = re.sub(r"```.*?```", "", page.read_text(encoding="utf-8"), flags=re.DOTALL)
         for name in re.findall(r"`([\w/]+\.py)`", text):

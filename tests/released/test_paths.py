@@ -1,4 +1,4 @@
-"""Module paths of released versions work: in Python, pickles, messages, `python -m` and type checkers."""
+"""Module paths of released versions work: in Python, pickles, messages and `python -m`."""
 
 from __future__ import annotations
 
@@ -23,14 +23,15 @@ from roleml.runs.values import plain
 from roleml.shared.importing import load_definition
 from roleml.shared.named import as_named
 from tests.programs import run_program
-from tests.released import stubs
 
 PACKAGE = Path(roleml.__file__).parent
+#: all modules of f6580d3 and 5c1518a, and those that the manuals of the other releases named
+RELEASED = (Path(__file__).parent / "names/modules.txt").read_text(encoding="utf-8").split()
 ROBUST = "roleml.library.workload.util.collections.merger.robust"
 
 
 def test_each_released_path_gives_the_current_module() -> None:
-    for old in stubs.RELEASED:
+    for old in RELEASED:
         module = importlib.import_module(old)
         assert module is importlib.import_module(current_path(old))
         assert module.__spec__.name == module.__name__ == current_path(old)
@@ -75,7 +76,7 @@ def test_a_program_runs_under_its_old_path(tmp_path: Path) -> None:
 
 
 def test_classes_travel_under_their_released_names() -> None:
-    for old in stubs.RELEASED:
+    for old in RELEASED:
         importlib.import_module(old)
     ours = [cls for cls in classes._row_of_class if cls.__module__.startswith("roleml.")]
     assert {classes._wire_name(cls) for cls in ours} >= {
@@ -112,22 +113,3 @@ def test_an_algorithm_of_a_notebook_refers_to_the_released_path_of_its_base_clas
     assert b"library.federated.algorithm:FedProx" in pickled
     assert b"library.algorithms" not in pickled
     assert pickle.loads(pickled).value.__bases__ == (FedProx,)
-
-
-def test_the_stubs_are_up_to_date() -> None:
-    written = {file: file.read_text(encoding="utf-8") for file in stubs.STUBS.rglob("*") if file.is_file()}
-    assert written == stubs.files(), "run: make schema"
-
-
-def test_a_type_checker_knows_old_and_current_paths(tmp_path: Path) -> None:
-    (tmp_path / "program.py").write_text(
-        "from roleml import __version__\n"
-        "from roleml.library.mergers import base\n"
-        "from roleml.library.workload.datasets import templates\n"
-        "from roleml.library.workload.datasets.templates import XYDataset\n"
-        "data: XYDataset | templates.XYDataset\n"
-        "reveal_type(data)\n"
-    )
-    code, text = run_program(tmp_path, "mypy", "--strict", "program.py")
-    assert code == 0, text
-    assert "roleml.library.data.templates.XYDataset" in text

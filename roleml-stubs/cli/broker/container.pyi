@@ -1,1 +1,0 @@
-from roleml.messaging.rabbitmq.private.container import *

@@ -1,1 +1,0 @@
-from roleml.experiments.checks.contradictions import *

@@ -1,1 +1,0 @@
-from roleml.experiments.checks.runs import *

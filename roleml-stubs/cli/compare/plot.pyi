@@ -1,1 +1,0 @@
-from roleml.runs.compare.plot import *

@@ -1,1 +1,0 @@
-from roleml.hosting.processes import *

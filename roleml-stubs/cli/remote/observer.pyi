@@ -1,1 +1,0 @@
-from roleml.cli.observer import *

@@ -1,1 +1,0 @@
-from roleml.simulation.apart import *

@@ -1,1 +1,0 @@
-from roleml.simulation.sweep.pool import *

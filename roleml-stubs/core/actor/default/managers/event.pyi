@@ -1,1 +1,0 @@
-from roleml.core.actor.event_subscribers import *

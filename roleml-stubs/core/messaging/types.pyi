@@ -1,1 +1,0 @@
-from roleml.core.role.types import *

@@ -1,1 +1,0 @@
-from roleml.federated.trees_and_statistics import *

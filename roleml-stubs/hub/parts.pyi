@@ -1,1 +1,0 @@
-from roleml.hub.supervisor import *

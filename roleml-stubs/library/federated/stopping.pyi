@@ -1,1 +1,0 @@
-from roleml.library.rounds.stopping import *

@@ -1,1 +1,0 @@
-from roleml.library.rounds.secure_sums import *

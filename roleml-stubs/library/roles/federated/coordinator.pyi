@@ -1,1 +1,0 @@
-from roleml.library.federated.coordinator import *

@@ -1,1 +1,0 @@
-from roleml.experiments.short_form import *

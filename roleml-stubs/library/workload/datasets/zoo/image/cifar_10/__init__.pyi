@@ -1,1 +1,0 @@
-from roleml.library.data.cifar_10 import *

@@ -1,1 +1,0 @@
-from roleml.library.models.torch.train import *

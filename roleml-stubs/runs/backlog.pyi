@@ -1,1 +1,0 @@
-from roleml.monitoring.backlog import *

@@ -1,1 +1,0 @@
-from roleml.shared.yaml_files import *

@@ -1,1 +1,0 @@
-from roleml.experiments.saved_model import *
