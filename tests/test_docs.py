@@ -322,7 +322,7 @@ def anchors_of(page: Path) -> set[str]:
 
 def test_links_between_pages_are_valid() -> None:
     beside_programs = [*ROOT.glob("examples/*/README.md"), *ROOT.glob("b*/*.md"), *ROOT.glob("tests/*/*.md")]
-    for page in [*PAGES, *DOCS.glob("api/*.md"), *ROOT.glob("C*.md"), *beside_programs]:
+    for page in [*PAGES, *DOCS.glob("api/*.md"), *ROOT.glob("*.md"), *beside_programs]:
         for name, anchor in re.findall(r"\]\(([^)#:]*)(?:#([^)]*))?\)", page.read_text(encoding="utf-8")):
             target = page.parent / name if name else page
             assert target.exists(), f"{page.name} links to {name}"
