@@ -130,7 +130,7 @@ format: $(VENV)/.dev ## format the code, and fix lint errors automatically
 	$(BIN)/ruff format .
 
 examples: $(VENV)/.dev broker ## run all examples on both brokers, and print the results
-	@$(BIN)/python examples/table.py $(ARGS)
+	@$(BIN)/python examples/tools/table.py $(ARGS)
 
 bench: $(VENV)-bench/.peers broker ## measure the targets for speed beside the peers, and write docs/measurements.md
 	$(VENV)-bench/bin/python benchmarks/all.py $(ARGS)

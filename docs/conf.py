@@ -15,7 +15,7 @@ from roleml.cli.main import main
 
 ROOT = Path(__file__).parent.parent
 #: the pages outside of docs/ that the manual links to, and their pictures
-BESIDE_PROGRAMS = ["examples/*/README.md", "examples/*/*.png", "b*/README.md", "tests/faults/RESULTS.md"]
+BESIDE_PROGRAMS = ["examples/**/README.md", "examples/*/*.png", "b*/README.md", "tests/faults/RESULTS.md"]
 
 project = "RoleML"
 default_role = "code"  # `names` in docstrings

@@ -19,7 +19,7 @@ PAGES = [*sorted(DOCS.glob("*.md")), ROOT / "README.md"]
 
 #: The comments before blocks whose commands need a broker. test_readme.py runs these commands.
 NEEDS_BROKER = "needs RabbitMQ|needs other machines|newcomer: on RabbitMQ"
-SAMPLE_DATA = "python examples/sample_data.py"
+SAMPLE_DATA = "python examples/tools/sample_data.py"
 
 #: Why a command is not run -> a pattern for the page's name and the command. All other commands are run.
 NOT_RUN = {
@@ -87,7 +87,7 @@ def prepare(folder: Path, page: Path) -> None:
 
 
 def write_sample_data(folder: Path) -> None:
-    runpy.run_path(str(ROOT / "examples" / "sample_data.py"))["main"](folder)
+    runpy.run_path(str(ROOT / "examples" / "tools" / "sample_data.py"))["main"](folder)
 
 
 def write_named_blocks(folder: Path, page: Path) -> None:

@@ -207,6 +207,13 @@ def test_the_page_of_examples_names_each_folder() -> None:
     assert {path.parent.name for path in ROOT.glob("examples/*/*.yaml")} <= set(named)
 
 
+def test_the_readme_of_the_examples_lists_each_folder_once() -> None:
+    readme = (ROOT / "examples/README.md").read_text(encoding="utf-8")
+    listed = re.findall(r"^\| [\[`](\w+)[\]`]", readme, re.MULTILINE)
+    files = [file for kind in ("md", "yaml", "csv") for file in ROOT.glob(f"examples/*/*.{kind}")]
+    assert sorted(listed) == sorted({file.parent.name for file in files})
+
+
 def commands_of(page: Path) -> list[list[str]]:
     """Return the words of each command on a page, without redirections."""
     plain = [re.sub(r'eval "\$\((.*)\)"', r"\1", line) for line in command_lines(page)]
@@ -321,7 +328,7 @@ def anchors_of(page: Path) -> set[str]:
 
 
 def test_links_between_pages_are_valid() -> None:
-    beside_programs = [*ROOT.glob("examples/*/README.md"), *ROOT.glob("b*/*.md"), *ROOT.glob("tests/*/*.md")]
+    beside_programs = [*ROOT.glob("examples/**/*.md"), *ROOT.glob("b*/*.md"), *ROOT.glob("tests/*/*.md")]
     for page in [*PAGES, *DOCS.glob("api/*.md"), *ROOT.glob("*.md"), *beside_programs]:
         for name, anchor in re.findall(r"\]\(([^)#:]*)(?:#([^)]*))?\)", page.read_text(encoding="utf-8")):
             target = page.parent / name if name else page

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import runpy
 import sys
 import types
 from collections.abc import Iterator
@@ -16,10 +17,10 @@ import pytest
 import torch
 
 import roleml.essentials as rml
-from examples.consensus import draw as consensus_draw
-from examples.consensus import main as consensus_main
-from examples.table import ACCURACY, EXAMPLES, HERE, Example, main, table
-from examples.table import run as run_example
+from examples.tools.consensus import draw as consensus_draw
+from examples.tools.consensus import main as consensus_main
+from examples.tools.table import ACCURACY, EXAMPLES, EXAMPLES_FOLDER, Example, main, table
+from examples.tools.table import run as run_example
 from roleml.core.role.elements import ElementImplementation
 from roleml.library.conductor.peers import PeersConductor
 from roleml.library.rounds.answers import Answer
@@ -42,29 +43,29 @@ def apart(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 def module_of(folder: str, name: str, monkeypatch: pytest.MonkeyPatch) -> types.ModuleType:
-    monkeypatch.syspath_prepend(str(HERE / folder))
+    monkeypatch.syspath_prepend(str(EXAMPLES_FOLDER / folder))
     return importlib.import_module(name)
 
 
 def carry_out(config: str, *commands: str) -> Outcome:
-    return run(Experiment.load(HERE / config).quieter().changed(commands=commands))
+    return run(Experiment.load(EXAMPLES_FOLDER / config).quieter().changed(commands=commands))
 
 
 def test_every_configuration_is_in_the_table() -> None:
-    found = [path for path in HERE.glob("*/config*.yaml") if path.parent.name not in APART]
+    found = [path for path in EXAMPLES_FOLDER.glob("*/config*.yaml") if path.parent.name not in APART]
     assert sorted(found) == sorted(each.path for each in EXAMPLES)
 
 
 def test_modules_have_unique_names() -> None:
-    names = [path.stem for path in HERE.glob("*/*.py") if path.parent.name not in APART]
+    names = [path.stem for path in EXAMPLES_FOLDER.glob("*/*.py") if path.parent.name not in APART]
     assert len(names) == len(set(names))
 
 
 @pytest.mark.parametrize("folder", sorted({each.path.parent.name for each in EXAMPLES}))
 def test_every_example_has_a_readme(folder: str) -> None:
-    text = (HERE / folder / "README.md").read_text(encoding="utf-8")
+    text = (EXAMPLES_FOLDER / folder / "README.md").read_text(encoding="utf-8")
     assert "```mermaid" in text
-    for config in (HERE / folder).glob("config*.yaml"):
+    for config in (EXAMPLES_FOLDER / folder).glob("config*.yaml"):
         assert f"roleml simulate examples/{folder}/{config.name}" in text
     assert "## Results" in text
 
@@ -82,7 +83,7 @@ def test_the_table_has_all_runs(monkeypatch: pytest.MonkeyPatch, capsys: pytest.
     def run_shortly(example: Example, *options: str) -> dict[str, Any]:
         return run_example(example, "-c", example.short, *options)
 
-    monkeypatch.setattr("examples.table.run", run_shortly)
+    monkeypatch.setattr("examples.tools.table.run", run_shortly)
     assert main(["etree", "--embedded-only"]) == 1  # one round is too short
     header, _, row = capsys.readouterr().out.splitlines()
     assert header.split("|")[1].strip() == "example"
@@ -96,7 +97,7 @@ def test_a_low_accuracy_is_a_failure(
 ) -> None:
     result = {"rounds": 1, "accuracy": 0.5}
     outcome = {"result": result, "roles": 1, "actors": 1, "seconds": 1, "bytes_sent": 1}
-    monkeypatch.setattr("examples.table.run", lambda example, *options: outcome)
+    monkeypatch.setattr("examples.tools.table.run", lambda example, *options: outcome)
     assert main(["gossip", "--embedded-only"]) == 1
     assert "below an accuracy of 0.93: gossip on embedded" in capsys.readouterr().err
 
@@ -107,7 +108,7 @@ def test_the_table_is_aligned() -> None:
 
 
 def test_a_failed_run_without_a_conductor_is_reported(tmp_path: Path) -> None:
-    experiment = Experiment.load(HERE / "fedavg/config-registration.yaml").quieter()
+    experiment = Experiment.load(EXAMPLES_FOLDER / "fedavg/config-registration.yaml").quieter()
     config: Any = experiment.config
     config["roles"]["server"]["initiator"]["options"]["select_ratio"] = 0.01  # selects none of ten clients
     with pytest.raises(RuntimeError, match="and the relationship 'client' has 10 members"):
@@ -146,11 +147,25 @@ def test_consensus_is_drawn(
         drawn.update(spreads)
         consensus_draw(spreads, file)
 
-    monkeypatch.setattr("examples.consensus.draw", draw)
+    monkeypatch.setattr("examples.tools.consensus.draw", draw)
     assert consensus_main(["--rounds", "1", "--output", str(tmp_path / "new" / "plot.png")]) == 0
     assert (tmp_path / "new" / "plot.png").stat().st_size > 10_000
     assert set(drawn) == {"gossip learning", "AD-PSGD"}
     assert "gossip learning: from 0.1242 to" in capsys.readouterr().out
+
+
+def test_the_helper_scripts_still_run_under_their_released_paths(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    runpy.run_path(str(EXAMPLES_FOLDER / "sample_data.py"), run_name="__main__")
+    assert {path.name for path in tmp_path.iterdir()} == {"notes", "patients.csv", "photos", "tickets.csv"}
+
+    monkeypatch.setattr(sys, "argv", ["consensus.py", "--rounds", "1", "--output", "plot.png"])
+    with pytest.raises(SystemExit) as exit_info:
+        runpy.run_path(str(EXAMPLES_FOLDER / "consensus.py"), run_name="__main__")
+    assert exit_info.value.code == 0
+    assert (tmp_path / "plot.png").stat().st_size > 10_000
 
 
 class Source(rml.Role):

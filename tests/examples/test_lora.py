@@ -13,7 +13,7 @@ import torch
 from safetensors.torch import load_file
 from tokenizers import Tokenizer, models, pre_tokenizers
 
-from examples.table import HERE
+from examples.tools.table import EXAMPLES_FOLDER
 from roleml import federated
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
@@ -26,7 +26,7 @@ def tiny(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Save models that know a few module names, and replace the texts by these names."""
     import transformers  # this takes seconds, and each pytest process imports this file
 
-    monkeypatch.syspath_prepend(str(HERE / "lora"))
+    monkeypatch.syspath_prepend(str(EXAMPLES_FOLDER / "lora"))
     monkeypatch.chdir(tmp_path)
     docstrings = importlib.import_module("docstrings")
     monkeypatch.setattr(docstrings, "read", lambda modules: [modules] * 200)
@@ -46,7 +46,7 @@ def tiny(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def simulate(name: str, model: str, capsys: Any) -> str:
     settings = ["--set", f"model={model}", "--set", "rounds=2", "--set", "lr=0.02"]
-    assert main(["simulate", str(HERE / "lora" / name), *settings, "-o", "run"]) == 0
+    assert main(["simulate", str(EXAMPLES_FOLDER / "lora" / name), *settings, "-o", "run"]) == 0
     return capsys.readouterr().out
 
 

@@ -19,7 +19,7 @@ from typing import Any
 
 __all__ = ["ACCURACY", "EXAMPLES", "Example", "main"]
 
-HERE = Path(__file__).resolve().parent
+EXAMPLES_FOLDER = Path(__file__).resolve().parents[1]
 
 #: the accuracy that each algorithm reaches on the test images with its documented number of rounds
 ACCURACY = 0.93
@@ -35,7 +35,7 @@ class Example:
 
     @property
     def path(self) -> Path:
-        return HERE / self.config
+        return EXAMPLES_FOLDER / self.config
 
     @property
     def name(self) -> str:
@@ -75,7 +75,7 @@ def rabbitmq(url: str | None) -> Iterator[str]:
     if url is not None:
         yield url
         return
-    sys.path.insert(0, str(HERE.parent))
+    sys.path.insert(0, str(EXAMPLES_FOLDER.parent))
     from tests.broker.node import Node
 
     with Node() as node:
