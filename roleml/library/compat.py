@@ -24,6 +24,9 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     # algorithms and models
     "changes_training": (("train",), True),
     "acts_at_server": (("state", "travelling", "check", "next_model"), True),
+    "checks_answers": (("check",), True),
+    "stacks_as": (("train",), None),
+    "keeps_only_copies": ((), False),
     "trains_as_usual": (("train",), False),
     "trains_in_stacks": (("train", "adjusted", "set_params", "update_params"), False),
     "can_drop_gradients": (("drop_gradients",), False),

@@ -6,7 +6,7 @@ import copy
 from collections.abc import Callable, Collection, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 from roleml.core.context import RoleInstanceID
 from roleml.library.compat import declared
@@ -72,6 +72,18 @@ class Algorithm:
 
     trains_as_usual = True
     """True if `train` returns the model's own statistics, and reads no gradients of an earlier round."""
+
+    checks_answers = False
+    """True if `check` must see each client's answer. Otherwise, a simulation's workers may add them up."""
+
+    stacks_as: Literal["fedavg", "fedprox"] | None = "fedavg"
+    """The algorithm that a stack may compute instead of calling `train`, or None if `train` must run."""
+
+    keeps_only_copies = True
+    """True if this class neither keeps nor returns any part of a client's model, and does not recognise one.
+
+    Simulated clients can then share a model without further checks. A subclass does not inherit this promise.
+    """
 
     needs_hooks = False
     """True if `train` needs a `HookedModel`. The models of the torch template are such models."""

@@ -19,6 +19,7 @@ class Ditto(Algorithm):
     """
 
     changes_training = trains_as_usual = needs_hooks = True
+    keeps_only_copies = True
 
     def __init__(self, lam: float = 0.1) -> None:
         self.lam = lam

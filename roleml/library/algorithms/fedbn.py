@@ -21,6 +21,7 @@ class FedBN(Algorithm):
     """
 
     partial = True
+    keeps_only_copies = True
 
     def __init__(self, local: Sequence[str] = ()) -> None:
         """

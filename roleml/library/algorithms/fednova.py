@@ -21,6 +21,7 @@ class FedNova(Algorithm):
     """
 
     changes_training = trains_as_usual = needs_hooks = True
+    keeps_only_copies = True
     reports = True
 
     def check(self, answer: Mapping[str, Any], params: Any) -> None:

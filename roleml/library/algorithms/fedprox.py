@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, cast
 
 from roleml.library.algorithms.base import Algorithm, LocalTraining, Params
+from roleml.library.compat import declared
 
 __all__ = ["FedProx", "mu_of", "near"]
 
@@ -16,6 +17,8 @@ class FedProx(Algorithm):
     """
 
     changes_training = trains_as_usual = needs_hooks = True
+    keeps_only_copies = True
+    stacks_as = "fedprox"  # if you change `train` in a copy of this class, remove this line
 
     def __init__(self, mu: float = 0.01) -> None:
         self.mu = mu
@@ -28,10 +31,12 @@ class FedProx(Algorithm):
 
 def mu_of(algorithm: Algorithm) -> float | None:
     """Return the `mu` with which an algorithm's clients train like those of FedProx, or else None."""
-    train = type(algorithm).train
-    if isinstance(algorithm, FedProx) and train is FedProx.train:
-        return algorithm.mu
-    return 0.0 if train is Algorithm.train else None
+    stacks_as = declared(algorithm, "stacks_as")
+    if stacks_as == "fedprox":
+        return cast(FedProx, algorithm).mu
+    if stacks_as == "fedavg":
+        return 0.0
+    return None
 
 
 def near(weights: Params, start: Params, strength: float) -> Any:

@@ -31,6 +31,7 @@ class Scaffold(Algorithm):
     """
 
     changes_training = trains_as_usual = needs_hooks = True
+    keeps_only_copies = True
     reports = True
 
     #: the weights that the counted clients have in the mean

@@ -12,7 +12,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.exceptions import HandlerError, RoleInteractionError
 from roleml.core.role.types import Message
-from roleml.library.algorithms import Algorithm
+from roleml.library.compat import declared
 from roleml.library.models.arrays import is_numeric, is_tensor, named
 from roleml.library.models.entries import digest_of, integers_in
 from roleml.library.models.frozen import changed_frozen_error, first_frozen_values
@@ -92,7 +92,7 @@ class PartialSum:
         """
         placement, sent = Placement.of(self._role), self.round.sent
         needs_single = self._updates or self._step.late_answers or not isinstance(sent, Mapping)
-        if not placement.away or needs_single or type(self._algorithm).check is not Algorithm.check:
+        if not placement.away or needs_single or declared(self._algorithm, "checks_answers"):
             return requests
         merged = self._entries.split(sent)[0]
         if not merged or not all(map(is_numeric, merged.values())):

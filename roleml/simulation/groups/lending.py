@@ -16,6 +16,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.elements import ConstructStrategy, ElementImplementation
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Message
+from roleml.library.compat import declared
 
 if TYPE_CHECKING:
     from roleml.library.models.sharing import Shared
@@ -113,7 +114,7 @@ class Borrower:
                 return (answer := task(True))
             finally:
                 self._modes, self._owns = shared.leave()
-                if not self._owns and (algorithm := _own_algorithm(self._role)) is not None:
+                if not self._owns and (algorithm := _algorithm_to_inspect(self._role)) is not None:
                     self._owns = shared.is_part_of((answer, vars(algorithm))) or _uses_identities(algorithm)
                 if not self._owns:
                     self._element.swap(None)
@@ -154,11 +155,13 @@ class Borrower:
                 )
 
 
-def _own_algorithm(role: Role) -> object:
-    """Return the algorithm of a trainer, or None if it is one of the library. Those copy what they keep."""
+def _algorithm_to_inspect(role: Role) -> object:
+    """Return the algorithm of a trainer, or None if it has none, or declares that it keeps only copies."""
     memory = getattr(getattr(role, "round_memory", None), "resident", None)
     algorithm = getattr(memory, "algorithm", None)
-    return None if type(algorithm).__module__.startswith("roleml.") else algorithm
+    if declared(algorithm, "keeps_only_copies"):
+        return None
+    return algorithm
 
 
 def _uses_identities(algorithm: object) -> bool:

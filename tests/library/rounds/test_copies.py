@@ -1,8 +1,11 @@
-"""The library has no privileges: a user's copy of its roles behaves like the original."""
+"""The library has no privileges: a user's copy of its roles or algorithms behaves like the original."""
 
 from __future__ import annotations
 
+import ast
+import functools
 import importlib
+import inspect
 import re
 import sys
 from pathlib import Path
@@ -14,15 +17,25 @@ import pytest
 import roleml.essentials as rml
 import roleml.library
 from roleml.core.role.elements import ElementImplementation
+from roleml.library.algorithms import Algorithm, Ditto, FedBN, FedNova, FedProx, Scaffold
+from roleml.library.algorithms.fedprox import mu_of
 from roleml.library.compat import declared
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.federated.selector import ClientSelector
 from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
+from roleml.simulation.groups.lending import _algorithm_to_inspect
 from tests.actors import DEADLINE_S
 from tests.library.conftest import Caller
 
 LIBRARY = Path(roleml.library.__file__).parent
 FILES = ["federated/coordinator", "federated/aggregator", "trainers/epoch"]
+#: Functions that ask whether a method is inherited from a base class. They do not withhold a feature for it.
+HARMLESS_QUESTIONS = {
+    "library.algorithms.registry._inherits",  # finds missing and misspelt methods, to tell the user
+    "library.data.templates.reader_of",  # calls an overridden `take`, and else does the same faster
+    "library.mergers.robust.why_plain_mean",  # leaves out a warning that may be untrue of another rule
+    "library.models.torch.base._signature",  # the inherited constructor passes options on to `build_model`
+}
 
 
 class Model:
@@ -120,10 +133,119 @@ def test_a_copy_of_the_roles_behaves_like_the_original(host, copies, options):
     assert seen == behaviour(host, originals(), options)
 
 
+def copy_of(algorithm):
+    """Return the class that a user gets by copying the source file of an algorithm."""
+    names = {"__name__": "my_algorithm"}
+    exec(Path(inspect.getfile(algorithm)).read_text(encoding="utf-8"), names)
+    return names[algorithm.__name__]
+
+
+def shortcuts_of(algorithm):
+    """Return the `mu` of its stacks, whether it checks answers, and whether its clients are inspected."""
+    trainer = SimpleNamespace(round_memory=SimpleNamespace(resident=SimpleNamespace(algorithm=algorithm)))
+    is_inspected = _algorithm_to_inspect(trainer) is algorithm
+    return mu_of(algorithm), declared(algorithm, "checks_answers"), is_inspected
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "mu", "checks_answers"),
+    [
+        (FedProx, 0.01, False),
+        (FedBN, 0.0, False),
+        (Ditto, None, False),
+        (Scaffold, None, True),
+        (FedNova, None, True),
+    ],
+)
+def test_a_copy_of_an_algorithm_takes_the_same_shortcuts_as_the_original(algorithm, mu, checks_answers):
+    copy = copy_of(algorithm)
+    assert copy.__module__ == "my_algorithm"
+    assert shortcuts_of(copy()) == shortcuts_of(algorithm()) == (mu, checks_answers, False)
+
+
+@pytest.mark.parametrize(("base", "mu"), [(Algorithm, 0.0), (FedProx, 0.01)])
+def test_a_subclass_of_an_algorithm_loses_the_shortcuts_for_what_it_overrides(base, mu):
+    class Same(base):
+        pass
+
+    class Training(base):
+        def train(self, local, state): ...
+
+    class Checking(base):
+        def check(self, answer, params): ...
+
+    assert shortcuts_of(base()) == (mu, False, False)
+    assert shortcuts_of(Same()) == (mu, False, True)
+    assert shortcuts_of(Training()) == (None, False, True)
+    assert shortcuts_of(Checking()) == (mu, True, True)
+
+
+@functools.cache
+def classes_of_roleml():
+    sources = [file.read_text(encoding="utf-8") for file in LIBRARY.parent.rglob("*.py")]
+    return set(re.findall(r"^class (\w+)", "\n".join(sources), re.MULTILINE))
+
+
+def is_method_of_roleml(node):
+    """Tell whether an expression is `Class.method` or `getattr(Class, name)`, for a class of RoleML."""
+    match node:
+        case ast.Attribute(value=ast.Name(id=class_name), attr=attribute):
+            return class_name in classes_of_roleml() and attribute.islower()
+        case ast.Call(func=ast.Name(id="getattr"), args=[ast.Name(id=class_name), *_]):
+            return class_name in classes_of_roleml()
+    return False
+
+
+def asks_who_wrote_a_class(function):
+    """Tell whether a function compares a method with one of RoleML, or a module's name with `roleml`."""
+    reads_module = names_roleml = False
+    for node in ast.walk(function):
+        match node:
+            case ast.Compare(comparators=[ast.Constant()]):
+                continue
+            case ast.Compare(
+                left=left, ops=[ast.Is() | ast.IsNot() | ast.Eq() | ast.NotEq()], comparators=[right]
+            ):
+                if is_method_of_roleml(left) or is_method_of_roleml(right):
+                    return True
+            case ast.Attribute(attr="__module__") | ast.Constant(value="__module__"):
+                reads_module = True
+            case ast.Constant(value=str(text)) if text.partition(".")[0] == "roleml":
+                names_roleml = True
+    return reads_module and names_roleml
+
+
+@pytest.mark.parametrize(
+    ("body", "asks"),
+    [
+        ("return type(self._algorithm).check is not Algorithm.check", True),
+        ("train = type(algorithm).train; return train is FedProx.train", True),
+        ("return Algorithm.train == cls.train", True),
+        ("return getattr(cls, name) is getattr(Algorithm, name)", True),
+        ('return type(algorithm).__module__.startswith("roleml.")', True),
+        ('module = cls.__module__; return module.partition(".")[0] == "roleml"', True),
+        ('return cls.__module__.startswith("torch.")', False),
+        ("return value is ConstructStrategy.ONCE", False),
+        ("return Algorithm.instances == 0", False),
+        ("return Algorithm.train(self, local, state)", False),
+    ],
+)
+def test_the_search_finds_each_way_to_ask_who_wrote_a_class(body, asks):
+    assert asks_who_wrote_a_class(ast.parse(f"def function(): {body}")) is asks
+
+
 def test_only_compat_asks_for_the_module_or_the_overridden_methods_of_a_class():
-    asks = re.compile(r"""__module__.*["']roleml\.|(type\(\w+\)|cls)\.(?!__init__)\w+ is (not )?[A-Z]\w+\.""")
-    files = [file for file in LIBRARY.rglob("*.py") if file.name != "compat.py"]
-    assert [file for file in files if asks.search(file.read_text(encoding="utf-8"))] == []
+    package = LIBRARY.parent
+    found = set()
+    for folder in ("library", "simulation", "experiments", "federated"):
+        for file in (package / folder).rglob("*.py"):
+            if file.name == "compat.py":
+                continue
+            module = ".".join(file.relative_to(package).with_suffix("").parts)
+            for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
+                if isinstance(node, ast.FunctionDef) and asks_who_wrote_a_class(node):
+                    found.add(f"{module}.{node.name}")
+    assert found - HARMLESS_QUESTIONS == set()
 
 
 def test_a_declaration_does_not_hold_for_a_method_that_a_subclass_overrides():
