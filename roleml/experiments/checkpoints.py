@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import secrets
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -14,27 +14,37 @@ from roleml.core.actor.checkpoints import SUFFIX, CheckpointError
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import with_all_defaults
 from roleml.experiments.outcome import Outcome
+from roleml.experiments.short_form.decisions import DECISIONS, Decisions
+from roleml.experiments.short_form.options import form_of
+from roleml.library.data.options import STORED_DECISIONS
 from roleml.runs.folder import IN_RUN, RUN, holds_run
 from roleml.runs.inputs import DATA_CHECKSUM, data_checksum
 from roleml.runs.lock import LOCK, locked
-from roleml.runs.resuming import NOTE, Saved, commands_of
+from roleml.runs.resuming import NOTE, Saved, cannot_continue, commands_of
 from roleml.runs.run import Run, set_aside
 from roleml.runs.saved_progress import HOW_TO_SAVE, SavedProgress, saved_progress
 from roleml.runs.settings import replaced
 from roleml.runs.values import plain
 
-__all__ = ["Start", "checkpoint_folder", "is_in_run", "move_back", "with_checkpoint_warnings"]
+__all__ = ["Start", "is_in_run", "move_back", "with_checkpoint_warnings"]
 
 logger = logging.getLogger("roleml.simulation")
+
+#: the settings that a short form derives from the data and the model, besides the options that it assumes
+_DERIVED = {
+    *"shape dtype task outputs features classes scale standard trial skip_frozen ignore_index schema".split(),
+    *"metric scores inputs in_features n_features num_features input_dim num_classes n_classes".split(),
+    *"copies changing out_features output_dim output_size channels in_channels num_channels".split(),
+}
 
 
 class Start:
     """An experiment with a definite seed, and the checkpoints from which it starts."""
 
     def __init__(self, experiment: Experiment, run_folder: Path | None, seed: int | None = None) -> None:
-        actor = _saving_actor(experiment)
+        actor = experiment.saving_actor
         #: the folder of the checkpoints, and its note if the experiment resumes
-        self.folder = checkpoint_folder(experiment, run_folder)
+        self.folder = experiment.checkpoint_folder(run_folder)
         self.saved: Saved | None = None
         self.resumes = False
         # checkpoints in `$run/` move away with an earlier run
@@ -48,6 +58,7 @@ class Start:
                     "'resume: true', or delete it to start again"
                 )
             self.saved = Saved.read(self.folder) if self.resumes else None
+        self._decisions = Decisions.read(self.folder) if self.folder and self.resumes else Decisions()
         if -1 in (experiment.seed, experiment.actor.get("seed")):
             if seed is None:
                 seed = secrets.randbits(31) if self.saved is None else self.saved.seed
@@ -61,13 +72,48 @@ class Start:
 
     def describe(self) -> Saved:
         """Return the note for the checkpoints. Raises CommandError if they have other settings."""
-        complete = with_all_defaults(self.seeded.config)
+        complete = with_all_defaults(_without_decisions(self.seeded.config))
         if (checksum := data_checksum(self.seeded.config)) is not None:
             complete[DATA_CHECKSUM] = checksum
-        now = Saved(plain(self.experiment.config), plain(complete), self.experiment.seed, self._seeds_objects)
+        given = plain(_without_decisions(self.experiment.config))
+        now = Saved(given, plain(complete), self.experiment.seed, self._seeds_objects)
         if self.saved is not None and self.folder is not None:
-            self.saved.require_same(now, self.folder)
+            self.saved.require_same(now, self.folder, derived=self._derived_settings())
         return now
+
+    def decided(self) -> Experiment:
+        """Return the `seeded` experiment, whose datasets have the schema and the parts of the checkpoints.
+
+        Raises:
+            CommandError: the data cannot be read as the run of the checkpoints has read them.
+        """
+        experiment = self.seeded
+        reading = experiment.description.data if self.resumes else None
+        if reading is None or self.folder is None:
+            return experiment
+        # 5c1518a read the data of a short form in the caller's program, and all others in the actors
+        passes_before = None if experiment.short is None else 0
+        try:
+            decided = self._decisions.applied_to(reading, passes_before=passes_before)
+        except ValueError as error:
+            raise cannot_continue(self.folder, str(error)) from error
+        except (OSError, TypeError, ImportError):  # the actors may have other folders, or report the error
+            return experiment
+        if decided.keys() == reading.keys():
+            return experiment
+        return experiment.with_stored_decisions(decided[STORED_DECISIONS])
+
+    def _derived_settings(self) -> Collection[str]:
+        """Return the names of the settings that RoleML has derived, unless the user has changed an option."""
+        short = self.experiment.short
+        if short is None:
+            return ()
+        section = short[form_of(short).name]
+        if not self._decisions.rest_on(section):
+            return ()
+        written = {name for name, value in section.items() if value is not None}
+        written.update(section.get("model_args") or ())
+        return {*_DERIVED, *(self.experiment.description.assumed or ())} - written
 
     def progress(self) -> SavedProgress:
         """Find out which roles continue from the checkpoints."""
@@ -80,7 +126,7 @@ class Start:
         """Return the files from which the experiment resumes. They may be in the folder of an earlier run."""
         if self.folder is None or not self.resumes:
             return []
-        return [self.folder / NOTE, *self.folder.glob(f"*{SUFFIX}")]
+        return [self.folder / NOTE, self.folder / DECISIONS, *self.folder.glob(f"*{SUFFIX}")]
 
     def after(self) -> list[str]:
         """Return the commands that have led to the state with which a new run begins."""
@@ -102,20 +148,13 @@ class Start:
         return run.folder if wanted is None or wanted.resolve() in (own, own.with_suffix("")) else None
 
 
-def _saving_actor(experiment: Experiment) -> Mapping[str, Any]:
-    """Return the keys of the first actor that has checkpoints, or none."""
-    profiles = [{}] if experiment.conducted else experiment.config["profiles"]
-    actors = [{**experiment.actor, **each} for each in profiles]
-    return next((each for each in actors if each.get("checkpoint") is not None), {})
-
-
-def checkpoint_folder(experiment: Experiment, run_folder: Path | None) -> Path | None:
-    """Return the folder of the checkpoints, unless it is in the folder of a run that has none yet."""
-    if not (actor := _saving_actor(experiment)):
-        return None
-    if is_in_run(path := actor["checkpoint"]):
-        return run_folder and Path(os.path.abspath(run_folder / path.removeprefix(IN_RUN)))
-    return Path(os.path.abspath(Path(actor.get("workdir") or "", path)))
+def _without_decisions(config: Any) -> Any:
+    """Return a configuration without the stored decisions of its datasets, which are not settings."""
+    if type(config) is dict:
+        return {key: _without_decisions(each) for key, each in config.items() if key != STORED_DECISIONS}
+    if type(config) is list:
+        return list(map(_without_decisions, config))
+    return config
 
 
 def is_in_run(value: Any) -> bool:
@@ -137,7 +176,7 @@ def move_back(own: Path, folder: Path, keep: Collection[Path]) -> Path | None:
 def with_checkpoint_warnings(outcome: Outcome, experiment: Experiment, of_start: str | None) -> Outcome:
     """Add the warnings about its checkpoints to the outcome of an experiment, and log the new ones."""
     run = outcome.run
-    found, folder = [], checkpoint_folder(experiment, None if run is None else run.folder)
+    found, folder = [], experiment.checkpoint_folder(None if run is None else run.folder)
     if folder is not None and not any(folder.glob(f"*{SUFFIX}")):
         found.append(
             f"no role has saved a checkpoint, so resume would begin again. To continue a role, {HOW_TO_SAVE}"

@@ -34,6 +34,7 @@ from roleml.experiments.keys import (
     shared_keys,
 )
 from roleml.experiments.short_form.changes import changed
+from roleml.experiments.short_form.decisions import Decisions, decisions_to_continue
 from roleml.experiments.short_form.description import Description
 from roleml.experiments.short_form.options import (
     check_options,
@@ -46,8 +47,10 @@ from roleml.library.compat import declared
 from roleml.library.conductor.expansion import expand, outline
 from roleml.library.conductor.helpers import addresses_in, escaped
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
+from roleml.library.data.options import STORED_DECISIONS
 from roleml.runs.defaults import with_run_seed, with_shared_seeds
-from roleml.runs.settings import SettingError, with_settings
+from roleml.runs.folder import IN_RUN
+from roleml.runs.settings import SettingError, replaced, with_settings
 from roleml.runs.settings import settings as settings_in
 from roleml.shared.importing import importing_from
 
@@ -87,6 +90,7 @@ class Experiment:
         #: the section `experiment`, until `config` is made
         _short_section: Mapping[str, Any] = field(init=False)
     _pending = False  # a subclass with its own constructor does not set it, and older pickles lack it
+    _decisions = cast("Decisions | None", None)
 
     def __init__(
         self,
@@ -143,7 +147,7 @@ class Experiment:
         from roleml.experiments.short_form.expansion import compile_plan, planning  # needs NumPy
 
         assert self.short is not None
-        with planning(self.short, self.path.parent, self.marks) as plan:
+        with planning(self.short, self.path.parent, self.marks, decisions=self.decisions()) as plan:
             expanded = self.expanded_to(compile_plan(plan, self.short))
         _check_form(expanded.config, self.marks)
         vars(self)["_description"] = expanded.description
@@ -154,6 +158,44 @@ class Experiment:
         """The model, the data and the method. For a short form, this reads the data, as `config` does."""
         config = self.config
         return vars(self).get("_description") or Description.of_handwritten(config)
+
+    def decisions(self, run_folder: Path | None = None) -> Decisions | None:
+        """Return the decisions of the run or sweep that this experiment continues, or None for a new run."""
+        if self._decisions is not None:
+            return self._decisions
+        return decisions_to_continue(self.checkpoint_folder(run_folder), self.saving_actor)
+
+    def with_decisions(self, decisions: Decisions) -> Experiment:
+        """Return an experiment whose short form is expanded with these decisions, instead of new guesses."""
+        return self._with(_decisions=decisions)
+
+    def with_stored_decisions(self, decisions: str) -> Experiment:
+        """Return an experiment in which all datasets that read the described data get stored decisions."""
+        description = self.description
+        assert description.data is not None
+        config = self.config
+        for setting in settings_in(self.config):
+            if setting.path[-1] == "constructor_args" and description.reads_with(setting.value):
+                config = replaced(config, (*setting.path, STORED_DECISIONS), decisions)
+        described = replace(description, data={**description.data, STORED_DECISIONS: decisions})
+        return self._with(config=config, _description=described)
+
+    @property
+    def saving_actor(self) -> Mapping[str, Any]:
+        """The keys of the first actor that has checkpoints. They are empty if no actor has any."""
+        profiles = [{}] if self.conducted else self.config["profiles"]
+        actors = [{**self.actor, **each} for each in profiles]
+        return next((each for each in actors if each.get("checkpoint") is not None), {})
+
+    def checkpoint_folder(self, run_folder: Path | None) -> Path | None:
+        """Return the folder of the checkpoints, unless it is in the folder of a run that has none yet."""
+        actor = self.saving_actor
+        if not actor:
+            return None
+        path = actor["checkpoint"]
+        if isinstance(path, str) and path.startswith(IN_RUN):
+            return run_folder and Path(os.path.abspath(run_folder / path.removeprefix(IN_RUN)))
+        return Path(os.path.abspath(Path(actor.get("workdir") or "", path)))
 
     def _with(self, **attributes: Any) -> Experiment:
         """Return a copy with other attributes. Unlike `replace`, this neither expands nor checks it."""
@@ -324,7 +366,10 @@ class Experiment:
         settings = dict(settings or {})
         for name in list(filter(self._means_run_seed, settings)):
             seed = settings.pop(name)
-        result = self._with_settings(settings)
+        result = self
+        if actor and self.short:  # a setting may expand the short form, which needs the checkpoints for that
+            result = self._with_section({**self._section, "actor": {**self.actor, **actor}})
+        result = result._with_settings(settings)
         if actor and not self.conducted:
             profiles = [{**profile, **actor} for profile in result.config["profiles"]]
             result = result.with_config({**result.config, "profiles": profiles})
@@ -372,7 +417,7 @@ class Experiment:
         if own and self.short:
             section = {key: value for key, value in self._section.items() if key not in own}
             config = {**self.short, form.name: {**self.short[form.name], **own}, "experiment": section}
-            result = replace(self, config=config)
+            result = replace(self, config=config)._with(_decisions=self._decisions)
         return replace(result, config=with_settings(result, rest), short=None) if rest else result
 
     def reseeded(self, number: int) -> Experiment:

@@ -22,7 +22,6 @@ from typing import Any
 
 from roleml.experiments.checkpoints import (
     Start,
-    checkpoint_folder,
     is_in_run,
     move_back,
     with_checkpoint_warnings,
@@ -30,6 +29,7 @@ from roleml.experiments.checkpoints import (
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.saved_model import describe_model, save_predictor, with_model_files
+from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.recorded_options import short_options
 from roleml.experiments.validation import require_valid
 from roleml.runs.code import own_code
@@ -97,6 +97,7 @@ def begin_run(experiment: Experiment, folder: Path | None = None) -> Run:
     with importing_from(experiment.sources):
         start = Start(experiment, folder)
         now, keep = start.describe(), start.files()
+        start.decided()  # refuses before the run's folder is touched
         if not _is_of_a_run(experiment.config):
             keep.append(experiment.path)
         if folder is not None:
@@ -113,7 +114,7 @@ def begin_run(experiment: Experiment, folder: Path | None = None) -> Run:
             run.details.pop(RESUME_WARNING, None)
             if (warning := progress.warning()) is not None:
                 run.details[RESUME_WARNING] = warning
-            if (checkpoints := checkpoint_folder(experiment, run.folder)) is not None:
+            if (checkpoints := experiment.checkpoint_folder(run.folder)) is not None:
                 run.details["checkpoint"] = os.path.relpath(checkpoints, run.folder.parent)
             if start.resumes and own is None:
                 run.details["starts_from"] = (start.saved and start.saved.run) or "a checkpoint"
@@ -209,20 +210,23 @@ def _refuse_other_config(folder: Path, experiment: Experiment) -> None:
 
 
 def _prepared(experiment: Experiment, run: Run | None) -> Experiment:
-    """Return the experiment that the actors get, and leave the note for its checkpoints."""
+    """Return the experiment that the actors get. Store its settings and decisions beside its checkpoints."""
     with importing_from(experiment.sources):
         start = Start(experiment, None) if run is None else Start(experiment, run.folder, run.seed)
+        decided = start.seeded
         if start.folder is not None:
             now = start.describe()
+            decided = start.decided()
             if run is not None:
                 parent = os.path.relpath(run.folder.parent, start.folder)
                 now = replace(now, run=run.id, parent=parent, after=run.details.get("after", ()))
-            now.write(start.folder)
-    config = start.seeded.config
+            Decisions.of_run(decided.description, decided.short).write(start.folder)
+            now.write(start.folder)  # last, since it tells whether an earlier version has begun the run
+    config = decided.config
     if run is not None:
         for path, name in _paths_in_run(config).items():
             config = replaced(config, path, str(experiment.verbatim(path, run.folder) / name))
-    return start.seeded.with_config(config)
+    return decided.with_config(config)
 
 
 def _paths_in_run(config: Any) -> dict[Any, str]:

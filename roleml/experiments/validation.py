@@ -68,10 +68,13 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
 
     assert experiment.short is not None
     short, name = experiment.short, form_of(experiment.short).name
+    decisions = experiment.decisions(output)
+    if decisions is not None:
+        experiment = experiment.with_decisions(decisions)
     if experiment.seed != (short[name].get("seed") or 0):  # it divides the data, and leaves the roles
         experiment = experiment.with_config(experiment.config)  # compiles it with the written seed
         short = {**short, name: {**short[name], "seed": experiment.seed}}
-    with planning(short, experiment.path.parent, experiment.marks) as plan:
+    with planning(short, experiment.path.parent, experiment.marks, decisions=decisions) as plan:
         if not experiment.is_expanded:
             experiment = experiment.expanded_to(compile_plan(plan, short))
         found = _check_roles(experiment, experiment.short)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
@@ -17,7 +17,7 @@ from roleml.runs.settings import Setting
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
-__all__ = ["NOTE", "Saved", "commands_of"]
+__all__ = ["NOTE", "Saved", "cannot_continue", "commands_of"]
 
 NOTE = "settings.json"
 _COMMANDS = ("experiment", "commands")
@@ -62,20 +62,33 @@ class Saved:
         own = (self.run, os.path.relpath(folder, parent))
         return next((run for run in found if (run.id, run.details.get("checkpoint")) == own), None)
 
-    def require_same(self, now: Saved, folder: Path) -> None:
-        """Raise CommandError if a run with other settings would continue from the checkpoints in `folder`."""
-        if changes := list(dict.fromkeys(self._changes(now, folder))):
-            raise CommandError(
-                f"the checkpoints in {shown_path(folder)} were saved with other settings: "
-                f"{'; '.join(changes)}. Restore these settings to resume, or choose another folder for "
-                "checkpoints to begin a new run"
-            )
+    def require_same(self, now: Saved, folder: Path, *, derived: Collection[str] = ()) -> None:
+        """Raise CommandError if a run with other settings would continue from the checkpoints in `folder`.
 
-    def _changes(self, now: Saved, folder: Path) -> Iterator[str]:
+        `derived` has the names of the settings that RoleML has derived from the data and the model. If only
+        these differ, the user has nothing to restore.
+        """
+        changes = {text: names for names, text in self._changes(now, folder)}
+        if not changes:
+            return
+        listed = "; ".join(changes)
+        if not any(set(derived).isdisjoint(names) for names in changes.values()):
+            raise cannot_continue(
+                folder,
+                "no option has changed, but this version of RoleML understands the data or the model in "
+                f"another way, or your program has changed them ({listed})",
+            )
+        raise CommandError(
+            f"the checkpoints in {shown_path(folder)} were saved with other settings: {listed}. Restore "
+            "these settings to resume, or choose another folder for checkpoints to begin a new run"
+        )
+
+    def _changes(self, now: Saved, folder: Path) -> Iterator[tuple[tuple[str, ...], str]]:
+        """Yield the keys of each setting that has changed, with a text about the change."""
         other_command = commands_of(self.settings) != commands_of(now.settings)
         written = [names for names, _ in differing([self.given, now.given])]
         if self.seed != now.seed:
-            yield f"seed was {self.seed}, and is {now.seed}"
+            yield ("seed",), f"seed was {self.seed}, and is {now.seed}"
         settings = relevant(now.settings)
         earlier = with_moved_paths(relevant(self.settings), settings, [folder, Path.cwd()])
         for names, values in differing([earlier, settings]):
@@ -87,7 +100,16 @@ class Saved:
             if MISSING in values and not any(names[: len(each)] == each[: len(names)] for each in written):
                 continue  # a newer version of a class has another option, which nobody has set
             before, after = labels(values)
-            yield f"{'.'.join(Setting(names, (), None).plain)} was {before}, and is {after}"
+            yield names, f"{'.'.join(Setting(names, (), None).plain)} was {before}, and is {after}"
+
+
+def cannot_continue(folder: Path, reason: str) -> CommandError:
+    """Return the error for checkpoints whose run would not be the same run if it were continued."""
+    return CommandError(
+        f"the run of the checkpoints in {shown_path(folder)} cannot be continued: {reason}. To train its "
+        "model further in a new run, pass the folder of the run as 'start_from', and choose another folder "
+        "for checkpoints"
+    )
 
 
 def commands_of(settings: Any) -> list[list[str]]:

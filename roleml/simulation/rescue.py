@@ -18,7 +18,6 @@ from typing import Any
 from roleml.core.actor import rng_state
 from roleml.core.actor.checkpoints import CheckpointError
 from roleml.core.context import RoleInstanceID
-from roleml.experiments.checkpoints import checkpoint_folder
 from roleml.experiments.experiment import Experiment
 from roleml.library.rounds.lifeline import Lifeline
 from roleml.shared.replacing import replacing
@@ -57,7 +56,7 @@ class Rescue:
         end: Callable[[WorkerEndedError], object],
     ) -> None:
         self._experiment, self._every, self._end = experiment, every, end
-        self._folder = checkpoint_folder(experiment, None)
+        self._folder = experiment.checkpoint_folder(None)
         self._placement = grouping.trainers
         self._members = dict(grouping.members)
         #: the place of each group that has not moved

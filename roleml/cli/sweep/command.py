@@ -130,6 +130,7 @@ def register(commands: Any) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Carry out the runs that are not complete, compare all, and return the exit code."""
     from roleml.simulation.sweep.options import find_config, read_sweep
+    from roleml.simulation.sweep.plan import incomparable
     from roleml.simulation.sweep.ranking import EarlyEnd, refuse_test_metric
 
     options = read_sweep(find_config(arguments.config))
@@ -140,9 +141,16 @@ def run(arguments: argparse.Namespace) -> int:
     if not is_search or arguments.plot or arguments.x_axes:
         require_plots()
     early = None if options.end_bad_after is None else EarlyEnd(runs, options.end_bad_after, options.metric)
+    outdated = [] if arguments.again else incomparable(runs)
+    if outdated:
+        say(
+            f"repeating {counted(len(outdated), 'complete run')}: an earlier version of RoleML has measured "
+            "the loss in another unit, which cannot be converted"
+        )
     open_runs = []
     for each in runs:
-        if arguments.again or not (each.done or (early and (each.ended_early or early.skips(each)))):
+        is_settled = each.done or (early and (each.ended_early or early.skips(each)))
+        if arguments.again or each in outdated or not is_settled:
             open_runs.append(each)
         elif each.done:
             each.save_options()  # this sweep may have another order
@@ -221,7 +229,7 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     from roleml.runs.tracking import prepare_trackers
     from roleml.simulation.launching import read_experiment
     from roleml.simulation.sweep.earlier import experiment_of_run
-    from roleml.simulation.sweep.plan import number_of_runs, planned
+    from roleml.simulation.sweep.plan import continuing, number_of_runs, planned
     from roleml.simulation.virtual.caller import require_clock
 
     is_run = Path(options.config).is_dir()
@@ -248,6 +256,8 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     chosen = {**options.settings, **given}
     if _MANY_RUNS <= (count := number_of_runs(chosen, seeds, options.trials)) <= LIMITS["sweep runs"].most:
         say(f"planning {count:,} runs")
+    if not arguments.again:
+        experiment = continuing(experiment, folder)
     try:
         runs = planned(experiment, chosen, seeds, folder, options.trials)
     except (ValueError, TypeError) as error:

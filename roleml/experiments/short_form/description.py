@@ -9,6 +9,7 @@ from typing import Any
 from roleml.core.builders.value_types import without_empty
 from roleml.library.conductor.helpers import unescaped, varies
 from roleml.runs.defaults import with_run_seed
+from roleml.runs.values import plain
 from roleml.shared.collections.nested import value_at
 
 __all__ = ["WRITE_NPZ", "Description", "MethodDescription", "ModelDescription", "coordinating_actor"]
@@ -75,6 +76,8 @@ class Description:
     architecture: str = ""
     #: the number of training samples of each simulated client, by its actor, if the data have been read
     samples: Mapping[str, int] = field(default_factory=dict, repr=False, compare=False)
+    #: the options of the data that have followed from the model and the loss; None without a short form
+    assumed: Mapping[str, Any] | None = field(default=None, repr=False, compare=False)
 
     @staticmethod
     def of_handwritten(config: Any) -> Description:
@@ -103,6 +106,13 @@ class Description:
         if isinstance(element, Mapping):
             model = ModelDescription(unescaped(element), unescaped(element.get("serializer_destination")))
         return Description(model, reading or None, MethodDescription.of(unescaped(options or {})))
+
+    def reads_with(self, arguments: Any) -> bool:
+        """Tell whether a dataset with these arguments has a part of the described data."""
+        if self.data is None or not isinstance(arguments, Mapping):
+            return False
+        reading = {name: each for name, each in arguments.items() if name not in ("part", "client")}
+        return bool(plain({"seed": 0, **unescaped(reading)}) == plain({"seed": 0, **self.data}))
 
     def with_seed(self, seed: int) -> Description:
         """Return the model and the data as a run with this seed has them: see `with_run_seed`."""

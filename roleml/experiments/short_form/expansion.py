@@ -21,6 +21,7 @@ from roleml.experiments.short_form.architecture import (
     with_baselines,
 )
 from roleml.experiments.short_form.changes import changed
+from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.description import (
     WRITE_NPZ,
     Description,
@@ -110,7 +111,7 @@ def compile_plan(plan: Plan, config: Mapping[str, Any]) -> Compiled:
         metric = description.method.metric
         if value_at(changes, "roles", actor, "coordinator", "options", "mode") is None:
             Goal(metric if isinstance(metric, str) else None)  # refuses to guess
-        return Compiled(result, description)
+        return Compiled(result, replace(description, assumed=plan.assumed))
 
 
 def _verbatim(roles: Config) -> Config:
@@ -147,17 +148,19 @@ def planning(
     *,
     schema: Config | None = None,
     tries: bool = True,
+    decisions: Decisions | None = None,
 ) -> Iterator[Plan]:
     """Provide the plan of a short form. Its errors become a ConfigError, at the option that they name.
 
-    With `tries`, the data are read, and the model is tried on them: see `fitted`.
+    With `tries`, the data are read, and the model is tried on them: see `fitted`. With the `decisions` of a
+    run that is continued, the plan uses those instead.
     """
     check_options(config, marks)
     problems, form = Problems(marks), form_of(config)
     try:
         with importing_from([folder]):
             plan = Plan(config[form.name], folder, schema, is_study=form is STUDY)
-            yield fitted(plan) if tries and not uses_columns(config) else plan
+            yield _decided(plan, decisions or Decisions(), tries=tries and not uses_columns(config))
     except ConfigError:
         raise
     except (ValueError, TypeError, OSError, ImportError, AttributeError, NameError, SyntaxError) as error:
@@ -174,6 +177,16 @@ def planning(
         path = (form.name, option) if option in config[form.name] else (form.name,)
         problems.add(path, f"{text} (at {own[-1]})" if own else text, cause=error)
         problems.raise_if_any()
+
+
+def _decided(plan: Plan, decisions: Decisions, *, tries: bool) -> Plan:
+    """Return a plan with the decisions of its run. The options of the data are guessed if those lack them."""
+    if decisions.assumed is not None:
+        continued = plan.continuing(decisions)
+        if continued is not plan:
+            return continued
+    guessed = fitted(plan) if tries else plan
+    return guessed.continuing(decisions) if decisions.assumed is None else guessed
 
 
 def _compile_tables(plan: Plan) -> tuple[Config, Description]:

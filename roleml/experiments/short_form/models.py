@@ -129,8 +129,12 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
         arguments["dtype"] = "int64"
     if (ignored := plan.reading.get("ignore_index")) is not None:
         arguments["ignore_index"] = ignored
+    decided = plan.decisions.model_arguments
     if plan.data is not None:
-        trial, tried = _trial(plan, plan.data, arguments | _passed(plan))
+        if "trial" in decided:
+            trial, tried = decided["trial"], None
+        else:
+            trial, tried = _trial(plan, plan.data, arguments | _passed(plan))
         if trial:
             arguments["trial"] = trial
         if _reuses_layers(plan, example, tried, more.get("arguments", {})):
@@ -143,7 +147,9 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
         plan, lambda: not is_converted and predicts_target(plan, lambda: build_model(raw)), wraps=True
     )
     found: Config = {**raw, "constructor_args": arguments | scale | _passed(plan)}
-    if changing := _rehearse(plan, found, example):
+    changing = _rehearse(plan, found, example)
+    changing = decided.get("changing", changing)
+    if changing:
         found["constructor_args"]["changing"] = changing
     if plan.options.scale_target and not build_model(found).scales_target:
         raise option_error(
@@ -152,6 +158,7 @@ def _module(plan: Plan, example: Any, more: Config) -> Config:
             "limited range such as ReLU; remove it",
         )
     is_guess = plan.options.scale_target is None and plan.earlier is None and not is_converted
+    is_guess = is_guess and plan.decisions.may_examine_model
     if scale and is_guess and scales_own_outputs(plan, build_model(raw)) and build_model(found).scales_target:
         return raw
     return found
@@ -389,7 +396,12 @@ def _task(plan: Plan) -> Config:
 
 
 def _scale(plan: Plan, is_trained: Callable[[], bool], *, wraps: bool) -> Config:
-    scale = scale_of(plan, is_trained, wraps=wraps)
+    options, decided = plan.options, plan.decisions.model_arguments
+    is_guess = plan.schema.task == "regression" and options.scale_target is None and not options.script
+    if is_guess and "scale" in decided:
+        scale = decided["scale"]
+    else:
+        scale = scale_of(plan, lambda: plan.decisions.may_examine_model and is_trained(), wraps=wraps)
     return {} if scale is None else {"scale": scale}
 
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.core.builders.value_types import without_empty
+from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.earlier import EarlierModel
 from roleml.experiments.short_form.options import DATA_KEYS, TRAINING, Training
 from roleml.library.conductor.helpers import Template
@@ -59,6 +60,8 @@ class Plan:
         self._schema = schema
         self.assumed: dict[str, Any] = {}
         """The options of the data that follow from the model and the loss."""
+        self.decisions = Decisions()
+        """The decisions of the run that this plan continues. A new run has none."""
         if self.options.data is None and self.options.script is None:
             raise option_error("data", "is missing; name a folder or a file, or try 'digits'")
         if self.options.data is None:
@@ -78,6 +81,22 @@ class Plan:
                 vars(other).pop(name, None)
         other.assumed = self.assumed | options
         return other
+
+    def continuing(self, decisions: Decisions) -> Plan:
+        """Return this plan with the decisions of a run in place of new guesses.
+
+        The plan stays as it is if the decisions do not fit its options or its data. The run cannot continue
+        then, and the comparison with its checkpoints tells the user why.
+        """
+        if decisions == self.decisions or not decisions.rest_on(self.given):
+            return self
+        continued = self.assuming(**(decisions.assumed or {}))
+        continued.decisions = decisions
+        try:
+            _ = continued.data
+        except ValueError:
+            return self
+        return continued
 
     def refuse(self, names: Any, reason: str) -> None:
         """Raise ValueError if one of these options is given."""
@@ -104,9 +123,15 @@ class Plan:
     def reading(self) -> dict[str, Any]:
         """The `source` of the data, and the options to read them."""
         found = self._own_reading()
-        if self.earlier is None or self._schema is not None:
+        if self.options.data is None or self._schema is not None:
             return found
-        return self.earlier.reading(found, self._read, has_loss=self.options.loss is not None)
+        if self.earlier is not None and not self.decisions.has_first_guesses:
+            found = self.earlier.reading(found, self._read, has_loss=self.options.loss is not None)
+        # to find out whether the data name their clients, 5c1518a read them an additional time
+        has_default_clients = "clients" in found and not self.given.keys() & {"clients", "sizes"}
+        return self.decisions.applied_to(
+            found, passes_before=int(has_default_clients), is_of_script=bool(self.options.script)
+        )
 
     def _own_reading(self) -> dict[str, Any]:
         found = {

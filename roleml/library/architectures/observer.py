@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, ClassVar
 
 from roleml.core.context import RoleInstanceID
@@ -18,7 +19,7 @@ from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, of_part, summary
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.stopping import Progress
+from roleml.library.rounds.stopping import Best, Progress
 
 __all__ = ["Observer", "OwnModels"]
 
@@ -112,6 +113,18 @@ class Observer(Coordinator):
             return of_part(part, {name: each for name, each in found.items() if not part or "." not in name})
         mean = {MEAN_MODEL + name: each for name, each in super()._test_on(dataset, None).items()}
         return of_part(part, self.__of_own_models(LAST_SAMPLE, dataset, part) | mean)
+
+    @contextmanager
+    def _with_model_of(self, best: Best) -> Iterator[None]:
+        current, used = dict(self.models()), self.__used
+        self.__use(best.round)
+        try:
+            with super()._with_model_of(best):
+                yield
+        finally:
+            self.__used = used
+            self.models().clear()
+            self.models().update(current)
 
     def _scored_models(self) -> OwnModels | None:
         return self.models() if self.scores_own_models else None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import logging
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import nullcontext
 from dataclasses import fields, replace
 from functools import cached_property
@@ -17,14 +17,15 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.cache import Cache
-from roleml.library.data.copies import checksum
+from roleml.library.data.copies import checksum, checksum_of_all
+from roleml.library.data.decisions import decisions_from_text
 from roleml.library.data.description import describe
 from roleml.library.data.divisions import error_of_division, warnings_of_division
 from roleml.library.data.guard import enough_rows, require_client
 from roleml.library.data.leaks import leaks
 from roleml.library.data.loading import Batches, Finish, Share
 from roleml.library.data.opening import open_source
-from roleml.library.data.options import BatchOptions, DataOptions, ReadOptions
+from roleml.library.data.options import STORED_DECISIONS, BatchOptions, DataOptions, ReadOptions
 from roleml.library.data.parts import Parts
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Schema, moments
@@ -37,7 +38,7 @@ from roleml.library.floors import floors
 from roleml.shared.errors import option_error
 from roleml.shared.named import Named, with_objects
 
-__all__ = ["Data", "batches", "not_warning", "read", "shared", "table"]
+__all__ = ["Data", "batches", "not_warning", "read", "read_configured", "shared", "table"]
 
 logger = logging.getLogger("roleml.data")
 
@@ -48,27 +49,17 @@ class Data:
     A `part` is `train`, `validation`, `test` or `all`. A `client` is a number from 0, a name, or None.
     """
 
-    def __init__(self, name: str, source: Source, options: DataOptions) -> None:
+    def __init__(
+        self, name: str, source: Source, options: DataOptions, stored_parts: Mapping[str, Any] | None = None
+    ) -> None:
         self.name, self.source, self.options = name, source, options
         self.targets = targets = Targets(name, source, options)
         self.warnings = [*source.warnings, *targets.warnings]
-        given = np.where(targets.usable, source.parts, LEFT_OUT)
-        classes = targets.task == "classification"
-        self._division_error = error_of_division(targets, options)
-        if self._division_error is None:
-            self.warnings += warnings_of_division(targets, options)
+        self._division_error: tuple[str, str] | None = None
+        if stored_parts is None:
+            self.parts = self._divide()
         else:
-            options = replace(options, alpha=None, classes_per_client=None)
-        self.parts = Parts(
-            targets.strata,
-            options,
-            classes=classes,
-            given=given,
-            owners=source.owners,
-            order=source.clients,
-            groups=source.groups,
-            times=source.times,
-        )
+            self.parts = Parts.of(stored_parts, targets.usable)
         #: the names of the clients; empty if the samples are not divided
         self.clients = self.parts.clients
         self.schema = Schema.of(options.schema) if options.schema else self._measure()
@@ -208,8 +199,41 @@ class Data:
         """A short text that is equal for data with the same samples for testing."""
         return checksum(self.source, self.indices("test"))
 
+    @property
+    def checksum(self) -> str:
+        """A short text that is equal for data with the same samples in the same order."""
+        return checksum_of_all(self.source)
+
+    @property
+    def decisions(self) -> dict[str, Any]:
+        """The schema and the parts, with which a continued run reads these data: see `decisions.py`."""
+        return {"schema": self.schema.to_dict(), "parts": self.parts.to_dict()}
+
+    @property
+    def given_parts(self) -> Array:
+        """The part of each sample as the source defines it, or `LEFT_OUT` if the sample cannot be used."""
+        return np.where(self.targets.usable, self.source.parts, LEFT_OUT)
+
     def __deepcopy__(self, _: Any) -> Data:
         return self  # data never change, and configurations are copied for each client
+
+    def _divide(self) -> Parts:
+        source, options = self.source, self.options
+        self._division_error = error_of_division(self.targets, options)
+        if self._division_error is None:
+            self.warnings += warnings_of_division(self.targets, options)
+        else:
+            options = replace(options, alpha=None, classes_per_client=None)
+        return Parts(
+            self.targets.strata,
+            options,
+            classes=self.targets.task == "classification",
+            given=self.given_parts,
+            owners=source.owners,
+            order=source.clients,
+            groups=source.groups,
+            times=source.times,
+        )
 
     def _shape(self) -> tuple[int, ...]:
         """Return the shape of one sample, or `()` if raw samples have several."""
@@ -312,6 +336,15 @@ def shared(source: Any, **options: Any) -> Data:
     return _read(source, options, anew=False)
 
 
+def read_configured(reading: Mapping[str, Any]) -> Data:
+    """Return the data for the arguments of a dataset in a configuration: its `source`, and its options."""
+    options = dict(reading)
+    source = options.pop("source", None)
+    if isinstance(with_objects(source), Data):  # these data have their seed
+        options.pop("seed", None)
+    return shared(source, **options)
+
+
 def batches(
     source: Any, part: str = "train", client: int | str | None = None, seed: int = 0, **options: Any
 ) -> Batches:
@@ -336,6 +369,11 @@ def table(
 def _read(source: Any, given: dict[str, Any], *, anew: bool) -> Data:
     token = source.token if isinstance(source, Named) else None
     source, given = with_objects(source), with_objects(given)
+    given = dict(given)
+    decided = given.pop(STORED_DECISIONS, None)
+    decisions = _checked_decisions(decided, source)
+    if "schema" in decisions:
+        given["schema"] = decisions["schema"]
     if isinstance(source, Data):
         data, options = source, DataOptions.checked({**vars(source.options), **given})
         for name in given.keys() - _BATCHING:
@@ -354,7 +392,22 @@ def _read(source: Any, given: dict[str, Any], *, anew: bool) -> Data:
             sources, reading, lambda: open_source(source, options), anew=anew, known_as=known_as
         )
         dividing = {key: value for key, value in vars(options).items() if key not in _BATCHING}
-        data = _divided.get(samples, dividing, lambda: Data(name, samples, options))
+        parts = decisions.get("parts")
+        data = _divided.get(samples, [dividing, decided], lambda: Data(name, samples, options, parts))
     data = copy.copy(data)
     data.options = options
     return data
+
+
+def _checked_decisions(text: str | None, source: Any) -> Mapping[str, Any]:
+    """Return the decisions of a continued run. Raises ValueError where they must not or cannot be used."""
+    if text is None:
+        return {}
+    if floors().active:  # else the submitter of a run could choose the rows of a test
+        raise option_error(STORED_DECISIONS, "is for continued simulations, and a site divides its own data")
+    if isinstance(source, Data):
+        raise ValueError(  # noqa: TRY004  # the type is right, and the content is not
+            "the data that you have read have other columns, samples or parts than it began with; pass the "
+            "source itself, without 'read'"
+        )
+    return decisions_from_text(text)

@@ -161,6 +161,7 @@ class Items:
 
     def __init__(self, data: Any) -> None:
         self.is_loader = hasattr(data, "batch_sampler")
+        self.loader = data if self.is_loader else None
         self.dataset = data.dataset if self.is_loader else data
         #: the loader's `collate_fn`, unless it is the default one
         self.collate: Callable[[list[Any]], Any] | None = None

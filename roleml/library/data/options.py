@@ -17,6 +17,7 @@ __all__ = [
     "NEW_DATA",
     "OF_FILES",
     "PARTS",
+    "STORED_DECISIONS",
     "BatchOptions",
     "DataOptions",
     "Part",
@@ -33,6 +34,8 @@ PARTS: tuple[Part, ...] = get_args(Part)
 DIVISION = ("by", "clients", "alpha", "classes_per_client", "sizes", "division")
 #: the options of data that say how a table is written
 OF_FILES = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet", "rename")
+#: the argument of `read` with which a continued run gets its schema and parts: see `decisions.py`
+STORED_DECISIONS = "stored_decisions"
 NEW_DATA = (*OF_FILES, "transforms")
 """The options of data that may be different for new samples."""
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence, Sized
+import copy
+from collections.abc import Mapping, Sequence, Sized
+from typing import Any
 
 import numpy as np
 
+from roleml.library.data.decisions import indices_as_text, indices_from_text
 from roleml.library.data.divisions import Division, Equal, division_of
 from roleml.library.data.holdout import hold_out
 from roleml.library.data.layout import in_natural_order
@@ -111,6 +114,45 @@ class Parts:
                 f"there is no client {client}: the {len(self.clients)} clients are numbered from 0"
             )
         return self._shares[part][client]
+
+    def to_dict(self) -> dict[str, Any]:
+        """Return the samples of each part and of each client, in the types of JSON."""
+        samples = {
+            part: {
+                "all": indices_as_text(self._indices[part]),
+                "by_client": indices_as_text(np.concatenate(shares) if shares else []),
+                "sizes": indices_as_text(list(map(len, shares))),
+            }
+            for part, shares in self._shares.items()
+        }
+        return {"clients": self.clients, "natural": self.natural, "held_out": self.held_out, **samples}
+
+    @staticmethod
+    def of(stored: Mapping[str, Any], usable: Array) -> Parts:
+        """Return the parts that `to_dict` has described, without dividing anything.
+
+        Raises:
+            ValueError: a stored sample does not exist, or is not `usable`.
+        """
+        parts = Parts.__new__(Parts)
+        parts.clients = list(stored["clients"])
+        parts.natural = stored["natural"]
+        parts.held_out = list(stored["held_out"])
+        parts._indices = {part: indices_from_text(stored[part]["all"]) for part in PARTS}
+        if not np.isin(np.concatenate(list(parts._indices.values())), np.flatnonzero(usable)).all():
+            raise ValueError("the data lack samples with which it began")
+        parts._shares = {}
+        for part in PARTS:
+            ends = np.cumsum(indices_from_text(stored[part]["sizes"]))
+            parts._shares[part] = np.split(indices_from_text(stored[part]["by_client"]), ends)[:-1]
+        return parts
+
+    def renumbered(self, numbers: Array) -> Parts:
+        """Return these parts for a source in which sample `i` has the position `numbers[i]`."""
+        parts = copy.copy(self)
+        parts._indices = {part: numbers[indices] for part, indices in self._indices.items()}
+        parts._shares = {part: [numbers[share] for share in shares] for part, shares in self._shares.items()}
+        return parts
 
     def _hold_out(self, parts: Array, owner: Array, clients: int) -> None:
         """Take the parts that the data lack from the samples for training."""

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.library.algorithms import ALGORITHMS, make_algorithm
-from roleml.library.data.data import Data, shared
+from roleml.library.data.data import read_configured
 from roleml.library.data.options import NEW_DATA, OF_FILES, DataOptions
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Schema
@@ -101,7 +101,7 @@ def predictor_description(
     found = {"format": FORMAT, "model": _described_model(element)}
     with suppress(OSError, ValueError):  # with a schema, and for trees, the data may be elsewhere
         if read:
-            data = _data_of(given)
+            data = read_configured(given)
             found |= {"styles": styles} if (styles := data.preparation.styles) else {}
             found |= {} if element["class"] == "trees" else {"test_checksum": data.test_checksum}
     if element["class"] == "trees":
@@ -112,19 +112,11 @@ def predictor_description(
         schema, side = Schema.of(given["schema"]), given.get("size", DataOptions.size)
         of_files = len(schema.shape) == 3 and (bool(given.get("transforms")) or schema.shape[1] == side)
     elif read:
-        preparation = _data_of(given).preparation
+        preparation = read_configured(given).preparation
         given, schema, of_files = vars(preparation.options), preparation.schema, preparation.of_files
     else:
         return None
     return {**found, "options": _data_options(given), "schema": schema.to_dict(), "of_files": of_files}
-
-
-def _data_of(reading: Mapping[str, Any]) -> Data:
-    given = dict(reading)
-    source = given.pop("source", None)
-    if isinstance(with_objects(source), Data):
-        given.pop("seed", None)
-    return shared(source, **given)
 
 
 def model_fingerprint(

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+from roleml.core.actor import rng_state
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, MemberChange, MemberHandler, Service
@@ -20,10 +21,11 @@ from roleml.library.models.bases import TestableModel
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.baselines import Baselines
 from roleml.library.rounds.evaluation import Evaluation
-from roleml.library.rounds.metrics import CLIENTS, DETAILS
+from roleml.library.rounds.metrics import CLIENTS, DETAILS, plain_name
 from roleml.library.rounds.presence import CLIENT
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.stopping import Goal, Progress
+from roleml.library.rounds.stopping import Best, Goal, Progress
+from roleml.library.rounds.stored_scores import Measurement, StoredScores
 from roleml.library.rounds.unmoved import UnmovedWeights
 from roleml.shared.added import Added
 from roleml.shared.errors import option_error
@@ -91,6 +93,7 @@ class BaseCoordinator(Role):
         self.__finished: dict[str, Any] | None = None
         #: the arguments of the last run; None if an earlier version began it
         self.__arguments: list[Any] | None = None
+        self.__stored_scores = StoredScores()
         self._running = threading.Lock()
 
     def state_dict(self) -> dict[str, Any]:
@@ -101,6 +104,7 @@ class BaseCoordinator(Role):
             "arguments": self.__arguments,
             "algorithm": saved_state(self.algorithm),
             "updates": self.updates.state_dict(),
+            **self.__stored_scores.state_dict(),
         }
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
@@ -108,6 +112,7 @@ class BaseCoordinator(Role):
             self.algorithm.load_state_dict(state_dict["algorithm"])
             self.updates.load_state_dict(state_dict["updates"])
         self.__finished, self.__arguments = state_dict.get("finished"), state_dict.get("arguments")
+        self.__stored_scores.load_state_dict(state_dict)
         if state_dict["progress"] is not None:
             self._progress = self._interrupted = Progress.of_state(state_dict["progress"])
 
@@ -168,6 +173,7 @@ class BaseCoordinator(Role):
                 self.require(progress.rounds_done, f"{self.id} cannot begin a run: {reason}")
                 break
             self._round_tests.read_answers(this, progress)
+            self.__renew_stored_scores(progress)
             self._test(this)
             if unmoved is not None:
                 unmoved.check(self.model(), this)
@@ -207,6 +213,17 @@ class BaseCoordinator(Role):
         """Return the parameters that each client tests, if they are not those of `model`."""
         return None
 
+    @contextmanager
+    def _with_model_of(self, best: Best) -> Iterator[None]:
+        """Let tests see the model of an earlier round within a block."""
+        model = self.model()
+        current = copy.deepcopy(model.get_params())
+        model.set_params(copy.deepcopy(best.params))
+        try:
+            yield
+        finally:
+            model.set_params(current)
+
     def _tell(self, this: Round) -> None:
         self.round_completed.emit(args=this.to_args())
         self.metrics.log(this.number + 1, **this.to_metrics())
@@ -227,12 +244,44 @@ class BaseCoordinator(Role):
         progress, self._interrupted = self._interrupted, None
         if progress is None:
             progress = self._progress = Progress()
+            self.__stored_scores.forget()
             self.save_checkpoint()
         else:
             self.logger.info("continuing with round %d", progress.rounds_done + 1)
         self._before_rounds()
         self.metrics.log(progress.rounds_done, steps=rounds, participants=[])
+        self.__renew_stored_scores(progress)
         return progress
+
+    def __renew_stored_scores(self, progress: Progress) -> None:
+        """Measure the best rounds again, if another version of RoleML has stored them."""
+        self.__stored_scores.measure_again(progress, self.goal, self.__measure_stored, self.logger)
+
+    def __measure_stored(self, best: Best) -> Measurement | None:
+        """Test the model of an earlier round where it was tested then. Return None if no client answers."""
+        validation = validation_data(self)
+        part, dataset = (None, self.dataset) if validation is None else ("validation", validation)
+        with self._with_model_of(best):
+            with rng_state.preserved():  # the following rounds draw the numbers of an undisturbed run
+                metrics = self._test_on(dataset(), part) if dataset.implemented else {}
+            if not self.__can_clients_repeat_test():
+                return metrics, {}
+            at_clients = self._evaluate()
+        return (metrics | at_clients, self._round_tests.tests) if at_clients else None
+
+    def __can_clients_repeat_test(self) -> bool:
+        """Tell whether the clients measure the metric, and can test the model of an earlier round.
+
+        Personal models are only kept for the last round. Their score stands for an earlier round only if the
+        stored one has another unit, and so cannot be compared at all.
+        """
+        metric = self.goal.metric or ""
+        if not metric.startswith(CLIENTS):
+            return False
+        if self.algorithm.partial is not True and self.algorithm.spec["type"] != "ditto":
+            return True
+        is_scaled_loss = plain_name(metric) == "loss" and getattr(self.model(), "scales_target", False)
+        return bool(is_scaled_loss) and self.__stored_scores.may_have_standardised_loss
 
     def __count(self, this: Round, progress: Progress) -> None:
         """Add a round to the progress, and keep its model if it is the best so far."""

@@ -183,8 +183,7 @@ class Goal:
         """
         if self.metric is None:
             return
-        (validated,) = of_part("validation", {self.metric: None})
-        key = validated if validated in measured else self.metric
+        key = self._key_in(measured)
         value, number = as_number(measured.get(key)), progress.rounds_done - 1
         if not self.metric.startswith(CLIENTS) or any(name.startswith(CLIENTS) for name in measured):
             progress.last_test = number  # clients do not test in every round
@@ -205,6 +204,26 @@ class Goal:
             own = _tests_with(key, tests or {}) or None
             clients = len(own) if own else _count(measured, key)
             self._choose(progress, Best(number, value, dict(measured), params, own, clients), key)
+
+    def clients_in(self, measured: Mapping[str, Any]) -> int:
+        """Return the number of clients that have measured the metric, or 0 if the server has measured it."""
+        return _count(measured, self._key_in(measured))
+
+    def with_scores(self, best: Best, measured: Mapping[str, Any], tests: Tests) -> Best:
+        """Return a stored round with the metrics of a new test of its model. Its other metrics stay."""
+        metrics = {**best.metrics, **measured}
+        key = self._key_in(metrics)
+        if key not in measured:
+            return replace(best, metrics=metrics, clients=best.clients or _count(metrics, key))
+        own = _tests_with(key, tests) or None
+        clients = len(own) if own else _count(metrics, key)
+        return _kept(Best(best.round, as_number(metrics[key]), metrics, best.params, own, clients), key)
+
+    def _key_in(self, measured: Mapping[str, Any]) -> str:
+        """Return the name that the metric has in a test: `val_accuracy` for `accuracy`, if there is one."""
+        metric = self.metric or ""
+        (validated,) = of_part("validation", {metric: None})
+        return validated if validated in measured else metric
 
     def _choose(self, progress: Progress, new: Best, key: str) -> None:
         """Compare a round with the candidates: the best with all clients, and a later one with fewer."""

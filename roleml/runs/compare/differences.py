@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.library.conductor.helpers import unescaped
+from roleml.library.data.options import STORED_DECISIONS
 from roleml.runs.settings import Setting
 from roleml.runs.values import plain
 
@@ -21,7 +22,7 @@ MISSING: Any = object()
 #: Keys that do not change a result: those of an experiment, of an actor, and of any object.
 _OF_EXPERIMENT = "workers remote_workers batch separate_actors idle_models_mb track max_busy_s".split()
 _OF_ACTOR = "broker src checkpoint resume debug tracing address contacts allow_pickle pickle_key_file".split()
-_OF_ANY = ("num_threads", "serializer_destination")
+_OF_ANY = ("num_threads", "serializer_destination", STORED_DECISIONS)
 #: Defaults of an experiment that the settings of earlier versions lack.
 _ADDED = {"clock": "real", "seeded_noise": False}
 #: An argument `device` may also be a sensor or a phone, whose data change the result.

@@ -20,6 +20,7 @@ from roleml.library.recorder.entries import (
 from roleml.library.recorder.record import gaps_of
 from roleml.library.rounds.metrics import MODES, Mode, mode_of
 from roleml.library.rounds.stopping import Goal
+from roleml.runs.compat import LossUnit
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, OUTCOME
 from roleml.runs.order import in_order
@@ -128,6 +129,9 @@ def read_run(folder: Path) -> RecordedRun:
     except (OSError, ValueError) as error:
         raise CommandError(str(error), of=error) from error
     curves, main = sums.means()
+    unit = LossUnit(run)
+    run = unit.converted(run)
+    curves, main = unit.converted_curves(curves), list(map(unit.name, main))
     role, result = sums.role, run.result if isinstance(run.result, Mapping) else {}
     returned = {
         name: float(value) if name == MODEL_EPSILON else _mean([float(value)])

@@ -12,9 +12,11 @@ from pathlib import Path
 from typing import Any
 
 from roleml.experiments.experiment import Experiment
+from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.recorded_options import short_options
 from roleml.experiments.validation import require_valid
 from roleml.runs.compare.differences import differences, identity, labels, relevant, shown
+from roleml.runs.compat import LossUnit, has_first_guesses
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, file_name, holds_run
 from roleml.runs.inputs import DATA_CHECKSUM, data_checksum, with_moved_paths
 from roleml.runs.lock import locked
@@ -26,10 +28,12 @@ from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml, save_yaml
 from roleml.simulation.sweep.search import random_combinations
 
-__all__ = ["PlannedRun", "columns_of", "number_of_runs", "planned"]
+__all__ = ["PlannedRun", "columns_of", "continuing", "incomparable", "number_of_runs", "planned"]
 
 #: A string that no other value is shown as, and that is unique in file systems that ignore case.
 _WORD = re.compile(r"(?!(true|false|none|inf|nan)$)[a-z][a-z0-9_.-]*")
+#: The end of the name of a folder that a repetition of its run has replaced: see `set_aside`.
+_REPLACED = re.compile(r"\.\d{8}-\d{6}(-\d+)?$")
 #: The keys of an actor for files that it writes. Roles and models may read a file with such a key.
 _WRITTEN_BY_ACTOR = ("log_file_path", "checkpoint")
 
@@ -106,6 +110,22 @@ class PlannedRun:
         with locked(self.folder):
             set_aside(self.folder)
         save_yaml(self.folder / CONFIG, self.config)
+
+
+def continuing(experiment: Experiment, folder: Path) -> Experiment:
+    """Return an experiment that understands its data as the complete runs in the folder of its sweep did."""
+    for outcome in sorted(folder.glob(f"*seed=*/{OUTCOME}")):
+        own = outcome.parent
+        is_in_sweep = (own / RUN).exists() and not _REPLACED.search(own.name)
+        if is_in_sweep and has_first_guesses(Run.read(own).settings):
+            return experiment.with_decisions(Decisions.of_first_sweep())
+    return experiment
+
+
+def incomparable(runs: Sequence[PlannedRun]) -> list[PlannedRun]:
+    """Return the complete runs whose loss has another unit than that of the others, and no conversion."""
+    earlier = [each for each in runs if each.done and LossUnit(Run.read(each.folder)).factor is None]
+    return earlier if len(earlier) < len(runs) else []
 
 
 def number_of_runs(values: Mapping[str, Any], seeds: int, trials: int | None) -> int:

@@ -22,7 +22,7 @@ from roleml.library.data.tables.table import Table, common_names
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["IMAGE_SUFFIXES", "TARGETS", "TableSource", "read_tables"]
+__all__ = ["IMAGE_SUFFIXES", "TARGETS", "TableSource", "is_pandas_index", "read_tables"]
 
 IMAGE_SUFFIXES = tuple(".jpg .jpeg .jfif .png .tif .tiff .bmp .gif .webp .pgm .ppm .jp2 .avif".split())
 #: the usual names of a target
@@ -175,7 +175,7 @@ def _read_structure(source: TableSource, by: list[str], splits: list[str]) -> No
 
 
 def _guess_target(source: TableSource, names: list[str], optional: bool) -> list[str]:
-    names = [name for name in names if not _is_index(source.table, name)]
+    names = [name for name in names if not is_pandas_index(source.table, name)]
     usual = [name for key in TARGETS for name in names if key_of(name) == key]
     rest = [name for name in names if not _is_identifier(source.table, name)]
     grids = zip(source.table.grids, np.cumsum([0, *source.table.sizes]), source.table.sizes, strict=False)
@@ -214,7 +214,7 @@ def _guess_inputs(source: TableSource, free: list[str]) -> list[str]:
     return inputs
 
 
-def _is_index(table: Table, name: str) -> bool:
+def is_pandas_index(table: Table, name: str) -> bool:
     """Tell whether a column was the index of a table of pandas, whose values may repeat."""
     if any(grid.names[at] == name for grid in table.grids for at in grid.index):
         return True
@@ -224,7 +224,7 @@ def _is_index(table: Table, name: str) -> bool:
 
 
 def _is_identifier(table: Table, name: str) -> bool:
-    if _is_index(table, name):
+    if is_pandas_index(table, name):
         return True
     if not _IDENTIFIER.fullmatch(name) or table.columns[name].kind == "vector":
         return False

@@ -1,0 +1,240 @@
+"""The decisions of a run: everything that RoleML has guessed from the data and the model when it began.
+
+They are stored beside the run's checkpoints. A continued run uses them, and guesses nothing again, so it
+stays the same run if a later version would guess differently.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Any
+
+from roleml.core.actor.checkpoints import SUFFIX
+from roleml.experiments.short_form.description import Description
+from roleml.experiments.short_form.options import DATA_KEYS, form_of
+from roleml.library.data.options import STORED_DECISIONS
+from roleml.runs.compat import has_first_guesses
+from roleml.runs.resuming import Saved
+from roleml.runs.values import plain
+from roleml.shared.named import Named, with_objects
+from roleml.shared.replacing import replace_text
+from roleml.shared.usage import CommandError
+
+__all__ = ["DECISIONS", "Decisions", "decisions_to_continue"]
+
+#: the name of the file in a folder of checkpoints
+DECISIONS = "decisions.json"
+FORMAT = 1
+
+#: the arguments of a model that are guesses
+_GUESSED_ARGUMENTS = ("scale", "trial", "changing")
+#: the options on which guesses rest
+_DECIDING_OPTIONS = (*DATA_KEYS, "data", "model", "model_args", "loss", "scale_target", "start_from")
+#: Paths may change between the parts of a run. The checksums of their files are compared instead.
+_MAY_BE_PATHS = ("data", "test", "validation", "start_from")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Decisions:
+    """The decisions of a run. Whatever is None or absent is guessed as in a new run."""
+
+    #: the `_deciding_options` that the user has written; None if they are unknown
+    options: Mapping[str, Any] | None = None
+    #: the options of the data that have followed from the model and the loss
+    assumed: Mapping[str, Any] | None = None
+    #: the scale of the model's outputs, the findings of its trial, and the frozen weights that change
+    model_arguments: Mapping[str, Any] = field(default_factory=dict)
+    #: the `schema` and the `parts` of the data: see `roleml.library.data.decisions`
+    data: Mapping[str, Any] | None = None
+    #: a checksum of the samples to which the parts refer
+    checksum: str | None = None
+    #: the seed that has divided the samples; None if each run of a sweep divides them with its own
+    seed: int | None = None
+    #: True if version 5c1518a has begun the run. Its decisions about the data have to be found again.
+    has_first_guesses: bool = False
+
+    @staticmethod
+    def of_run(description: Description, short: Mapping[str, Any] | None) -> Decisions:
+        """Return the decisions of a run that is about to begin or continue. This reads its data."""
+        options = None if short is None else _deciding_options(short[form_of(short).name])
+        return Decisions(
+            options=options,
+            assumed=plain(description.assumed),
+            model_arguments=_guessed_arguments(description),
+            **_decisions_about_data(description.data),
+        )
+
+    @staticmethod
+    def read(folder: Path) -> Decisions:
+        """Return the decisions of the run whose checkpoints are in a folder.
+
+        Earlier versions stored only their settings, which have some of the decisions.
+
+        Raises:
+            CommandError: a file is damaged, or has a later format.
+        """
+        saved = Saved.read(folder)
+        if saved is None:
+            return Decisions()
+        if has_first_guesses(saved.settings):
+            seed = saved.seed if saved.seeds_objects else 0
+            arguments = _guessed_arguments(Description.of_handwritten(saved.given))
+            return Decisions(assumed={}, model_arguments=arguments, seed=seed, has_first_guesses=True)
+        if not (folder / DECISIONS).exists():
+            return Decisions(model_arguments=_guessed_arguments(Description.of_handwritten(saved.given)))
+        return _read_file(folder / DECISIONS)
+
+    @staticmethod
+    def of_first_sweep() -> Decisions:
+        """Return the decisions for further runs of a sweep that version 5c1518a has begun."""
+        return Decisions(assumed={}, model_arguments={"trial": None}, has_first_guesses=True)
+
+    @property
+    def may_examine_model(self) -> bool:
+        """False if the outputs of the model must not decide whether a regression's target is scaled."""
+        return "scale" not in self.model_arguments and not self.has_first_guesses
+
+    def write(self, folder: Path) -> None:
+        """Replace the decisions in a folder of checkpoints."""
+        folder.mkdir(parents=True, exist_ok=True)
+        content = {"format": FORMAT, **asdict(self)}
+        replace_text(folder / DECISIONS, json.dumps(content, indent=2) + "\n")
+
+    def rest_on(self, section: Mapping[str, Any]) -> bool:
+        """Tell whether a section `federated` has the options for which the decisions were made."""
+        return self.options is None or self.options == _deciding_options(section)
+
+    def applied_to(
+        self, reading: Mapping[str, Any], *, passes_before: int | None = None, is_of_script: bool = False
+    ) -> dict[str, Any]:
+        """Return the arguments that read some data as the run has read them.
+
+        They stay as they are if today's guesses give the same schema and parts.
+
+        Args:
+            reading: the `source` of the data, and the options to read them.
+            passes_before: see `decisions_of_first_guesses`.
+            is_of_script: True if a script trains with the data.
+
+        Raises:
+            ValueError: the data cannot be read in that way. The text gives the reason.
+        """
+        if STORED_DECISIONS in reading:  # a compiled short form has them already
+            return dict(reading)
+        if self.has_first_guesses:
+            needed = self._first_guesses(reading, passes_before, is_of_script=is_of_script)
+        else:
+            needed = self._needed_for(reading)
+        return _with_decisions(reading, needed)
+
+    def _first_guesses(
+        self, reading: Mapping[str, Any], passes_before: int | None, *, is_of_script: bool
+    ) -> Mapping[str, Any]:
+        from roleml.library.data.compat import decisions_of_first_guesses  # needs NumPy
+        from roleml.library.data.data import read_configured
+
+        is_sweep = self.seed is None
+        seeded = {**reading, "seed": 0 if is_of_script else self.seed or 0}  # scripts always had the seed 0
+        found = decisions_of_first_guesses(seeded, passes_before=passes_before, divides=not is_sweep)
+        if is_of_script and self.seed:
+            return {"parts": read_configured(seeded).parts.to_dict(), **found}
+        return found
+
+    def _needed_for(self, reading: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return the stored decisions about some data, or none if today's guesses give the same."""
+        if self.data is None:
+            return {}
+        from roleml.library.data.data import read_configured  # needs NumPy
+
+        seeded = {**reading, "seed": self.seed}
+        try:
+            guessed = read_configured(seeded)
+        except ValueError:  # such as a column whose type is no longer clear
+            pass
+        else:
+            is_same = json.dumps(guessed.decisions) == json.dumps(self.data)
+            if is_same and guessed.checksum == self.checksum:
+                return {}
+            if guessed.checksum != self.checksum and _changes_with_each_reading(seeded, guessed):
+                return {}
+        if read_configured(_with_decisions(seeded, self.data)).checksum != self.checksum:
+            raise ValueError(
+                "the samples or their order differ from those with which it began, so its test part would "
+                "have samples that it has trained on. If your program shuffles or splits the data, give it "
+                "a seed"
+            )
+        return self.data
+
+
+def decisions_to_continue(folder: Path | None, actor: Mapping[str, Any]) -> Decisions | None:
+    """Return the decisions in a folder of checkpoints, if actors with these keys resume from it."""
+    if folder is None or not actor.get("resume") or not any(folder.glob(f"*{SUFFIX}")):
+        return None
+    return Decisions.read(folder)
+
+
+def _deciding_options(section: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options of a section `federated` on which guesses rest, in the types of JSON."""
+    options = {}
+    for name in _DECIDING_OPTIONS:
+        value = section.get(name)
+        is_path = name in _MAY_BE_PATHS and not isinstance(value, Named | int | float)
+        if value is not None and not is_path:
+            options[name] = plain(value)
+    return options
+
+
+def _guessed_arguments(description: Description) -> dict[str, Any]:
+    if description.model is None:
+        return {}
+    arguments = description.model.element.get("constructor_args") or {}
+    return {name: plain(arguments.get(name)) for name in _GUESSED_ARGUMENTS}
+
+
+def _decisions_about_data(reading: Mapping[str, Any] | None) -> dict[str, Any]:
+    """Return the fields of `Decisions` that describe the data, or none if they cannot be read here."""
+    if reading is None:
+        return {}
+    try:
+        from roleml.library.data.data import read_configured  # needs NumPy
+
+        data = read_configured(reading)
+    except (OSError, ValueError, TypeError, ImportError):  # the actors may be elsewhere, or report it
+        return {}
+    return {"data": data.decisions, "checksum": data.checksum, "seed": data.options.seed}
+
+
+def _with_decisions(reading: Mapping[str, Any], decisions: Mapping[str, Any]) -> dict[str, Any]:
+    if not decisions:
+        return dict(reading)
+    from roleml.library.data.decisions import decisions_as_text  # needs NumPy
+
+    return {**reading, STORED_DECISIONS: decisions_as_text(decisions)}
+
+
+def _changes_with_each_reading(reading: Mapping[str, Any], data: Any) -> bool:
+    """Tell whether a source makes new samples whenever it is read. Such data have no parts to remember."""
+    from roleml.library.data.copies import checksum_of_all  # needs NumPy
+    from roleml.library.data.data import Data
+    from roleml.library.data.opening import open_source
+
+    source = with_objects(reading["source"])
+    return (
+        not isinstance(source, Data) and checksum_of_all(open_source(source, data.options)) != data.checksum
+    )
+
+
+def _read_file(file: Path) -> Decisions:
+    try:
+        content = dict(json.loads(file.read_text(encoding="utf-8")))
+        if content.pop("format") == FORMAT:
+            return Decisions(**content)
+    except (KeyError, TypeError, ValueError) as error:
+        raise CommandError(
+            f"{file} is damaged; restore it from a copy, or delete it to continue with today's guesses "
+            "about the data"
+        ) from error
+    raise CommandError(f"{file} was written by a later version of RoleML; continue the run with that version")

@@ -1,0 +1,228 @@
+"""The guesses about data that version 5c1518a made, for the runs that it has begun.
+
+That version stored no decisions. This module finds them again where later versions guess differently:
+
+- A month such as `2021-03` was a word, and not a date.
+- The index of a table of pandas was an input, unless it looked like an identifier.
+- A loader that selects or collates its samples was read once, and its samples were divided in that order.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from contextlib import ExitStack
+from typing import Any
+
+import numpy as np
+
+from roleml.core.actor import rng_state
+from roleml.library.data.data import Data, read_configured
+from roleml.library.data.parts import Parts
+from roleml.library.data.sources import Array, key_of
+from roleml.library.data.tables.source import TableSource, is_pandas_index
+from roleml.shared.named import with_objects
+
+__all__ = ["decisions_of_first_guesses"]
+
+#: the names of the columns that were left out if their values differed
+_IDENTIFIER = re.compile(r"(?i:(.*[ _])?id|index|unnamed:? \d+|__index_level_\d+__)|.*[a-z]I[dD]")
+#: the number of rows in which the values of an identifier were compared
+_COMPARED_ROWS = 1000
+#: Without a seed from the program, torch draws one of 64 bits.
+_LARGEST_USUAL_SEED = 2**32
+
+
+def decisions_of_first_guesses(
+    reading: Mapping[str, Any], *, passes_before: int | None, divides: bool = True
+) -> dict[str, Any]:
+    """Return the decisions of 5c1518a about some data, as far as they differ from today's.
+
+    Args:
+        reading: the `source` of the data, and the options to read them.
+        passes_before: the number of passes over a loader that 5c1518a made before the one that it used.
+            None if an actor read the loader, so that the state of the random generators is unknown.
+        divides: False if only the schema is needed.
+
+    Raises:
+        ValueError: the decisions cannot be found again. The text gives the reason.
+    """
+    data = read_configured(reading)
+    is_read_by_caller = isinstance(with_objects(reading["source"]), Data)
+    if isinstance(data.source, TableSource) and not is_read_by_caller:
+        return _decisions_about_table(reading, data)
+    if data.source.datasets is None or not divides:
+        return {}
+    if data.source.raw:
+        raise ValueError("this version passes the batches on as they are, and that version converted them")
+    order = _order_of_one_pass(data, None if is_read_by_caller else passes_before)
+    if np.array_equal(order, np.arange(len(data.source.parts))):
+        return {}
+    return {"parts": _parts_in_order(data, order).to_dict()}
+
+
+def _decisions_about_table(reading: Mapping[str, Any], data: Data) -> dict[str, Any]:
+    if reading.get("schema"):
+        return {}
+    earlier = dict(reading)
+    month_types = _types_of_months(data)
+    if month_types:
+        earlier["types"] = {**month_types, **(reading.get("types") or {})}
+    index_columns = _index_columns_used_as_inputs(read_configured(earlier))
+    if index_columns:
+        earlier["columns"] = _inputs_with(read_configured(earlier), index_columns)
+    if not month_types and not index_columns:
+        return {}
+    return {"schema": read_configured(earlier).schema.to_dict()}
+
+
+def _types_of_months(data: Data) -> dict[str, str]:
+    """Return the type that each column of months had: a category, or a text if it has many values."""
+    assert isinstance(data.source, TableSource)
+    table = data.source.table
+    typed_by_user = set(map(key_of, data.options.types or ()))
+    types = {}
+    for name in data.source.inputs:
+        if table.columns[name].has_months and key_of(name) not in typed_by_user:
+            values = table.values(name)
+            months = values[~np.isnan(values)]
+            different = len(np.unique(months))
+            has_many = different > min(1000, max(20, len(months) / 2))
+            are_all_different = different == len(months) > 7
+            types[name] = "text" if has_many or are_all_different else "category"
+    return types
+
+
+def _index_columns_used_as_inputs(data: Data) -> list[str]:
+    """Return the columns from an index of pandas that were inputs, and that are left out today."""
+    source = data.source
+    assert isinstance(source, TableSource)
+    if data.options.columns or source.noun != "rows":
+        return []
+    used = {*source.inputs, *source.target, *source.structure}
+    return [
+        name
+        for name, column in source.table.columns.items()
+        if name not in used
+        and column.kind in ("number", "category")
+        and is_pandas_index(source.table, name)
+        and not _was_identifier(source, name)
+    ]
+
+
+def _was_identifier(source: TableSource, name: str) -> bool:
+    if not _IDENTIFIER.fullmatch(name):
+        return False
+    rows = min(_COMPARED_ROWS, source.table.sizes[0] or _COMPARED_ROWS)
+    values = source.table.values(name, slice(rows)).tolist()
+    has_fractions = any(isinstance(value, float) and value % 1 != 0 for value in values)
+    return len(set(values)) == len(values) and not has_fractions
+
+
+def _inputs_with(data: Data, further: list[str]) -> list[str]:
+    """Return the inputs of a table and further columns, in the order of the table."""
+    assert isinstance(data.source, TableSource)
+    chosen = {*data.source.inputs, *further}
+    return [name for name in data.source.table.columns if name in chosen]
+
+
+def _order_of_one_pass(data: Data, passes_before: int | None) -> Array:
+    """Return the positions of the samples in the order in which 5c1518a has read them."""
+    datasets = data.source.datasets.each
+    loaders = [items.loader for items in datasets if _was_read_once(items.loader)]
+    if not loaders:
+        return np.arange(len(data.source.parts))
+    for loader in loaders:
+        _require_repeatable_order(loader, knows_generators=passes_before is not None)
+    if sum(map(len, datasets)) != len(data.source.parts):
+        raise ValueError("that version read a loader once, and the data mix loaders with other sources")
+
+    with rng_state.preserved(), ExitStack() as restoring:
+        for generator in filter(None, map(_own_generator, loaders)):
+            restoring.callback(generator.set_state, generator.get_state())
+        for _ in range(passes_before or 0):
+            for loader in loaders:
+                _indices_of_one_pass(loader)
+        return _positions_of_one_pass(datasets)
+
+
+def _positions_of_one_pass(datasets: list[Any]) -> Array:
+    order: list[int] = []
+    begin = 0
+    for items in datasets:
+        positions = {index: begin + at for at, index in enumerate(items.indices.tolist())}
+        drawn = _indices_of_one_pass(items.loader) if _was_read_once(items.loader) else list(positions)
+        if len(set(drawn)) < len(drawn) or not positions.keys() >= set(drawn):
+            raise ValueError(
+                "that version drew the samples of a loader once, with repetitions, so its test part may "
+                "have copies of training samples"
+            )
+        order += [positions[index] for index in drawn]
+        begin += len(items)
+    return np.array(order, np.int64)
+
+
+def _was_read_once(loader: Any) -> bool:
+    """Tell whether a loader selects or collates its samples. Of other loaders, the dataset was used."""
+    if loader is None:
+        return False
+    from torch.utils import data
+
+    has_all_samples = type(loader.sampler) in (data.SequentialSampler, data.RandomSampler)
+    return not (has_all_samples and loader.batch_size and loader.collate_fn is data.default_collate)
+
+
+def _own_generator(loader: Any) -> Any:
+    """Return the generator of a loader's sampler, or None if it uses the global ones."""
+    return getattr(getattr(loader.batch_sampler, "sampler", loader.batch_sampler), "generator", None)
+
+
+def _require_repeatable_order(loader: Any, *, knows_generators: bool) -> None:
+    """Raise ValueError if a loader's order depends on global generators whose earlier state is unknown."""
+    import torch
+
+    if knows_generators and torch.initial_seed() < _LARGEST_USUAL_SEED:
+        return
+    generator = _own_generator(loader)
+    if knows_generators and generator is not None:
+        return
+    orders = []
+    for seed in ("one", "another"):
+        with rng_state.seeded(seed):
+            orders.append([list(map(int, batch)) for batch in loader.batch_sampler])
+    if orders[0] != orders[1]:
+        cause = "the program sets no seed" if knows_generators else "it has not stored that order"
+        raise ValueError(
+            f"that version divided the samples in the random order of the loader, and {cause}, so the "
+            "samples that it held out are unknown"
+        )
+
+
+def _indices_of_one_pass(loader: Any) -> list[int]:
+    """Return the indices that a loader draws. This uses the same random numbers as a real pass."""
+    from torch.utils import data
+
+    def read_batch(indices: list[int]) -> list[int]:
+        if not loader.num_workers:  # workers have their own generators
+            loader.collate_fn([loader.dataset[index] for index in indices])
+        return indices
+
+    positions: Any = range(len(loader.dataset))
+    batches = data.DataLoader(
+        positions, batch_sampler=loader.batch_sampler, collate_fn=read_batch, generator=loader.generator
+    )
+    return [index for batch in batches for index in batch]
+
+
+def _parts_in_order(data: Data, order: Array) -> Parts:
+    """Divide the samples as if the source had only those in `order`, in that order."""
+    source, targets = data.source, data.targets
+    parts = Parts(
+        targets.strata[order],
+        data.options,
+        classes=targets.task == "classification",
+        given=data.given_parts[order],
+        owners=source.owners[order],
+        order=source.clients,
+    )
+    return parts.renumbered(order)

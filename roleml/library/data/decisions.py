@@ -1,0 +1,61 @@
+"""The decisions that were made when some data were read, in a form that a continued run can use again.
+
+The decisions are a mapping in the types of JSON. Each of its keys is optional:
+
+- `schema`: the task, the classes, and the types and scales of the columns. See `Schema.to_dict`.
+- `parts`: the samples of each part and of each client. See `Parts.to_dict`.
+
+`read` takes them as one text under the name `STORED_DECISIONS`. Users never write that argument.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import zlib
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+from typing import Any
+
+import numpy as np
+
+from roleml.library.data.sources import Array
+
+__all__ = ["decisions_as_text", "decisions_from_text", "indices_as_text", "indices_from_text"]
+
+#: little-endian, so that the text means the same on every machine
+_INDEX_TYPE = "<i8"
+
+
+def decisions_as_text(decisions: Mapping[str, Any]) -> str:
+    """Return decisions as one text, which has no character with a meaning in a configuration."""
+    return _compress(json.dumps(decisions).encode())
+
+
+@lru_cache(maxsize=2)  # each client of a simulation passes the same text
+def decisions_from_text(text: str) -> Mapping[str, Any]:
+    """Return the decisions in a result of `decisions_as_text`. The caller must not change them."""
+    return dict(json.loads(_decompress(text)))
+
+
+def indices_as_text(indices: Array | Sequence[int]) -> str:
+    """Return whole numbers as a short text. Sorted numbers need about one character each."""
+    differences = np.diff(np.asarray(indices, np.int64), prepend=0)
+    return _compress(differences.astype(_INDEX_TYPE).tobytes())
+
+
+def indices_from_text(text: str) -> Array:
+    """Return the numbers in a result of `indices_as_text`."""
+    differences = np.frombuffer(_decompress(text), _INDEX_TYPE)
+    return np.cumsum(differences, dtype=np.int64)
+
+
+def _compress(content: bytes) -> str:
+    return base64.urlsafe_b64encode(zlib.compress(content, level=1)).decode()
+
+
+def _decompress(text: str) -> bytes:
+    try:
+        return zlib.decompress(base64.urlsafe_b64decode(text))
+    except (ValueError, zlib.error) as error:
+        raise ValueError("the stored decisions about the data are damaged") from error

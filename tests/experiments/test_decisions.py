@@ -1,0 +1,154 @@
+"""A continued run uses the decisions with which it began, also if RoleML would now guess differently."""
+
+from __future__ import annotations
+
+import json
+import logging
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from roleml import federated
+from roleml.library.data import data as data_module
+from roleml.library.data import parts as parts_module
+from roleml.library.data import read
+from roleml.library.data.decisions import decisions_as_text, indices_as_text, indices_from_text
+from roleml.library.rounds import stored_scores
+from roleml.library.rounds.stopping import Goal, Progress
+from roleml.shared.usage import CommandError
+
+DECISIONS = Path("saved/decisions.json")
+
+
+@pytest.fixture(autouse=True)
+def in_own_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def arrays():
+    inputs = np.random.default_rng(0).normal(size=(120, 3)).astype(np.float32)
+    return inputs, (inputs[:, 0] > 0).astype(int)
+
+
+def table():
+    rows = [f"{x:.3f},{y:.3f},{label}" for (x, y, _), label in zip(*arrays(), strict=True)]
+    Path("table.csv").write_text("\n".join(["x,y,label", *rows]))
+    return "table.csv"
+
+
+def train(source, rounds, checkpoint="saved", **options):
+    options = {"clients": 2, "metric": "loss", "resume": True, "quiet": True, **options}
+    return federated.train("mlp", source, rounds=rounds, checkpoint=checkpoint, **options)
+
+
+def guess_other_parts(monkeypatch):
+    """Act as a later version that holds out other samples."""
+    hold_out = parts_module.hold_out
+
+    def with_another_seed(*arguments, **options):
+        return np.roll(hold_out(*arguments, **options), 1)
+
+    monkeypatch.setattr(parts_module, "hold_out", with_another_seed)
+    monkeypatch.setattr(data_module, "_divided", data_module.Cache())
+
+
+def guess_other_scales(monkeypatch):
+    """Act as a later version that scales the columns differently."""
+    measure = data_module.Data._measure
+
+    def on_other_numbers(data):
+        schema = measure(data).to_dict()
+        for column in schema["columns"]:
+            column["mean"] += 1
+        return data_module.Schema.of(schema)
+
+    monkeypatch.setattr(data_module.Data, "_measure", on_other_numbers)
+    monkeypatch.setattr(data_module, "_divided", data_module.Cache())
+
+
+@pytest.mark.parametrize(
+    ("source", "upgrade", "options"),
+    [
+        (arrays, guess_other_parts, {}),
+        (table, guess_other_parts, {"seed": 3, "alpha": 0.5}),
+        (table, guess_other_parts, {"architecture": "hierarchy", "clients": 4}),
+        (table, guess_other_scales, {}),
+    ],
+)
+def test_a_run_continues_as_if_the_guesses_had_not_changed(source, upgrade, options, monkeypatch):
+    whole = train(source(), 4, "whole", **options).result["test_loss"]
+    train(source(), 2, **options)
+    upgrade(monkeypatch)
+    assert train(source(), 4, **options).result["test_loss"] == whole
+    assert train(source(), 4, "new", **options).result["test_loss"] != whole
+
+
+def test_samples_in_another_order_are_refused_and_nothing_is_lost():
+    inputs, labels = arrays()
+    train((inputs, labels), 2)
+    stored = DECISIONS.read_text()
+    with pytest.raises(CommandError, match=r"cannot be continued.*order.*'start_from'"):
+        train((inputs[::-1].copy(), labels[::-1].copy()), 4)
+    assert DECISIONS.read_text() == stored
+    assert train((inputs, labels), 4).result["round"] == 3
+
+
+def test_a_changed_option_of_the_data_is_named():
+    train(table(), 2)
+    with pytest.raises(CommandError, match=r"other settings: .*alpha.*Restore"):
+        train(table(), 4, alpha=0.5)
+
+
+@pytest.mark.parametrize(
+    ("content", "reason"),
+    [("{", "is damaged"), ("[]", "is damaged"), (json.dumps({"format": 2}), "later version")],
+)
+def test_decisions_that_cannot_be_read_are_refused(content, reason):
+    train(arrays(), 1)
+    DECISIONS.write_text(content)
+    with pytest.raises(ValueError, match=reason):
+        train(arrays(), 2)
+
+
+@pytest.mark.parametrize("indices", [[], [0], [7, 3, 2**40, 3]])
+def test_indices_survive_their_text(indices):
+    assert indices_from_text(indices_as_text(indices)).tolist() == indices
+
+
+def test_a_site_refuses_parts_that_a_submitter_has_chosen(monkeypatch):
+    chosen = decisions_as_text(read(arrays()).decisions)
+    floors = data_module.floors()
+    monkeypatch.setattr(type(floors), "active", True)
+    with pytest.raises(ValueError, match="a site divides its own data"):
+        read(arrays(), stored_decisions=chosen)
+
+
+class TestStoredScores:
+    """Round 0 is the best one in a checkpoint, with the loss 0.5. This version measures the loss 50."""
+
+    def loaded(self, measured_by):
+        goal, progress = Goal("loss"), Progress(rounds_done=1)
+        goal.record(progress, {"loss": 0.5}, {"weight": 1.0})
+        scores = stored_scores.StoredScores()
+        scores.load_state_dict({"progress": {}, "measured_by": measured_by})
+        return scores, goal, progress
+
+    def test_the_score_of_another_version_is_replaced_with_a_warning(self, caplog):
+        scores, goal, progress = self.loaded("another")
+        scores.measure_again(progress, goal, lambda _: ({"loss": 50.0}, {}), logging.getLogger("test"))
+        assert progress.best.value == 50
+        assert "round 1 with the loss 0.5, and this version measures 50" in caplog.text
+
+    def test_the_score_of_this_version_is_kept(self):
+        scores, goal, progress = self.loaded(stored_scores.build_id())
+        scores.measure_again(progress, goal, lambda _: ({"loss": 50.0}, {}), logging.getLogger("test"))
+        assert progress.best.value == 0.5
+
+    def test_a_round_that_nobody_can_measure_now_is_measured_later(self):
+        scores, goal, progress = self.loaded("another")
+        scores.measure_again(progress, goal, lambda _: None, logging.getLogger("test"))
+        assert scores.state_dict() == {"measured_by": None}
+        scores.measure_again(progress, goal, lambda _: ({"loss": 50.0}, {}), logging.getLogger("test"))
+        assert progress.best.value == 50
+        assert scores.state_dict() == {"measured_by": stored_scores.build_id()}

@@ -1,0 +1,140 @@
+"""A run that a released version has begun continues as it would with that version, or is refused."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from roleml import federated
+from roleml.runs.compare.runs import read_run
+from roleml.runs.finding import runs_in
+from tests.programs import run_program
+from tests.released import studies
+
+pytestmark = pytest.mark.usefixtures("warm_starts")
+
+CONTINUED = {
+    "5c1518a": """regression regression_at_clients months months_with_module index_of_pandas random_subset
+        random_subset_and_default_clients subset_with_generator shuffled_and_collated frozen_layer forecaster
+        one_hot_labels skewed_clients""".split(),
+    "a1609ed9": """regression_in_gossip regression_in_hierarchy months unseeded_subset weighted_sampler
+        frozen_layer forecaster one_hot_labels""".split(),
+}
+REFUSED = {"unseeded_subset": "the program sets no seed", "weighted_sampler": "with repetitions"}
+OTHERS = {"5c1518a": list(REFUSED), "a1609ed9": ["moving_average"]}
+
+
+@pytest.fixture(scope="module")
+def outcomes_of(package_of, tmp_path_factory):
+    """Return a function that gives a version's folder, its own outcomes, and those of this version."""
+    known = {}
+
+    def outcomes(version):
+        if version not in known:
+            folder = tmp_path_factory.mktemp(version)
+            shutil.copy(studies.__file__, folder)
+            names = CONTINUED[version] + OTHERS[version]
+            found = []
+            for step, package in (("begin", version), ("continue", None)):
+                code, output = run_program(folder, "studies", step, *names, PYTHONPATH=package_of(package))
+                assert code == 0, output
+                found.append(json.loads(output.splitlines()[-1]))
+            known[version] = (folder, *found)
+        return known[version]
+
+    return outcomes
+
+
+@pytest.mark.parametrize(
+    ("version", "name"), [(version, name) for version, names in CONTINUED.items() for name in names]
+)
+def test_a_run_continues_to_the_weights_of_the_version_that_began_it(outcomes_of, version, name):
+    _, earlier, now = outcomes_of(version)
+    assert now[name].get("error") is None
+    assert now[name]["result"]["round"] == earlier[name]["result"]["round"] >= studies.FIRST_ROUNDS
+    assert now[name]["weights"] == earlier[name]["weights"]
+    for score in {"test_accuracy", "test_r2"} & earlier[name]["result"].keys():
+        assert now[name]["result"][score] == pytest.approx(earlier[name]["result"][score])
+
+
+def test_frozen_weights_that_stayed_at_the_clients_do_not_stop_a_run_from_continuing(outcomes_of):
+    _, earlier, now = outcomes_of("a1609ed9")
+    loss = earlier["moving_average"]["result"]["test_loss"]
+    assert now["moving_average"]["result"]["test_loss"] == loss
+
+
+@pytest.mark.parametrize("name", REFUSED)
+def test_a_run_whose_test_part_is_unknown_is_refused_and_can_be_trained_further(
+    outcomes_of, name, monkeypatch
+):
+    folder, _, now = outcomes_of("5c1518a")
+    assert REFUSED[name] in now[name]["error"]
+    assert "'start_from'" in now[name]["error"]
+
+    monkeypatch.chdir(folder / name)
+    (begun,) = runs_in(Path("runs"))
+    assert begun.state == "complete"
+    study = getattr(studies, name)()
+    further = federated.train(
+        study["model"], study["data"], clients=2, rounds=1, start_from=begun.folder, quiet=True
+    )
+    assert further.result["round"] == 0
+
+
+@pytest.mark.parametrize("version", CONTINUED)
+def test_a_stored_best_round_stays_the_best_if_all_later_ones_are_worse(package_of, tmp_path, version):
+    studies_with_rising_loss = "federated: {model: torch.nn.Linear, data: prices.csv, clients: 2, lr: 1.2"
+    (tmp_path / "study.yaml").write_text(f"{studies_with_rising_loss}, metric: clients.loss}}")
+    with studies.inside(tmp_path):
+        studies.prices()
+
+    def best_round(rounds, package):
+        arguments = ("simulate", "study.yaml", "--set", f"rounds={rounds}", "--json")
+        resume = ("--checkpoint", "saved", "--resume")
+        code, output = run_program(tmp_path, "roleml", *arguments, *resume, PYTHONPATH=package_of(package))
+        assert code == 0, output
+        return json.loads(output.splitlines()[-1])["result"]["round"]
+
+    assert best_round(2, version) == 0
+    assert best_round(4, None) == 0
+
+
+class TestSweeps:
+    """5c1518a has begun a sweep with a small learning rate, and this version adds a far better one."""
+
+    @pytest.fixture
+    def sweep(self, package_of, tmp_path):
+        def continued(section):
+            (tmp_path / "study.yaml").write_text(f"federated: {{clients: 2, rounds: 3, {section}}}")
+            with studies.inside(tmp_path):
+                studies.prices()
+                studies.visits()
+            for package, rates in (("5c1518a", "lr=0.001"), (None, "lr=0.001,0.1")):
+                arguments = ("sweep", "study.yaml", "--seeds", "1", "--jobs", "1", "--set", rates)
+                code, output = run_program(tmp_path, "roleml", *arguments, PYTHONPATH=package_of(package))
+                assert code == 0, output
+            assert "lr=0.1" in re.search("best by .*", output)[0]
+            return output, [read_run(each.parent) for each in sorted(tmp_path.rglob("*seed=0/run.json"))]
+
+        return continued
+
+    def test_the_earlier_losses_are_converted(self, sweep):
+        output, runs = sweep("model: torch.nn.Linear, data: prices.csv")
+        assert "repeating" not in output
+        assert len(runs) == 2
+        for each in runs:
+            result = each.run.result
+            assert result["test_loss"] == pytest.approx(result["test_rmse"] ** 2, rel=1e-3)
+
+    def test_runs_whose_loss_has_no_conversion_are_repeated(self, sweep):
+        output, _ = sweep("model: torch.nn.Linear, data: prices.csv, loss: torch.nn.HuberLoss")
+        assert "repeating 1 complete run" in output
+
+    def test_further_runs_read_months_as_the_earlier_ones_did(self, sweep):
+        _, runs = sweep("model: mlp, data: visits.csv, target: ill, metric: loss")
+        first, second = (json.loads((each.run.folder / "predictor.json").read_text()) for each in runs)
+        assert first["schema"]["shape"] == second["schema"]["shape"] == [1 + 4]  # the age, and four months
