@@ -12,8 +12,9 @@ import pytest
 from roleml import federated
 from roleml.library.data import data as data_module
 from roleml.library.data import parts as parts_module
-from roleml.library.data import read
+from roleml.library.data.data import read
 from roleml.library.data.decisions import decisions_as_text, indices_as_text, indices_from_text
+from roleml.library.floors import Floors
 from roleml.library.rounds import stored_scores
 from roleml.library.rounds.stopping import Goal, Progress
 from roleml.shared.usage import CommandError
@@ -44,12 +45,12 @@ def train(source, rounds, checkpoint="saved", **options):
 
 def guess_other_parts(monkeypatch):
     """Act as a later version that holds out other samples."""
-    hold_out = parts_module.hold_out
+    split = parts_module.split_for_test
 
-    def with_another_seed(*arguments, **options):
-        return np.roll(hold_out(*arguments, **options), 1)
+    def from_the_other_end(labels, share):
+        return tuple(len(labels) - 1 - each for each in split(labels[::-1], share))
 
-    monkeypatch.setattr(parts_module, "hold_out", with_another_seed)
+    monkeypatch.setattr(parts_module, "split_for_test", from_the_other_end)
     monkeypatch.setattr(data_module, "_divided", data_module.Cache())
 
 
@@ -59,7 +60,7 @@ def guess_other_scales(monkeypatch):
 
     def on_other_numbers(data):
         schema = measure(data).to_dict()
-        for column in schema["columns"]:
+        for column in schema["inputs"]:
             column["mean"] += 1
         return data_module.Schema.of(schema)
 
@@ -84,14 +85,23 @@ def test_a_run_continues_as_if_the_guesses_had_not_changed(source, upgrade, opti
     assert train(source(), 4, "new", **options).result["test_loss"] != whole
 
 
-def test_samples_in_another_order_are_refused_and_nothing_is_lost():
-    inputs, labels = arrays()
-    train((inputs, labels), 2)
+def samples_in_the_order_of_a_file(client):
+    order = json.loads(Path("order.json").read_text())
+    return tuple(each[order][client::2] for each in arrays())
+
+
+def test_samples_in_another_order_are_refused_and_nothing_is_lost(monkeypatch):
+    def train_in_order(order, rounds):
+        Path("order.json").write_text(json.dumps(list(order)))
+        monkeypatch.setattr(data_module, "_sources", data_module.Cache())
+        return train(samples_in_the_order_of_a_file, rounds)
+
+    train_in_order(range(120), 2)
     stored = DECISIONS.read_text()
     with pytest.raises(CommandError, match=r"cannot be continued.*order.*'start_from'"):
-        train((inputs[::-1].copy(), labels[::-1].copy()), 4)
+        train_in_order(reversed(range(120)), 4)
     assert DECISIONS.read_text() == stored
-    assert train((inputs, labels), 4).result["round"] == 3
+    assert train_in_order(range(120), 4).result["round"] == 3
 
 
 def test_a_changed_option_of_the_data_is_named():
@@ -107,7 +117,7 @@ def test_a_changed_option_of_the_data_is_named():
 def test_decisions_that_cannot_be_read_are_refused(content, reason):
     train(arrays(), 1)
     DECISIONS.write_text(content)
-    with pytest.raises(ValueError, match=reason):
+    with pytest.raises(CommandError, match=reason):
         train(arrays(), 2)
 
 
@@ -118,8 +128,7 @@ def test_indices_survive_their_text(indices):
 
 def test_a_site_refuses_parts_that_a_submitter_has_chosen(monkeypatch):
     chosen = decisions_as_text(read(arrays()).decisions)
-    floors = data_module.floors()
-    monkeypatch.setattr(type(floors), "active", True)
+    monkeypatch.setattr(data_module, "floors", lambda: Floors(active=True))
     with pytest.raises(ValueError, match="a site divides its own data"):
         read(arrays(), stored_decisions=chosen)
 

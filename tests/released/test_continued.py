@@ -108,10 +108,10 @@ class TestSweeps:
 
     @pytest.fixture
     def sweep(self, package_of, tmp_path):
-        def continued(section):
+        def continued(section, targets=1):
             (tmp_path / "study.yaml").write_text(f"federated: {{clients: 2, rounds: 3, {section}}}")
             with studies.inside(tmp_path):
-                studies.prices()
+                studies.prices(targets)
                 studies.visits()
             for package, rates in (("5c1518a", "lr=0.001"), (None, "lr=0.001,0.1")):
                 arguments = ("sweep", "study.yaml", "--seeds", "1", "--jobs", "1", "--set", rates)
@@ -131,7 +131,7 @@ class TestSweeps:
             assert result["test_loss"] == pytest.approx(result["test_rmse"] ** 2, rel=1e-3)
 
     def test_runs_whose_loss_has_no_conversion_are_repeated(self, sweep):
-        output, _ = sweep("model: torch.nn.Linear, data: prices.csv, loss: torch.nn.HuberLoss")
+        output, _ = sweep("model: torch.nn.Linear, data: prices.csv, target: [price, weeks]", targets=2)
         assert "repeating 1 complete run" in output
 
     def test_further_runs_read_months_as_the_earlier_ones_did(self, sweep):
