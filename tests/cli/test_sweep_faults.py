@@ -102,7 +102,10 @@ def test_a_sweep_finds_a_lost_update_and_its_command_stops_at_a_breakpoint(capsy
         patched.setenv("STOP_AT_FAULT", "1")
         patched.setattr(sys, "stdin", io.StringIO("p 1000 * finished + total\ncontinue\n"))
         assert main([*command, "-o", "again"]) == 1
-    assert "(Pdb) 2001\n" in capsys.readouterr().out
+    shown = capsys.readouterr().out
+    assert shown.count("(Pdb) ") == 2
+    # The prompts and the output of the run's process arrive on separate ways, so either may come first.
+    assert "2001" in shown.replace("(Pdb) ", "").splitlines()
     assert Run.read(Path("again")).reason == failed.reason  # with its time in nanoseconds
     assert Path("again/record.jsonl").read_bytes() == (failed.folder / "record.jsonl").read_bytes()
 
