@@ -33,7 +33,7 @@ logger = logging.getLogger("roleml.simulation")
 #: the settings that a short form derives from the data and the model, besides the options that it assumes
 _DERIVED = {
     *"shape dtype task outputs features classes scale standard trial skip_frozen ignore_index schema".split(),
-    *"metric scores inputs in_features n_features num_features input_dim num_classes n_classes".split(),
+    *"inputs in_features n_features num_features input_dim num_classes n_classes".split(),
     *"copies changing out_features output_dim output_size channels in_channels num_channels".split(),
 }
 
@@ -78,6 +78,8 @@ class Start:
         given = plain(_without_decisions(self.experiment.config))
         now = Saved(given, plain(complete), self.experiment.seed, self._seeds_objects)
         if self.saved is not None and self.folder is not None:
+            if self._decisions.has_first_guesses:
+                self.decided()  # it refuses with a more exact reason than the settings can give
             self.saved.require_same(now, self.folder, derived=self._derived_settings())
         return now
 

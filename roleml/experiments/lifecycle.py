@@ -33,6 +33,7 @@ from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.recorded_options import short_options
 from roleml.experiments.validation import require_valid
 from roleml.runs.code import own_code
+from roleml.runs.compat import LossUnit
 from roleml.runs.earlier import destinations
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, PREDICTOR, RUN, holds_run
 from roleml.runs.options import OPTIONS
@@ -108,9 +109,11 @@ def begin_run(experiment: Experiment, folder: Path | None = None) -> Run:
             own = None
         if own is not None and folder is not None and own.resolve() != folder.resolve():
             own, earlier = folder, move_back(own, folder, keep)
+        of_losses = {} if own is None else LossUnit(Run.read(own)).details_for_continuing()
 
         def add_details(run: Run) -> None:
             run.earlier = run.earlier or earlier
+            run.details.update(of_losses)
             run.details.pop(RESUME_WARNING, None)
             if (warning := progress.warning()) is not None:
                 run.details[RESUME_WARNING] = warning

@@ -116,7 +116,8 @@ def _naming_line(number: int) -> Iterator[None]:
 def _lines_of_totals(rows: Mapping[int, Sequence[str]], device_place: int) -> set[int]:
     """Find totals by the name of a row's device, or by its first text if it has no device.
 
-    `average` may be a device between `slow` and `fast`. So it is a total only in one row below all devices.
+    `average` may be a device between `slow` and `fast`. So it is a total only in one row below all devices,
+    like `mean` and `sum`.
     """
     names = {
         number: next(filter(None, [*cells[device_place : device_place + 1], *cells]))
@@ -124,7 +125,7 @@ def _lines_of_totals(rows: Mapping[int, Sequence[str]], device_place: int) -> se
     }
     total_names = {name for name in set(names.values()) if TOTAL.fullmatch(name) or _TOTAL_OF.fullmatch(name)}
     last_device = max((number for number, name in names.items() if name not in total_names), default=0)
-    for average in [name for name in total_names if name.lower() in ("average", "mean")]:
+    for average in [name for name in total_names if name.lower() in ("average", "mean", "sum")]:
         own_lines = [number for number, name in names.items() if name == average]
         if len(own_lines) > 1 or own_lines[0] < last_device:
             total_names.remove(average)

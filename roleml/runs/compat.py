@@ -7,18 +7,20 @@ standardised numbers. Later versions report it in the target's unit.
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from roleml.library.recorder.entries import Entry
 from roleml.runs.run import Run
 from roleml.runs.settings import settings
 from roleml.shared.collections.nested import value_at
 
 __all__ = ["LossUnit", "has_first_guesses"]
 
-_Curve = Mapping[float, float]
-
+#: the key in the details of a run that 5c1518a has begun, and that a later version has continued
+_EARLIER_LOSSES = "earlier_losses"
 #: the name of a loss that cannot be converted to the target's unit
 STANDARDISED_LOSS = "standardised_loss"
 #: the power of the target's deviation in each loss that can be converted
@@ -42,35 +44,41 @@ class LossUnit:
     def __init__(self, run: Run) -> None:
         #: the number by which each loss is multiplied; None if no number gives the loss in the target's unit
         self.factor = _factor_of_loss(run)
+        #: the part of the record that 5c1518a has written: its `factor`, and the time `until` it ends
+        self._earlier = run.details.get(_EARLIER_LOSSES) or {"factor": self.factor, "until": math.inf}
 
-    def name(self, metric: str) -> str:
-        """Return the name of a metric. A loss without a conversion must not be compared with other losses."""
-        if self.factor is None and _is_loss(metric):
-            before, _, after = metric.rpartition("loss")
-            return f"{before}{STANDARDISED_LOSS}{after}"
-        return metric
-
-    def value(self, metric: str, value: Any) -> Any:
-        """Return the value of a metric."""
-        if self.factor not in (None, 1) and _is_loss(metric) and isinstance(value, float):
-            return value * self.factor
-        return value
+    def details_for_continuing(self) -> dict[str, Any]:
+        """Return the details that a run needs if this version now adds losses to its record."""
+        if self.factor == 1:
+            return {}
+        return {_EARLIER_LOSSES: {"factor": self.factor, "until": time.time()}}
 
     def converted(self, run: Run) -> Run:
         """Return a run with the names and values of today in its result."""
         if self.factor == 1 or not isinstance(run.result, Mapping):
             return run
-        result = {self.name(metric): self.value(metric, value) for metric, value in run.result.items()}
-        return replace(run, result=result)
+        return replace(run, result=_converted(run.result, self.factor))
 
-    def converted_curves(self, curves: Mapping[str, _Curve]) -> dict[str, _Curve]:
-        """Return curves with the names and values of today."""
-        if self.factor == 1:
-            return dict(curves)
-        return {
-            self.name(metric): {step: self.value(metric, value) for step, value in curve.items()}
-            for metric, curve in curves.items()
-        }
+    def converted_entry(self, entry: Entry) -> Entry:
+        """Return an entry of the run's record with the names and values of today."""
+        factor = self._earlier["factor"]
+        if factor == 1 or entry.time > self._earlier["until"]:
+            return entry
+        return entry._replace(values=_converted(entry.values, factor))
+
+
+def _converted(values: Mapping[str, Any], factor: float | None) -> dict[str, Any]:
+    """Multiply the losses. Without a factor, rename them, since they must not be compared with others."""
+    converted = {}
+    for metric, value in values.items():
+        if not _is_loss(metric):
+            converted[metric] = value
+        elif factor is None:
+            before, _, after = metric.rpartition("loss")
+            converted[f"{before}{STANDARDISED_LOSS}{after}"] = value
+        else:
+            converted[metric] = value * factor if isinstance(value, float) else value
+    return converted
 
 
 def _is_loss(metric: str) -> bool:

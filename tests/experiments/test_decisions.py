@@ -85,23 +85,49 @@ def test_a_run_continues_as_if_the_guesses_had_not_changed(source, upgrade, opti
     assert train(source(), 4, "new", **options).result["test_loss"] != whole
 
 
-def samples_in_the_order_of_a_file(client):
-    order = json.loads(Path("order.json").read_text())
-    return tuple(each[order][client::2] for each in arrays())
+class Samples:
+    """A dataset whose order a program has chosen."""
+
+    def __init__(self, order):
+        positions = list(order)
+        self.inputs, self.labels = (each[positions] for each in arrays())
+
+    def __len__(self):
+        return len(self.labels)
+
+    def __getitem__(self, index):
+        return self.inputs[index], self.labels[index]
 
 
-def test_samples_in_another_order_are_refused_and_nothing_is_lost(monkeypatch):
-    def train_in_order(order, rounds):
-        Path("order.json").write_text(json.dumps(list(order)))
-        monkeypatch.setattr(data_module, "_sources", data_module.Cache())
-        return train(samples_in_the_order_of_a_file, rounds)
-
-    train_in_order(range(120), 2)
+def test_samples_in_another_order_are_refused_and_nothing_is_lost():
+    train(Samples(range(120)), 2)
     stored = DECISIONS.read_text()
     with pytest.raises(CommandError, match=r"cannot be continued.*order.*'start_from'"):
-        train_in_order(reversed(range(120)), 4)
+        train(Samples(reversed(range(120))), 4)
     assert DECISIONS.read_text() == stored
-    assert train_in_order(range(120), 4).result["round"] == 3
+    assert train(Samples(range(120)), 4).result["round"] == 3
+
+
+def test_training_samples_in_another_order_continue_if_none_are_held_out(caplog):
+    own = {"validation": Samples(range(80, 100)), "test": Samples(range(100, 120))}
+    train(Samples(range(80)), 2, **own)
+    assert train(Samples(reversed(range(80))), 4, **own).result["round"] == 3
+    assert "the clients may have other samples than before" in caplog.text
+
+
+def test_a_function_with_other_samples_is_called_once_and_gets_a_warning(caplog):
+    def train_with_step(step, rounds):
+        calls = []
+
+        def samples_of(client):
+            calls.append(client)
+            return tuple(each[client::2][::step] for each in arrays())
+
+        train(samples_of, rounds)
+        return calls
+
+    assert train_with_step(1, 2) == train_with_step(-1, 4) == [0, 1]
+    assert "its test part may have samples that it has trained on" in caplog.text
 
 
 def test_a_changed_option_of_the_data_is_named():

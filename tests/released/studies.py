@@ -20,6 +20,7 @@ from torch import nn
 from torch.utils import data
 
 from roleml import federated
+from roleml.library.data.data import read
 from roleml.shared.usage import CommandError
 
 FIRST_ROUNDS = 2
@@ -87,7 +88,7 @@ class Averaging(nn.Module):
 
 
 def regression():
-    return {"model": "torch.nn.Linear", "data": prices()}
+    return {"model": "torch.nn.Linear", "data": prices(), "scores": ["rmse", "r2"]}
 
 
 def regression_at_clients():
@@ -144,6 +145,16 @@ def unseeded_subset():
 
 def weighted_sampler():
     return with_loader(sampler=data.WeightedRandomSampler([1.0] * 150, 150))
+
+
+def weighted_sampler_and_own_parts():
+    inputs, labels = samples().tensors
+    own = {"validation": (inputs[:30] + 1, labels[:30]), "test": (inputs[30:60] + 1, labels[30:60])}
+    return {**weighted_sampler(), **own}
+
+
+def months_read_by_the_program():
+    return {"model": "mlp", "data": read(visits(), target="ill", clients=2), "clients": None}
 
 
 def frozen_layer():

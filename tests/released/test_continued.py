@@ -25,7 +25,10 @@ CONTINUED = {
         frozen_layer forecaster one_hot_labels""".split(),
 }
 REFUSED = {"unseeded_subset": "the program sets no seed", "weighted_sampler": "with repetitions"}
-OTHERS = {"5c1518a": list(REFUSED), "a1609ed9": ["moving_average"]}
+OTHERS = {
+    "5c1518a": [*REFUSED, "weighted_sampler_and_own_parts", "months_read_by_the_program"],
+    "a1609ed9": ["moving_average"],
+}
 
 
 @pytest.fixture(scope="module")
@@ -61,10 +64,29 @@ def test_a_run_continues_to_the_weights_of_the_version_that_began_it(outcomes_of
         assert now[name]["result"][score] == pytest.approx(earlier[name]["result"][score])
 
 
+def test_the_curve_of_a_continued_regression_has_one_unit(outcomes_of):
+    folder, _, _ = outcomes_of("5c1518a")
+    (continued,) = runs_in(folder / "regression/runs")
+    curves = read_run(continued.folder).curves
+    assert len(curves["val_loss"]) == studies.ALL_ROUNDS
+    squared_errors = {step: error**2 for step, error in curves["val_rmse"].items()}
+    assert curves["val_loss"] == pytest.approx(squared_errors, rel=1e-3)
+
+
 def test_frozen_weights_that_stayed_at_the_clients_do_not_stop_a_run_from_continuing(outcomes_of):
     _, earlier, now = outcomes_of("a1609ed9")
     loss = earlier["moving_average"]["result"]["test_loss"]
     assert now["moving_average"]["result"]["test_loss"] == loss
+
+
+def test_an_unknown_draw_of_a_loader_is_no_obstacle_if_no_samples_were_held_out(outcomes_of):
+    _, _, now = outcomes_of("5c1518a")
+    assert now["weighted_sampler_and_own_parts"].keys() == {"result", "weights"}
+
+
+def test_a_program_that_reads_months_itself_is_told_what_to_add(outcomes_of):
+    _, _, now = outcomes_of("5c1518a")
+    assert "add types={'month': 'category'}" in now["months_read_by_the_program"]["error"]
 
 
 @pytest.mark.parametrize("name", REFUSED)

@@ -7,12 +7,14 @@ stays the same run if a later version would guess differently.
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from roleml.core.actor.checkpoints import SUFFIX
+from roleml.core.logs import warn_once
 from roleml.experiments.short_form.description import Description
 from roleml.experiments.short_form.options import DATA_KEYS, form_of
 from roleml.library.data.options import STORED_DECISIONS
@@ -23,7 +25,12 @@ from roleml.shared.named import Named, with_objects
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
+if TYPE_CHECKING:
+    from roleml.library.data.data import Data
+
 __all__ = ["DECISIONS", "Decisions", "decisions_to_continue"]
+
+logger = logging.getLogger("roleml.simulation")
 
 #: the name of the file in a folder of checkpoints
 DECISIONS = "decisions.json"
@@ -153,19 +160,18 @@ class Decisions:
         try:
             guessed = read_configured(seeded)
         except ValueError:  # such as a column whose type is no longer clear
-            pass
-        else:
-            is_same = json.dumps(guessed.decisions) == json.dumps(self.data)
-            if is_same and guessed.checksum == self.checksum:
+            guessed = None
+        if guessed is not None:
+            if guessed.checksum == self.checksum:
+                is_same = json.dumps(guessed.decisions) == json.dumps(self.data)
+                return {} if is_same else self.data
+            if _inputs_in(guessed.schema.to_dict()) == _inputs_in(self.data["schema"]):
+                _admit_other_samples(guessed, reading["source"])
                 return {}
-            if guessed.checksum != self.checksum and _changes_with_each_reading(seeded, guessed):
-                return {}
-        if read_configured(_with_decisions(seeded, self.data)).checksum != self.checksum:
-            raise ValueError(
-                "the samples or their order differ from those with which it began, so its test part would "
-                "have samples that it has trained on. If your program shuffles or splits the data, give it "
-                "a seed"
-            )
+        # The checksum of a table covers its inputs, so it can only be compared with the stored schema.
+        decided = read_configured(_with_decisions(seeded, self.data))
+        if decided.checksum != self.checksum:
+            _admit_other_samples(decided, reading["source"])
         return self.data
 
 
@@ -215,16 +221,31 @@ def _with_decisions(reading: Mapping[str, Any], decisions: Mapping[str, Any]) ->
     return {**reading, STORED_DECISIONS: decisions_as_text(decisions)}
 
 
-def _changes_with_each_reading(reading: Mapping[str, Any], data: Any) -> bool:
-    """Tell whether a source makes new samples whenever it is read. Such data have no parts to remember."""
-    from roleml.library.data.copies import checksum_of_all  # needs NumPy
-    from roleml.library.data.data import Data
-    from roleml.library.data.opening import open_source
+def _inputs_in(schema: Mapping[str, Any]) -> list[tuple[str, str]]:
+    return [(each["name"], each["kind"]) for each in schema["inputs"]]
 
-    source = with_objects(reading["source"])
-    return (
-        not isinstance(source, Data) and checksum_of_all(open_source(source, data.options)) != data.checksum
-    )
+
+def _admit_other_samples(data: Data, source: Any) -> None:
+    """Warn that a run continues with other samples, or with the same ones in another order.
+
+    Raises:
+        ValueError: its test part could have samples that it has trained on. A function gets only a warning,
+            since it may make new samples in each call.
+    """
+    changed = "the samples or their order differ from those with which the run began"
+    leak = "its test part may have samples that it has trained on"
+    remedy = "If your program shuffles or splits the data, give it a seed"
+    if not data.holds_out_samples:
+        warn_once(logger, f"{changed}, so the clients may have other samples than before. {remedy}")
+    elif _is_function(source):
+        warn_once(logger, f"{changed}. Unless your function makes new samples, {leak}. {remedy}")
+    else:
+        raise ValueError(f"{changed}, so {leak}. {remedy}")
+
+
+def _is_function(source: Any) -> bool:
+    given = with_objects(source)
+    return callable(given) and not hasattr(given, "__getitem__")  # a dataset may be callable too
 
 
 def _read_file(file: Path) -> Decisions:

@@ -9,6 +9,7 @@ That version stored no decisions. This module finds them again where later versi
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Mapping
 from contextlib import ExitStack
@@ -17,6 +18,7 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
+from roleml.core.logs import warn_once
 from roleml.library.data.data import Data, read_configured
 from roleml.library.data.parts import Parts
 from roleml.library.data.sources import Array, key_of
@@ -24,6 +26,8 @@ from roleml.library.data.tables.source import TableSource, is_pandas_index
 from roleml.shared.named import with_objects
 
 __all__ = ["decisions_of_first_guesses"]
+
+logger = logging.getLogger("roleml.data")
 
 #: the names of the columns that were left out if their values differed
 _IDENTIFIER = re.compile(r"(?i:(.*[ _])?id|index|unnamed:? \d+|__index_level_\d+__)|.*[a-z]I[dD]")
@@ -49,13 +53,29 @@ def decisions_of_first_guesses(
     """
     data = read_configured(reading)
     is_read_by_caller = isinstance(with_objects(reading["source"]), Data)
-    if isinstance(data.source, TableSource) and not is_read_by_caller:
-        return _decisions_about_table(reading, data)
+    if isinstance(data.source, TableSource):
+        if not is_read_by_caller:
+            return _decisions_about_table(reading, data)
+        if month_types := _types_of_months(data):
+            raise ValueError(
+                f"version 5c1518a did not read months as dates; add types={month_types} to your call of "
+                "'read' to continue it"
+            )
     if data.source.datasets is None or not divides:
         return {}
     if data.source.raw:
-        raise ValueError("this version passes the batches on as they are, and that version converted them")
-    order = _order_of_one_pass(data, None if is_read_by_caller else passes_before)
+        raise ValueError("this version passes the batches on as they are, and 5c1518a converted them")
+    try:
+        order = _order_of_one_pass(data, None if is_read_by_caller else passes_before)
+    except ValueError:
+        if data.holds_out_samples:
+            raise
+        warn_once(
+            logger,
+            "version 5c1518a drew the samples of a loader once, and that draw is unknown, so the clients may "
+            "train on other samples than before. The samples for validation and testing stay the same",
+        )
+        return {}
     if np.array_equal(order, np.arange(len(data.source.parts))):
         return {}
     return {"parts": _parts_in_order(data, order).to_dict()}
@@ -135,7 +155,7 @@ def _order_of_one_pass(data: Data, passes_before: int | None) -> Array:
     for loader in loaders:
         _require_repeatable_order(loader, knows_generators=passes_before is not None)
     if sum(map(len, datasets)) != len(data.source.parts):
-        raise ValueError("that version read a loader once, and the data mix loaders with other sources")
+        raise ValueError("version 5c1518a read a loader once, and the data mix loaders with other sources")
 
     with rng_state.preserved(), ExitStack() as restoring:
         for generator in filter(None, map(_own_generator, loaders)):
@@ -154,7 +174,7 @@ def _positions_of_one_pass(datasets: list[Any]) -> Array:
         drawn = _indices_of_one_pass(items.loader) if _was_read_once(items.loader) else list(positions)
         if len(set(drawn)) < len(drawn) or not positions.keys() >= set(drawn):
             raise ValueError(
-                "that version drew the samples of a loader once, with repetitions, so its test part may "
+                "version 5c1518a drew the samples of a loader once, with repetitions, so its test part may "
                 "have copies of training samples"
             )
         order += [positions[index] for index in drawn]
@@ -193,7 +213,7 @@ def _require_repeatable_order(loader: Any, *, knows_generators: bool) -> None:
     if orders[0] != orders[1]:
         cause = "the program sets no seed" if knows_generators else "it has not stored that order"
         raise ValueError(
-            f"that version divided the samples in the random order of the loader, and {cause}, so the "
+            f"version 5c1518a divided the samples in the random order of the loader, and {cause}, so the "
             "samples that it held out are unknown"
         )
 

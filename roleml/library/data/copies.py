@@ -14,7 +14,7 @@ from roleml.library.data.partition import generator_of
 from roleml.library.data.sources import Array, Source, blocks, key_of, name_of
 from roleml.library.data.tables.source import TableSource
 
-__all__ = ["checksum", "checksum_of_all", "copied_share"]
+__all__ = ["checksum", "copied_share"]
 
 #: fewer copies, as a number and as a share of the tested samples, hardly change a score
 _LEAST, _LEAST_SHARE = 3, 0.02
@@ -80,11 +80,6 @@ def checksum(source: Source, rows: Array) -> str:
         for x in map(source.take, blocks(chosen, 16)):
             digest.update((group_keys(map(name_of, x)) if x.dtype == object else x).tobytes())
     return digest.hexdigest()[:16]
-
-
-def checksum_of_all(source: Source) -> str:
-    """Return a short text that is equal for sources with the same samples in the same order."""
-    return checksum(source, np.arange(len(source.parts)))
 
 
 def _cells(source: Source, rows: Array) -> Array:

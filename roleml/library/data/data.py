@@ -17,7 +17,7 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.cache import Cache
-from roleml.library.data.copies import checksum, checksum_of_all
+from roleml.library.data.copies import checksum
 from roleml.library.data.decisions import decisions_from_text
 from roleml.library.data.description import describe
 from roleml.library.data.divisions import error_of_division, warnings_of_division
@@ -25,7 +25,7 @@ from roleml.library.data.guard import enough_rows, require_client
 from roleml.library.data.leaks import leaks
 from roleml.library.data.loading import Batches, Finish, Share
 from roleml.library.data.opening import open_source
-from roleml.library.data.options import STORED_DECISIONS, BatchOptions, DataOptions, ReadOptions
+from roleml.library.data.options import PARTS, STORED_DECISIONS, BatchOptions, DataOptions, ReadOptions
 from roleml.library.data.parts import Parts
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Schema, moments
@@ -202,7 +202,7 @@ class Data:
     @property
     def checksum(self) -> str:
         """A short text that is equal for data with the same samples in the same order."""
-        return checksum_of_all(self.source)
+        return checksum(self.source, np.arange(len(self.source.parts)))
 
     @property
     def decisions(self) -> dict[str, Any]:
@@ -213,6 +213,12 @@ class Data:
     def given_parts(self) -> Array:
         """The part of each sample as the source defines it, or `LEFT_OUT` if the sample cannot be used."""
         return np.where(self.targets.usable, self.source.parts, LEFT_OUT)
+
+    @property
+    def holds_out_samples(self) -> bool:
+        """True if samples for validation or testing were taken from the source's samples for training."""
+        measured = np.concatenate([self.parts.indices(part, None) for part in ("validation", "test")])
+        return bool((self.source.parts[measured] == PARTS.index("train")).any())
 
     def __deepcopy__(self, _: Any) -> Data:
         return self  # data never change, and configurations are copied for each client

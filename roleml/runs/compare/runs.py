@@ -123,15 +123,14 @@ def find_runs(paths: Iterable[Path]) -> list[Path]:
 def read_run(folder: Path) -> RecordedRun:
     """Read the description and the record of a run. Raises CommandError if a file is damaged."""
     run, sums = Run.read(folder), Curves()
+    unit = LossUnit(run)
     try:
         for entry in RecordReader(folder / RECORD).new() if (folder / RECORD).exists() else ():
-            sums.add(entry)
+            sums.add(unit.converted_entry(entry))
     except (OSError, ValueError) as error:
         raise CommandError(str(error), of=error) from error
     curves, main = sums.means()
-    unit = LossUnit(run)
     run = unit.converted(run)
-    curves, main = unit.converted_curves(curves), list(map(unit.name, main))
     role, result = sums.role, run.result if isinstance(run.result, Mapping) else {}
     returned = {
         name: float(value) if name == MODEL_EPSILON else _mean([float(value)])
