@@ -352,7 +352,7 @@ EXAMPLES = {
     "detached view": Example(DetachedView, "tied through a view"),
     "frozen body": Example(frozen_body, is_copied=True),
     "moving average": Example(MovingAverage),
-    "weight_norm": Example(normalised_weight, "cannot be copied"),
+    "weight_norm": Example(normalised_weight, "has a parametrisation"),
     "weight_norm by hook": Example(normalised_weight_by_hook, "cannot be copied", is_copied=True),
     "prune": Example(pruned, "cannot be copied", is_copied=True),
     "lambda": Example(WithLambda, is_copied=True),

@@ -12,6 +12,7 @@ import pytest
 from roleml import federated
 from roleml.runs.compare.runs import read_run
 from roleml.runs.finding import runs_in
+from roleml.runs.report.data import Reader
 from tests.programs import run_program
 from tests.released import studies
 
@@ -71,6 +72,10 @@ def test_the_curve_of_a_continued_regression_has_one_unit(outcomes_of):
     assert len(curves["val_loss"]) == studies.ALL_ROUNDS
     squared_errors = {step: error**2 for step, error in curves["val_rmse"].items()}
     assert curves["val_loss"] == pytest.approx(squared_errors, rel=1e-3)
+
+    in_report = {(each.role, each.name): each for each in Reader(continued.folder).read().digest.curves}
+    (points,) = in_report["coordinator", "val_loss"].series.values()
+    assert dict(points) == pytest.approx(squared_errors, rel=1e-3)
 
 
 def test_frozen_weights_that_stayed_at_the_clients_do_not_stop_a_run_from_continuing(outcomes_of):

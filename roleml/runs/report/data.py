@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from roleml.library.recorder.entries import RECORD, Entry, RecordReader, read_record
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
 from roleml.library.recorder.record import ACTORS, gaps_of
+from roleml.runs.compat import LossUnit
 from roleml.runs.folder import CONFIG, OUTCOME, RUN
 from roleml.runs.report.curves import Curve, in_order
 from roleml.runs.report.digest import Digest, Digester, Share, Span
@@ -148,7 +149,11 @@ class Reader:
                 self._begin(which)  # another run has the folder
             told = self._read_actors()
             logged = record.exists() or not (told or description)  # the first entry creates the file
-            digest = self._digester.add(self._record.new() if logged else ())
+            entries: Iterable[Entry] = self._record.new() if logged else ()
+            if description is not None:
+                unit = LossUnit(description)
+                description, entries = unit.converted(description), map(unit.converted_entry, entries)
+            digest = self._digester.add(entries)
             self._lines.extend(self._logs.new())
             times = [*digest.times, *(told[key] for key in ("began", "ended") if key in told)]
             if description and description.is_virtual:  # a run that has failed may have only its log

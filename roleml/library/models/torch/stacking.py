@@ -25,6 +25,7 @@ from typing import Any
 import numpy as np
 import torch
 from torch import nn
+from torch.nn.utils import parametrize
 
 from roleml.core.logs import warn_once
 from roleml.core.role.helpers import check_cancelled
@@ -88,6 +89,8 @@ def _evident_obstacle(model: Any) -> str | None:
         return "the optimiser or a parameter has hooks"
     if not has_plain_step(optimizer):
         return "a method of the optimiser is replaced, or all optimisers have a hook"
+    if any(map(parametrize.is_parametrized, model.module.modules())):
+        return "the module has a parametrisation, such as weight_norm or spectral_norm"
     if aliases_in(WithLoss(model.module, model.criterion)):
         return "weights are tied through a view, such as a transpose, which a stack would separate"
     return None
@@ -191,7 +194,7 @@ class Stacker:
                 structure = _structure(losses.example, losses.example.tensors())
                 self._kinds[key] = _Kind(losses, groups, structure, check)
         except (pickle.PickleError, TypeError, AttributeError, RuntimeError) as error:
-            self._tell(label, f"the module cannot be copied: {error}")
+            self._tell(label, f"the module cannot be copied for a stack, which pickles it: {error}")
             return None
         if (kind := self._kinds[key]) is None or kind.is_refused:
             return None
