@@ -83,6 +83,7 @@ TIME_OF_DAY = {
     "roleml/library/recorder/logs.py",
     "roleml/library/recorder/record.py",
     "roleml/messaging/signing.py",
+    "roleml/runs/compat.py",
     "roleml/runs/tracking.py",
     "roleml/scripts/runner/recipes/measurement/base.py",
 }
