@@ -7,7 +7,7 @@ import pytest
 import torch  # noqa: F401  # `make unit` leaves this file out
 
 from roleml.library.architectures.turns import Turns
-from tests.architectures.softmax import (
+from tests.library.architectures.softmax import (
     DATA,
     FIRST,
     SIZES,

@@ -10,7 +10,7 @@ import torch
 from roleml import federated
 from roleml.core.role.exceptions import HandlerError
 from roleml.library.rounds.coordinating import BaseCoordinator
-from tests.architectures.softmax import DATA
+from tests.library.architectures.softmax import DATA
 
 RUNS = {
     "hierarchy": ({"aggregators": 2, "steps": 2}, {"updates": "small", "algorithm": "fedadam"}),

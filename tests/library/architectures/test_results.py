@@ -13,7 +13,17 @@ from roleml.core.role.exceptions import HandlerError
 from roleml.library.architectures import Architecture, ClientNames
 from roleml.library.architectures.local import LocalObserver
 from roleml.library.updates.step import Stage, Step
-from tests.architectures.softmax import BATCH, DATA, FIRST, LR, Softmax, epoch, fedavg, own_weights, weight_of
+from tests.library.architectures.softmax import (
+    BATCH,
+    DATA,
+    FIRST,
+    LR,
+    Softmax,
+    epoch,
+    fedavg,
+    own_weights,
+    weight_of,
+)
 
 #: each client's parts: its samples to train, half of them to validate, and a neighbour's to test
 PARTS = [(own, (own[0][::2], own[1][::2]), DATA[i - 1]) for i, own in enumerate(DATA)]
@@ -61,7 +71,7 @@ def test_the_result_of_many_peers_tests_a_sample_of_their_models(monkeypatch):
 
 
 def test_local_reports_the_own_models_of_the_chosen_round(monkeypatch):
-    monkeypatch.setattr("tests.architectures.test_results.LR", 8.0)  # the last round is not the best
+    monkeypatch.setattr("tests.library.architectures.test_results.LR", 8.0)  # the last round is not the best
     trained = train(architecture="local")
     own, result = own_weights(trained), trained.result
     assert result["round"] < 3
