@@ -132,10 +132,10 @@ format: $(VENV)/.dev ## format the code, and fix lint errors automatically
 examples: $(VENV)/.dev broker ## run all examples on both brokers, and print the results
 	@$(BIN)/python examples/tools/table.py $(ARGS)
 
-bench: $(VENV)-bench/.peers broker ## measure the targets for speed beside the peers, and write docs/measurements.md
+bench: $(VENV)-bench/.peers broker ## measure the targets for speed beside the peers, and write docs/reference/measurements.md
 	$(VENV)-bench/bin/python benchmarks/all.py $(ARGS)
 
-papers: $(VENV)/.dev ## reproduce published results, and write docs/papers.md (hours, or ARGS=synthetic)
+papers: $(VENV)/.dev ## reproduce published results, and write docs/reference/papers.md (hours, or ARGS=synthetic)
 	$(BIN)/python benchmarks/papers.py $(ARGS)
 
 # The peers have their own environment. It borrows the project's packages, so all programs use the same torch.
@@ -154,7 +154,7 @@ notebook: $(VENV)/.dev ## write examples/tutorial/fedavg.ipynb from fedavg.py, w
 	$(BIN)/python examples/tutorial/notebook.py
 
 schema: $(VENV)/.dev ## write the generated pages of the manual: keys, schema, errors, API
-	$(BIN)/python docs/generate.py
+	$(BIN)/python docs/tools/generate.py
 
 clean: ## delete .venv, caches and build output, but not runs/
 	rm -rf $(VENV) $(VENV)-bench .venv-unit* .venv-newest .venv-oldest build dist docs/_build docs/errors docs/repository .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants

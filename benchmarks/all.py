@@ -1,4 +1,4 @@
-"""Measure the project's targets for speed, and write the figures into docs/measurements.md.
+"""Measure the project's targets for speed, and write the figures into docs/reference/measurements.md.
 
     make bench [ARGS="--quick --only NAME --strict"]
 
@@ -23,7 +23,7 @@ from rows import machine, write_between
 
 HERE = Path(__file__).resolve().parent
 HISTORY = HERE / "history.jsonl"
-PAGE = HERE.parent / "docs" / "measurements.md"
+PAGE = HERE.parent / "docs/reference/measurements.md"
 MARK = "<!-- made by make bench, {name}: {place} -->"
 
 #: the benchmarks with targets, and their arguments

@@ -77,9 +77,9 @@ def complete(app, name, source):
     if name.startswith("repository/"):
         page = source[0].replace("../docs/", "../../").replace("```mermaid", "```text")
         source[0] = f"---\norphan: true\n---\n{page}"
-    elif "/" not in name:
-        source[0] = re.sub(r"\]\(\.\./([^)#]+\.md)", r"](repository/\1", source[0])
-    if name == "cli":
+    else:
+        source[0] = re.sub(r"\]\(\.\./\.\./([^)#]+\.md)", r"](../repository/\1", source[0])
+    if name == "reference/cli":
         os.environ["COLUMNS"] = "100"
         source[0] += help_of()
 

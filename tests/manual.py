@@ -15,7 +15,11 @@ from PIL import Image
 from tests.programs import ROOT
 
 DOCS = ROOT / "docs"
-PAGES = [*sorted(DOCS.glob("*.md")), ROOT / "README.md"]
+#: The folders with pages. `make docs` adds others, with copies.
+PARTS = ("get-started", "train", "methods", "experiment", "write-roles", "deploy", "reference", "contribute")
+MANUAL = [DOCS / "index.md", *sorted(page for part in PARTS for page in DOCS.glob(f"{part}/*.md"))]
+API_PAGES = sorted(DOCS.glob("reference/api/*.md"))
+PAGES = [*MANUAL, ROOT / "README.md"]
 
 #: The comments before blocks whose commands need a broker. test_readme.py runs these commands.
 NEEDS_BROKER = "needs RabbitMQ|needs other machines|newcomer: on RabbitMQ"

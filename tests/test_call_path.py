@@ -1,4 +1,4 @@
-"""The tables in docs/call-path.md list the functions that a call and an event really pass."""
+"""The tables in docs/contribute/call-path.md list the functions that a call and an event really pass."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ Step = tuple[str, str]
 
 def documented() -> list[list[Step]]:
     """Return the steps to the handler, the steps back, and those for RabbitMQ."""
-    page = (ROOT / "docs" / "call-path.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/contribute/call-path.md").read_text(encoding="utf-8")
     section = page.partition("\n## ")[0]
     tables = [ROW.findall(part) for part in section.split("|---|---|---|")[1:]]
     assert len(tables) == 3
@@ -81,7 +81,7 @@ def test_the_page_follows_a_call_over_rabbitmq(broker_url: str) -> None:
 
 
 def test_the_page_follows_an_event() -> None:
-    text = (ROOT / "docs" / "call-path.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs/contribute/call-path.md").read_text(encoding="utf-8")
     page = ROW.findall(text.partition("## The path of an event")[2])
     events, _ = traced("embedded://path", "event")
     assert page

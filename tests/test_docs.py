@@ -31,7 +31,9 @@ from roleml.simulation import Experiment
 from roleml.simulation.devices import check_devices
 from roleml.simulation.sweep.options import SWEEP
 from tests.manual import (
+    API_PAGES,
     DOCS,
+    MANUAL,
     NOT_RUN,
     PAGES,
     SAMPLE_DATA,
@@ -47,7 +49,7 @@ from tests.programs import ROOT, run_program
 
 
 def load_generator() -> object:
-    spec = importlib.util.spec_from_file_location("docs_generate", DOCS / "generate.py")
+    spec = importlib.util.spec_from_file_location("docs_generate", DOCS / "tools/generate.py")
     assert spec is not None
     assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)
@@ -66,7 +68,7 @@ def test_the_schema_of_runs_reaches_the_keys_of_devices() -> None:
     assert not validator.is_valid({"experiment": {"devices": {"a": {"speed": "fast"}}}})
 
 
-@pytest.mark.parametrize("page", sorted(DOCS.glob("*.md")), ids=lambda page: page.name)
+@pytest.mark.parametrize("page", MANUAL, ids=lambda page: page.name)
 def test_the_configurations_in_the_manual_are_valid(page: Path, tmp_path: Path) -> None:
     for number, block in enumerate(code_blocks(page, "yaml")):
         if "!include" in block:
@@ -88,7 +90,7 @@ def test_the_configurations_in_the_manual_are_valid(page: Path, tmp_path: Path) 
 def test_the_broken_configuration_in_the_manual_is_refused_as_shown(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    page = DOCS / "configuration.md"
+    page = DOCS / "reference/configuration.md"
     (broken,) = code_blocks(page, "yml")
     shown = code_blocks(page, "text")[-1]
     monkeypatch.chdir(tmp_path)
@@ -203,7 +205,9 @@ def test_the_sample_data_replace_nothing(tmp_path: Path, capsys: pytest.CaptureF
 
 
 def test_the_page_of_examples_names_each_folder() -> None:
-    named = re.findall(r"^\| [\[`](\w+)", (DOCS / "examples.md").read_text(encoding="utf-8"), re.MULTILINE)
+    named = re.findall(
+        r"^\| [\[`](\w+)", (DOCS / "write-roles/examples.md").read_text(encoding="utf-8"), re.MULTILINE
+    )
     assert {path.parent.name for path in ROOT.glob("examples/*/*.yaml")} <= set(named)
 
 
@@ -290,12 +294,12 @@ def test_parts_of_configurations_in_the_manual_are_yaml(page: Path, tmp_path: Pa
 
 def test_all_languages_of_code_blocks_are_tested() -> None:
     tested = {"python", "yaml", "yml", "console", "bash", "text", "ini", "{toctree}", "{eval-rst}"}
-    for page in [*PAGES, *DOCS.glob("api/*.md")]:
+    for page in [*PAGES, *API_PAGES]:
         languages = re.findall(r"^```([^\s`]+)$", page.read_text(encoding="utf-8"), re.MULTILINE)
         assert set(languages) <= tested, page.name
 
 
-@pytest.mark.parametrize("page", sorted(DOCS.glob("api/*.md")), ids=lambda page: page.stem)
+@pytest.mark.parametrize("page", API_PAGES, ids=lambda page: page.stem)
 def test_the_modules_of_the_reference_exist(page: Path) -> None:
     modules = re.findall(r"^\.\. automodule:: (\S+)$", page.read_text(encoding="utf-8"), re.MULTILINE)
     assert modules
@@ -306,20 +310,19 @@ def test_the_modules_of_the_reference_exist(page: Path) -> None:
 
 def test_every_page_is_in_the_table_of_contents() -> None:
     listed = {
-        f"{line.strip()}.md"
+        page.parent / f"{line.strip()}.md"
         for page in PAGES
         for block in code_blocks(page, "{toctree}")
         for line in block.splitlines()
     }
-    pages = {path.relative_to(DOCS).as_posix() for path in [*DOCS.glob("*.md"), *DOCS.glob("api/*.md")]}
-    assert pages - {"index.md"} == {page for page in listed if (DOCS / page).exists()}
+    assert {*MANUAL, *API_PAGES} - {DOCS / "index.md"} == {page for page in listed if page.exists()}
 
 
 def test_the_index_has_a_sentence_for_each_page() -> None:
     rows = re.findall(
         r"^\| \[.+\]\((\S+)\) \| .+\. \|$", (DOCS / "index.md").read_text("utf-8"), re.MULTILINE
     )
-    assert sorted(["index.md", *rows]) == sorted(page.name for page in DOCS.glob("*.md"))
+    assert sorted(["index.md", *rows]) == sorted(page.relative_to(DOCS).as_posix() for page in MANUAL)
 
 
 def anchors_of(page: Path) -> set[str]:
@@ -329,7 +332,7 @@ def anchors_of(page: Path) -> set[str]:
 
 def test_links_between_pages_are_valid() -> None:
     beside_programs = [*ROOT.glob("examples/**/*.md"), *ROOT.glob("b*/*.md"), *ROOT.glob("tests/*/*.md")]
-    for page in [*PAGES, *DOCS.glob("api/*.md"), *ROOT.glob("*.md"), *beside_programs]:
+    for page in [*PAGES, *API_PAGES, *ROOT.glob("*.md"), *beside_programs]:
         for name, anchor in re.findall(r"\]\(([^)#:]*)(?:#([^)]*))?\)", page.read_text(encoding="utf-8")):
             target = page.parent / name if name else page
             assert target.exists(), f"{page.name} links to {name}"
@@ -403,21 +406,21 @@ def test_the_classes_and_functions_that_the_manual_names_exist() -> None:
 
 
 def test_the_roles_of_the_page_about_architectures_pass_their_tests(tmp_path: Path) -> None:
-    prepare(tmp_path, DOCS / "own-architecture.md")
+    prepare(tmp_path, DOCS / "write-roles/own-architecture.md")
     code, said = run_program(tmp_path, "pytest", "-q", "test_roles.py", "-p", "no:cacheprovider")
     assert code == 0, said
     assert "3 passed" in said
 
 
 def test_a_complete_federated_run_has_fifteen_lines() -> None:
-    (config,) = [block for block in code_blocks(DOCS / "conductor.md", "yaml") if "count: 20" in block]
+    (config,) = [block for block in code_blocks(DOCS / "deploy/conductor.md", "yaml") if "count: 20" in block]
     _name, *lines = config.splitlines()
     assert len(lines) <= 15
 
 
 @pytest.mark.usefixtures("warm_starts")
 def test_the_guide_to_own_data_trains_on_images_in_a_folder(tmp_path: Path) -> None:
-    page, application = DOCS / "own-data.md", tmp_path / "my-app"
+    page, application = DOCS / "train/own-data.md", tmp_path / "my-app"
     create("torch", application)
     prepare(application, page)
     (application / "config.yaml").write_text(code_blocks(page, "yml")[0])
@@ -426,7 +429,7 @@ def test_the_guide_to_own_data_trains_on_images_in_a_folder(tmp_path: Path) -> N
 
 
 def test_the_files_of_the_systemd_unit_in_the_manual_exist() -> None:
-    page = DOCS / "deployment.md"
+    page = DOCS / "deploy/deployment.md"
     unit = configparser.ConfigParser(interpolation=None)
     unit.optionxform = str  # type: ignore[assignment,method-assign]
     unit.read_string(code_blocks(page, "ini")[0])

@@ -137,8 +137,8 @@ def on_a_free_port(command: str, server: Server) -> str:
 def test_the_commands_of_the_pages_that_need_a_broker_run(
     tmp_path: Path, data: Path, broker_server: Server
 ) -> None:
-    prepare(tmp_path, DOCS / "deployment.md")
-    up, *rest, down = command_lines(DOCS / "deployment.md", with_broker=True)
+    prepare(tmp_path, DOCS / "deploy/deployment.md")
+    up, *rest, down = command_lines(DOCS / "deploy/deployment.md", with_broker=True)
     script = [on_a_free_port(up, broker_server), 'echo "URL $ROLEML_BROKER"', *rest]
     said = type_in(tmp_path, script, XDG_DATA_HOME=str(data))
     assert "round 15/15" in said
@@ -146,7 +146,9 @@ def test_the_commands_of_the_pages_that_need_a_broker_run(
 
     with Program(tmp_path, "roleml", "demo", "--broker", url, "--rounds", "100000") as demo:
         demo.line_with("round ")
-        said = type_in(tmp_path, command_lines(DOCS / "observation.md", with_broker=True), ROLEML_BROKER=url)
+        said = type_in(
+            tmp_path, command_lines(DOCS / "deploy/observation.md", with_broker=True), ROLEML_BROKER=url
+        )
     assert re.search(r"client1/trainer +READY", said), said
     assert (tmp_path / "runs" / "live" / "record.jsonl").stat().st_size > 0
 
@@ -158,7 +160,7 @@ def test_the_commands_of_the_pages_that_need_a_broker_run(
         line.replace("=...", f"={password}").replace(
             "admin@localhost:15672", f"{user}@{host}:{int(port) + MANAGEMENT_OFFSET}"
         )
-        for line in commands_to_run(DOCS / "security.md")
+        for line in commands_to_run(DOCS / "deploy/security.md")
     ]
     assert not any("localhost" in line for line in lines)
     assert "users in vhost 'app'" in type_in(tmp_path, lines)
@@ -214,11 +216,11 @@ def broker_commands(page: str) -> list[str]:
 @pytest.mark.broker
 @pytest.mark.usefixtures("warm_starts")
 def test_the_architectures_of_the_manual_run_over_rabbitmq(tmp_path: Path, broker_url: str) -> None:
-    prepare(tmp_path, DOCS / "own-architecture.md")
+    prepare(tmp_path, DOCS / "write-roles/own-architecture.md")
     config = tmp_path / "screening.yaml"
     config.write_text(config.read_text("utf-8").replace("count: 8", "count: 4"), encoding="utf-8")
     alone = type_in(tmp_path, ["roleml simulate screening.yaml"])
-    said = type_in(tmp_path, broker_commands("own-architecture.md"), ROLEML_BROKER=broker_url)
+    said = type_in(tmp_path, broker_commands("write-roles/own-architecture.md"), ROLEML_BROKER=broker_url)
     assert "rejected: client4/client\n" in said
     assert re.findall(r"(?m)^  val_accuracy 0\.9.*\n", alone)[0] in said
     assert "worker2/worker wants 3" in said
@@ -227,11 +229,11 @@ def test_the_architectures_of_the_manual_run_over_rabbitmq(tmp_path: Path, broke
 @pytest.mark.broker
 @pytest.mark.usefixtures("warm_starts")
 def test_a_conductor_deploys_to_the_machines_of_the_manual(tmp_path: Path, broker_url: str) -> None:
-    prepare(tmp_path, DOCS / "conductor.md")
+    prepare(tmp_path, DOCS / "deploy/conductor.md")
     config = tmp_path / "experiment.yaml"
     config.write_text(config.read_text("utf-8").replace("count: 20", "count: 2"), encoding="utf-8")
-    machine, conductor = broker_commands("conductor.md")
-    typed = re.findall(r"^RoleML> (.+\n)", (DOCS / "conductor.md").read_text("utf-8"), re.MULTILINE)
+    machine, conductor = broker_commands("deploy/conductor.md")
+    typed = re.findall(r"^RoleML> (.+\n)", (DOCS / "deploy/conductor.md").read_text("utf-8"), re.MULTILINE)
     (tmp_path / "typed").write_text("".join(typed), encoding="utf-8")
     with ExitStack() as stack:
         for name in ("server", "client1", "client2"):
@@ -248,7 +250,7 @@ def test_the_stuck_run_of_the_page_about_the_broker_continues(tmp_path: Path, br
     source = roles.read_text("utf-8").replace("TRAINING_S = 0.2", "import os\nTRAINING_S = 0")
     kill = "if number == 60 and self.target == 4 and not os.environ.get('AGAIN'): os.kill(os.getpid(), 9)"
     roles.write_text(source.replace("time.sleep(TRAINING_S)", kill), encoding="utf-8")
-    everybody, client2 = broker_commands("broker.md")
+    everybody, client2 = broker_commands("deploy/broker.md")
     with Program(tmp_path, *everybody.split(), ROLEML_BROKER=broker_url) as run:
         run.line_with("client2/trainer has finished round 50")
         run.line_with("SIGKILL")

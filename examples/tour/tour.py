@@ -1,4 +1,4 @@
-"""The roles that docs/broker.md follows through RabbitMQ. They run until you stop them."""
+"""The roles that docs/deploy/broker.md follows through RabbitMQ. They run until you stop them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-# Four actors for docs/broker.md. The trainers come first, since the server calls them at once.
+# Four actors for docs/deploy/broker.md. The trainers come first, since the server calls them at once.
 profiles:
   - name: client1
     roles: {trainer: {class: tour.Trainer, options: {target: 2}}}

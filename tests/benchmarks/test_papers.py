@@ -48,7 +48,7 @@ def test_a_short_run_is_stored_and_shown_as_partial(papers: Any, tmp_path: Path)
 
 
 def test_the_page_shows_the_stored_results(papers: Any) -> None:
-    page = (ROOT / "docs/papers.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/papers.md").read_text(encoding="utf-8")
     assert papers.table(ROOT / "benchmarks/reproduced") in page, "make papers ARGS=--table"
 
 

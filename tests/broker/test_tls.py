@@ -80,7 +80,7 @@ def certificates(broker_server: Server) -> Iterator[Path]:
 def start(server: Server, certificates: Path, *, demanded: bool) -> Iterator[Secured]:
     (port,) = free_ports(1)
     seen = server.inside(certificates)
-    _, *blocks = (ROOT / "docs" / "security.md").read_text(encoding="utf-8").split("```ini\n")
+    _, *blocks = (ROOT / "docs/deploy/security.md").read_text(encoding="utf-8").split("```ini\n")
     tls, _, logins = (block.partition("```")[0] for block in blocks)
     manual = tls + logins if demanded else tls
     settings = dict(line.split(" = ") for line in manual.replace("/etc/rabbitmq", str(seen)).splitlines())

@@ -9,7 +9,7 @@ import pytest
 
 from roleml.cli.main import main
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "cli.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/reference/cli.md"
 
 
 def test_every_command_is_in_the_manual(capsys: pytest.CaptureFixture[str]) -> None:

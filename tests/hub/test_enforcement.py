@@ -1,4 +1,4 @@
-"""The promises of docs/site-rules.md, at their limits: the runs that a device refuses, and its floors.
+"""The promises of docs/deploy/site-rules.md, at their limits: the runs that a device refuses, and its floors.
 
 The runs are only described, and never start. `test_rules.py` and `test_planted_values.py` make real ones.
 """

@@ -44,7 +44,7 @@ def read_texts() -> str:
 def listed_names() -> set[str]:
     """Return the dotted names in the API reference, which also covers the two packages that it introduces."""
     found = set()
-    for page in CHECKOUT.glob("docs/api/*.md"):
+    for page in CHECKOUT.glob("docs/reference/api/*.md"):
         sections = re.findall(r"\n## (\S+)\n\n\[Source\]\S+ (.*)", page.read_text(encoding="utf-8"))
         for module, names in sections:
             found.update(f"{module}.{name}" for name in re.findall(r"`(\w+)`", names))

@@ -1,6 +1,7 @@
-"""Architectures: who trains with whom. See docs/architectures.md and docs/add-architecture.md.
+"""Architectures: who trains with whom.
 
 Each has a file with its roles, and with an `Architecture` that places these roles on actors.
+See docs/methods/architectures.md and docs/write-roles/add-architecture.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The parts of a round, for any architecture. docs/own-server.md builds a server from them.
+"""The parts of a round, for any architecture. docs/write-roles/own-server.md builds a server from them.
 
 | part | file |
 |---|---|

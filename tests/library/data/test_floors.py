@@ -1,4 +1,4 @@
-"""The promises of docs/site-rules.md about the rows and columns that a run gets to see."""
+"""The promises of docs/deploy/site-rules.md about the rows and columns that a run gets to see."""
 
 from __future__ import annotations
 

@@ -1,0 +1,410 @@
+"""Write the generated pages of the manual: keys, schema, error codes, API. Run it with `make schema`.
+
+It also writes the marked blocks of the source code that repeat the definitions of options for type checkers.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import json
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from roleml.cli.explain.pages import codes, file_name, title
+from roleml.core.builders.actor import CONVERTED_KEYS, BaseActorBuilder
+from roleml.core.builders.keys import (
+    ACTOR,
+    ELEMENT_IMPLEMENTATION,
+    PRESET,
+    ROLE,
+    ActorBootstrapSpec,
+    json_schema,
+)
+from roleml.core.builders.value_types import Record
+from roleml.core.role.elements import Element, ElementImplementation
+from roleml.experiments.device_profiles import DEVICE
+from roleml.experiments.keys import SECTION
+from roleml.experiments.short_form.options import DATA_KEYS, STUDY, TRAINING
+from roleml.experiments.short_form.trees_and_statistics import TREES
+from roleml.hub.settings import DEVICE_FILE, HUB_FILE
+from roleml.library.architectures import ARCHITECTURES, FEATURES
+from roleml.library.conductor.fleet import FLEET
+from roleml.library.conductor.types import COUNTED_PROFILE, TEMPLATE
+from roleml.names import SHORT_NAMES
+from roleml.simulation.sweep.options import SWEEP
+
+DOCS = Path(__file__).resolve().parents[1]
+
+HEAD = """\
+# Keys
+
+<!-- written by docs/tools/generate.py from the definitions of the options: edit those, then `make schema` -->
+
+This page lists every key of every
+[kind of configuration file](../write-roles/concepts.md#kinds-of-configuration-file).
+`roleml check` finds unknown keys and wrong values in a file:
+
+```console
+$ roleml check examples/fedavg/config.yaml
+```
+"""
+
+SECTIONS = [
+    ("An actor", "The top level of [an actor's configuration](configuration.md).", ACTOR),
+    ("A role", "An entry of `roles`. If it has only a `class`, write just the dotted name.", ROLE),
+    (
+        "An element",
+        "An entry of a role's `impl`, which defines the objects of this element.",
+        ELEMENT_IMPLEMENTATION,
+    ),
+    ("A preset", "An entry of `element_preset`.", PRESET),
+    (
+        "A run",
+        "The top level of a [run configuration](../deploy/conductor.md#the-run-configuration).",
+        TEMPLATE,
+    ),
+    (
+        "A training",
+        "The section `federated`, and the options of `federated.train` and `roleml train`.",
+        TRAINING,
+    ),
+    ("Boosted trees", "The `model_args` of the model [`trees`](../train/tables.md).", TREES),
+    (
+        "A study",
+        "The section `statistics`, and the options of `federated.statistics` and `roleml stats`. The data "
+        "are read and divided as for a training.",
+        replace(STUDY, fields={name: each for name, each in STUDY.fields.items() if name not in DATA_KEYS}),
+    ),
+    (
+        "An experiment",
+        "The section `experiment` of a run, for [simulations](../experiment/simulation.md).",
+        SECTION,
+    ),
+    ("A sweep", "The section `sweep` of a file for a [search](../experiment/sweeps.md#search).", SWEEP),
+    ("A device", "A [simulated device](../experiment/simulation.md#devices): an entry of `devices`.", DEVICE),
+    ("A fleet", "The section `fleet` of a run, for `roleml submit`.", FLEET),
+    ("A standing device", "The file of [`roleml join`](../deploy/standing-devices.md).", DEVICE_FILE),
+    (
+        "A hub",
+        "The file of `roleml hub`. It also takes the keys of a standing device from `broker` to "
+        "`environment`, and applies them to the servers of runs.",
+        replace(HUB_FILE, fields={k: v for k, v in HUB_FILE.fields.items() if k not in DEVICE_FILE.fields}),
+    ),
+]
+
+CODES_HEAD = """\
+# Error codes
+
+<!-- written by docs/tools/generate.py from roleml/cli/explain/pages: edit those, then `make schema` -->
+
+Every error, and every finding of `roleml check` and `roleml doctor`, has a permanent code.
+`roleml explain` prints the page of a code, with the cause and a remedy:
+
+```console
+$ roleml explain RML-R003
+```
+
+```{toctree}
+:hidden:
+:glob:
+
+../errors/*
+```
+"""
+
+#: the page of an error in the repository; conf.py copies them into the manual
+PAGE = "../../roleml/cli/explain/pages/{}"
+
+#: letter of a code -> heading
+AUDIENCES = {
+    "R": "Between roles",
+    "C": "In configuration",
+    "M": "In messaging",
+    "D": "In deployment and simulation",
+    "L": "In the command line",
+    "B": "At the broker",
+}
+
+#: file of the API reference -> title, introduction, and packages with their modules
+PAGES: dict[str, tuple[str, str, dict[str, str]]] = {
+    "federated": (
+        "Training in one call",
+        "The names in `from roleml import federated`.",
+        {
+            "roleml.federated": "training loading",
+            "roleml.library.prediction": "predictor",
+            "roleml.library.script_clients": "loop",
+        },
+    ),
+    "roles": (
+        "Writing roles",
+        "The names in `import roleml.essentials as rml`, and a few others for role authors.",
+        {
+            "roleml.core.role": "base channels elements metrics types helpers proxies exceptions",
+            "roleml.core": "status",
+        },
+    ),
+    "actors": (
+        "Actors and groups",
+        "Actors, their context, and group calls.",
+        {
+            "roleml.core.builders": "actor errors",
+            "roleml.core.actor": "actor checkpoints group.makers group.util.collections promise",
+            "roleml.core": "context",
+        },
+    ),
+    "workload": (
+        "Models, data and mergers",
+        "Protocols for the elements of the library's roles, and classes that implement them.",
+        {
+            "roleml.library.models": "bases",
+            "roleml.library.data": "bases views samplers partition",
+            "roleml.shared.collections": "merger",
+            "roleml.library.mergers": "numpy server robust",
+        },
+    ),
+    "library": (
+        "Ready-made roles",
+        "Trainers, federated averaging, groups without a server, the Conductor, initiators, the recorder.",
+        {
+            "roleml.library.script_clients": "roles",
+            "roleml.library.trainers": "epoch gradient",
+            "roleml.library.algorithms": "base fedprox scaffold ditto fedbn fednova registry",
+            "roleml.library.federated": "selector configurator schedules aggregator coordinator",
+            "roleml.library.updates": "step pipeline sender merger clip noise accountant selection rounding "
+            "packing",
+            "roleml.library.conductor": "base deployment peers",
+            "roleml.library.peers": "group base",
+            "roleml.library.initiator": "server client",
+            "roleml.library.recorder": "recording",
+        },
+    ),
+    "rounds": (
+        "The parts of a round",
+        "The client pool, local training, the partial sum, evaluation and stopping.",
+        {
+            "roleml.library.rounds": "pool presence answers local_training aggregation partial_sum "
+            "server_step round quorum late_answers evaluation stopping coordinating baselines",
+        },
+    ),
+    "architectures": (
+        "Architectures",
+        "The interface of architectures, and the library's six.",
+        {
+            "roleml.library.architectures": "base setup coordinator observer server hierarchy asynchronous "
+            "gossip local pooled",
+        },
+    ),
+    "simulation": (
+        "Simulation",
+        "Complete applications in one process.",
+        {"roleml.experiments": "experiment", "roleml.simulation": "session devices"},
+    ),
+    "messaging": (
+        "Messaging",
+        "The interface of transports, the codec, and errors.",
+        {"roleml.messaging": "transport codec exceptions", "roleml.shared": "errors"},
+    ),
+}
+
+WRITTEN = "<!-- written by docs/tools/generate.py from its list: edit that, then `make schema` -->"
+
+MODULE = """
+## {name}
+
+[Source](../../../{file}): {names}
+
+```{{eval-rst}}
+.. automodule:: {name}
+   :members:
+   :show-inheritance:
+```
+"""
+
+
+def keys() -> str:
+    """Return the tables of all keys, as Markdown."""
+    return HEAD + "".join(section(*each) for each in SECTIONS) + short_names()
+
+
+def short_names() -> str:
+    """Return the table of short names, as Markdown."""
+    head = "\n## Short names\n\nYou can use these instead of the dotted names of classes and functions.\n\n"
+    rows = [f"| `{name}` | `{full}` |" for name, full in SHORT_NAMES.items()]
+    return f"{head}| name | class or function |\n|---|---|\n" + "\n".join(rows) + "\n"
+
+
+def section(title: str, introduction: str, record: Record) -> str:
+    rows = [f"| `{name}` | {described(record, name)} |" for name in record.usual]
+    ignored = [f"`{name}`" for name in record.fields if name not in record.usual]
+    text = f"\n## {title}\n\n{introduction}\n\n| key | meaning |\n|---|---|\n" + "\n".join(rows) + "\n"
+    if ignored:
+        text += f"\nKeys of older configurations, which have no effect: {', '.join(ignored)}.\n"
+    return text
+
+
+def described(record: Record, name: str) -> str:
+    field = record.fields[name]
+    text = re.sub(r"[|<]", r"\\\g<0>", field.description)
+    if field.required:
+        return f"**required**: {text}"
+    return text if field.default in (None, "") else f"{text} (default: `{json.dumps(field.default)}`)"
+
+
+def run_schema() -> dict[str, Any]:
+    """Return the JSON Schema of a run configuration, with its section `experiment`."""
+    actor = json_schema()
+    experiment = replace(TEMPLATE.fields["experiment"], kind=SECTION)
+    short = replace(experiment, kind=TRAINING, description="federated learning in the short form")
+    study = replace(experiment, kind=STUDY, description="statistics of tables in the short form")
+    return {
+        "$schema": actor["$schema"],
+        "title": "RoleML run configuration",
+        **replace(
+            TEMPLATE,
+            fields={**TEMPLATE.fields, "experiment": experiment, "federated": short, "statistics": study},
+        ).definition(),
+        "$defs": actor["$defs"]
+        | {
+            each.name: each.definition()
+            for each in (COUNTED_PROFILE, STUDY, SECTION, DEVICE, FLEET, TRAINING)
+        },
+    }
+
+
+def error_codes() -> str:
+    """Return the list of all errors, as Markdown."""
+    parts = [CODES_HEAD]
+    for letter, audience in AUDIENCES.items():
+        rows = [
+            f"| [{code}]({PAGE.format(file_name(code))}) | {title(code)} |"
+            for code in codes()
+            if code[4] == letter
+        ]
+        parts.append(f"\n## {audience}\n\n| code | meaning |\n|---|---|\n" + "\n".join(rows) + "\n")
+    return "".join(parts)
+
+
+def reference(page: str) -> str:
+    """Return a page of the reference, as Markdown."""
+    title, introduction, packages = PAGES[page]
+    names = [f"{package}.{module}" for package, modules in packages.items() for module in modules.split()]
+    return f"# {title}\n\n{WRITTEN}\n\n{introduction}\n" + "".join(map(module_section, names))
+
+
+def module_section(name: str) -> str:
+    """Return the section of a module. Its names and its link serve readers who have not built the manual."""
+    path = Path(*name.split("."))
+    file = path / "__init__.py" if (DOCS.parent / path).is_dir() else path.with_suffix(".py")
+    (public,) = (
+        ast.literal_eval(line.value)
+        for line in ast.parse((DOCS.parent / file).read_text(encoding="utf-8")).body
+        if isinstance(line, ast.Assign) and ast.unparse(line.targets[0]) == "__all__"
+    )
+    return MODULE.format(name=name, file=file.as_posix(), names=", ".join(f"`{each}`" for each in public))
+
+
+def contents() -> str:
+    """Return the page that lists the pages of the reference."""
+    listed = "\n".join(f"api/{page}" for page in PAGES)
+    rows = "".join(f"| [{title}](api/{page}.md) | {about} |\n" for page, (title, about, _) in PAGES.items())
+    return (
+        f"# API reference\n\n{WRITTEN}\n\nThese pages list the public names, and link to their source. "
+        f"`make docs` adds the docstrings.\n\n| page | content |\n|---|---|\n{rows}\n"
+        f"```{{toctree}}\n:hidden:\n\n{listed}\n```\n"
+    )
+
+
+def declared(cls: type) -> dict[str, str]:
+    """Return the type of each field of a class, as it is written in the source."""
+    types = {}
+    for line in ast.parse(inspect.getsource(cls)).body[0].body:
+        if isinstance(line, ast.AnnAssign):
+            annotated = ast.unparse(line.annotation).startswith("Annotated[")
+            types[line.target.id] = ast.unparse(
+                line.annotation.slice.elts[0] if annotated else line.annotation
+            )
+    return types
+
+
+def element_overloads() -> Iterator[str]:
+    """Yield the lines of the two signatures of `Element`."""
+    types = declared(Element)
+    _, *names = inspect.signature(Element).parameters
+    for first in (("self", "cls: type[T] | Callable[..., T]"), ("self: Element[Any]", "cls: Any")):
+        parameters = [*first, *(f"{name}: {types[name]} = ..." for name in names)]
+        yield from ("@overload", "def __init__(", *(f"    {each}," for each in parameters), ") -> None: ...")
+
+
+def element_dictionaries() -> Iterator[str]:
+    """Yield the lines of the TypedDicts for an element's configuration."""
+    parsed = {
+        key: re.sub(r"Callable\[.*", "Function", text.removesuffix(" | None")).replace("Mapping", "dict")
+        for key, text in zip(
+            ELEMENT_IMPLEMENTATION.fields, declared(ElementImplementation).values(), strict=True
+        )
+    }
+    written = {key: re.sub(r"(Function|Strategy)$", r"\1 | str", text) for key, text in parsed.items()}
+    written["constructor"] += " | ObjectSpec"
+    for name, types in (("ElementImplementationSpec", written), ("ParsedElementImplementationSpec", parsed)):
+        yield from (f"{name} = TypedDict(", f'    "{name}",', "    {")
+        yield from (f'        "{key}": {text},' for key, text in types.items())
+        yield from ("    },", "    total=False,", ")")
+
+
+def builder_attributes() -> Iterator[str]:
+    """Yield the declarations of the attributes that the keys of an actor become. Programs may edit them."""
+    wider = {"Mapping": "dict", "Sequence": "list", "ComponentSpec": "Any", "LogConsoleType": "str"}
+    wider |= {"LogFormat": "str", "ElementPresetSpec": "Mapping[str, Any]"}
+    for key, text in declared(ActorBootstrapSpec).items():
+        if key not in CONVERTED_KEYS and not hasattr(BaseActorBuilder, key):
+            text = re.sub(r"\w+", lambda word: wider.get(word[0], word[0]), text)
+            optional = ACTOR.fields[key].initial() is None and text != "Any"
+            yield f"{key}: {text}{' | None' if optional else ''}"
+
+
+def with_block(name: str, lines: Iterable[str]) -> dict[Path, str]:
+    """Return a file of `roleml/core` with these lines between its marks `# begin of` and `# end of`."""
+    path = DOCS.parent / "roleml" / "core" / name
+    before, begin, indent, after = re.split(
+        r"(?m)^(( *)# begin of .*\n)(?:.*\n)*?(?= *# end of )", path.read_text(encoding="utf-8")
+    )
+    return {path: before + begin + "".join(f"{indent}{line}\n" for line in lines) + after}
+
+
+def with_features() -> str:
+    """Return the page on architectures, with the table of the options that each one supports."""
+    rows = [["option", "name in `supports`", *(f"`{name}`" for name in ARCHITECTURES)]]
+    rows.append(["---"] * len(rows[0]))
+    for name, text in FEATURES.items():
+        works = ["yes" if name in each.supports else "" for each in ARCHITECTURES.values()]
+        rows.append([text, f"`{name}`", *works])
+    table = "".join(f"| {' | '.join(row)} |\n" for row in rows)
+    page = (DOCS / "methods/architectures.md").read_text(encoding="utf-8")
+    return re.sub(r"(?s)(<!-- begin of .*?\n).*(<!-- end of )", lambda at: f"{at[1]}\n{table}\n{at[2]}", page)
+
+
+def files() -> dict[Path, str]:
+    """Return the content of each generated file."""
+    return {
+        DOCS / "reference/keys.md": keys(),
+        DOCS / "reference/codes.md": error_codes(),
+        DOCS / "reference/api.md": contents(),
+        DOCS / "methods/architectures.md": with_features(),
+        **{DOCS / "reference/api" / f"{name}.md": reference(name) for name in PAGES},
+        DOCS / "actor.schema.json": json.dumps(json_schema(), indent=2) + "\n",
+        DOCS / "run.schema.json": json.dumps(run_schema(), indent=2) + "\n",
+        **with_block("role/elements.py", element_overloads()),
+        **with_block("builders/element.py", element_dictionaries()),
+        **with_block("builders/actor.py", builder_attributes()),
+    }
+
+
+if __name__ == "__main__":
+    for path, text in files().items():
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(text, encoding="utf-8")
