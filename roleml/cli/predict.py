@@ -121,7 +121,7 @@ def _lines(predictor: Predictor, sources: list[str], proba: bool, column: str | 
 
 def _images(path: Path) -> list[Path]:
     """Return the image files that a path stands for, and warn of the other files in a folder."""
-    from roleml.library.data.layout import files_in
+    from roleml.library.data.folder_layout import files_in
     from roleml.library.data.pixels import is_image  # needs Pillow
     from roleml.library.data.sources import some
 

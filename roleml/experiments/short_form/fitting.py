@@ -14,7 +14,7 @@ import numpy as np
 from roleml.experiments.short_form.models import model_of, module_of, trial_in
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.data.data import Data, not_warning
-from roleml.library.data.items import fields_of
+from roleml.library.data.dataset_items import fields_of
 from roleml.library.data.options import listed
 from roleml.library.data.sources import name_of
 from roleml.library.data.tables.source import TableSource

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
-from roleml.library.data.layout import folders_in
+from roleml.library.data.folder_layout import folders_in
 
 __all__ = ["Cache"]
 

@@ -17,23 +17,23 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.cache import Cache
-from roleml.library.data.copies import checksum
 from roleml.library.data.decisions import decisions_from_text
 from roleml.library.data.description import describe
 from roleml.library.data.divisions import error_of_division, warnings_of_division
-from roleml.library.data.guard import enough_rows, require_client
 from roleml.library.data.leaks import leaks
 from roleml.library.data.loading import Batches, Finish, Share
-from roleml.library.data.opening import open_source
 from roleml.library.data.options import PARTS, STORED_DECISIONS, BatchOptions, DataOptions, ReadOptions
 from roleml.library.data.parts import Parts
 from roleml.library.data.preparation import Preparation
+from roleml.library.data.reader_choice import open_source
+from roleml.library.data.sample_hashes import checksum
 from roleml.library.data.schema import Schema, moments
+from roleml.library.data.shown_warnings import not_warning
+from roleml.library.data.site_rules import enough_rows, require_client
 from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, blocks, some
 from roleml.library.data.tables.inputs import inputs_of
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
-from roleml.library.data.told import not_warning
 from roleml.library.floors import floors
 from roleml.shared.errors import option_error
 from roleml.shared.named import Named, with_objects

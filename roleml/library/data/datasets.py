@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
-from roleml.library.data.items import Items, Layout, collate, fields_of, next_draws
+from roleml.library.data.dataset_items import Items, Layout, collate, fields_of, next_draws
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.sources import Array, name_of
 from roleml.library.models.arrays import as_array

@@ -14,7 +14,7 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.data.objects import read_objects, stored
+from roleml.library.data.object_reader import read_objects, stored
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.sources import Piece, Source
 

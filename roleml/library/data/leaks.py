@@ -11,13 +11,13 @@ from collections.abc import Iterator
 
 import numpy as np
 
-from roleml.library.data.copies import copied_share
 from roleml.library.data.holdout import group_keys
 from roleml.library.data.options import DataOptions, listed
 from roleml.library.data.partition import generator_of
 from roleml.library.data.parts import Parts
+from roleml.library.data.sample_hashes import copied_share
 from roleml.library.data.sources import Array, Source, key_of, some
-from roleml.library.data.tables.keys import groups_in, names_entity
+from roleml.library.data.tables.group_columns import groups_in, names_entity
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
 

@@ -12,7 +12,7 @@ import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.library.data.batches import combine, sampler_for
-from roleml.library.data.masks import has_pixels, together, unpaired
+from roleml.library.data.mask_augmentation import has_pixels, together, unpaired
 from roleml.library.data.options import BatchOptions, listed
 from roleml.library.data.schema import Schema
 from roleml.library.data.sources import Array, extra

@@ -10,8 +10,8 @@ import numpy as np
 
 from roleml.library.data.decisions import indices_as_text, indices_from_text
 from roleml.library.data.divisions import Division, Equal, division_of
+from roleml.library.data.folder_layout import in_natural_order
 from roleml.library.data.holdout import hold_out
-from roleml.library.data.layout import in_natural_order
 from roleml.library.data.options import PARTS, DataOptions, check_part
 from roleml.library.data.partition import SPLIT_ALONE, generator_of, split_alike, split_evenly, split_for_test
 from roleml.library.data.sources import Array

@@ -16,7 +16,7 @@ from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, some
 try:
     from PIL import ExifTags, Image, ImageOps
 
-    from roleml.library.data.decoding import Deep, Picture, UnreadableError, decode, picture_of
+    from roleml.library.data.image_decoding import Deep, Picture, UnreadableError, decode, picture_of
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError("Pillow reads the images: install the extra 'images'") from error
 

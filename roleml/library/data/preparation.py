@@ -13,8 +13,8 @@ import numpy as np
 
 from roleml.core.logs import warn_once
 from roleml.library.data.loading import Finish
-from roleml.library.data.opening import open_source
 from roleml.library.data.options import DataOptions
+from roleml.library.data.reader_choice import open_source
 from roleml.library.data.schema import Schema
 from roleml.library.data.sources import Array, Source, some
 from roleml.library.data.tables.formats import FORMATS, as_rows

@@ -10,7 +10,7 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.data.layout import in_natural_order
+from roleml.library.data.folder_layout import in_natural_order
 from roleml.library.data.sources import Array, is_code, key_of, some
 
 __all__ = ["Input", "Schema", "moments"]

@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.data.items import new_batches
+from roleml.library.data.dataset_items import new_batches
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Schema

@@ -14,8 +14,8 @@ import numpy as np
 from roleml.core.logs import warn_once
 from roleml.library.analytics.integers import Array
 from roleml.library.analytics.search import Columns
-from roleml.library.data.opening import open_source
 from roleml.library.data.options import DataOptions
+from roleml.library.data.reader_choice import open_source
 from roleml.library.data.sources import Quoting, extra, key_of, some
 from roleml.library.data.tables.formats import as_rows, with_index
 from roleml.library.data.tables.source import TableSource

@@ -24,7 +24,7 @@ from roleml.experiments.experiment import Experiment
 from roleml.experiments.notebook import in_notebook
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.options import FEDERATED
-from roleml.library.data.told import told_warnings
+from roleml.library.data.shown_warnings import told_warnings
 from roleml.library.recorder.progress import OnProgress, Progress
 from roleml.library.recorder.record import SHOW_S
 from roleml.messaging.link import ObjectSocket

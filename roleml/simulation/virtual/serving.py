@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.experiments.outcome import Outcome
-from roleml.library.data.told import not_warning
+from roleml.library.data.shown_warnings import not_warning
 from roleml.library.recorder.entries import RECORD, RecordReader
 from roleml.library.recorder.progress import Progress
 from roleml.library.recorder.record import SHOW_S, SURVEY_EACH_S, SURVEY_S, Record

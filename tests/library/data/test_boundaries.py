@@ -16,7 +16,7 @@ from roleml.core.logs import logged_warnings
 from roleml.library.data.cache import Cache
 from roleml.library.data.data import read
 from roleml.library.data.divisions import ClassesPerClient, Sizes
-from roleml.library.data.layout import Placed, files_in, placed
+from roleml.library.data.folder_layout import Placed, files_in, placed
 from roleml.library.data.mnist import MNISTDataset, read_idx
 from roleml.library.data.options import DataOptions
 from roleml.library.data.partition import (
@@ -30,7 +30,7 @@ from roleml.library.data.samplers import RandomOneOffIndexSampler, RandomReplace
 from roleml.library.data.schema import Input, Schema, moments
 from roleml.library.data.sources import blocks, is_code, name_of, some
 from roleml.library.data.tables.grid import Grid
-from roleml.library.data.tables.spellings import rename
+from roleml.library.data.tables.renaming import rename
 from roleml.library.data.tables.values import date_of, number_of
 from roleml.library.data.targets import positions
 from roleml.library.data.views import DatasetBatchView

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from roleml.library.data.options import ReadOptions
-from roleml.library.data.tables import blocks, delimited, grid
+from roleml.library.data.tables import csv_blocks, delimited, grid
 from roleml.library.data.tables.formats import grid_of
 from roleml.library.data.tables.table import Table
 
@@ -26,14 +26,14 @@ def way(request, monkeypatch):
     read = []
 
     def read_block(*args, **options):
-        columns = None if request.param == "careful" else blocks.read_block(*args, **options)
+        columns = None if request.param == "careful" else csv_blocks.read_block(*args, **options)
         read.extend(map(len, (columns or [])[:1]))
         return columns
 
     if request.param == "pyarrow":
-        assert blocks._arrow()
+        assert csv_blocks._arrow()
     else:
-        monkeypatch.setattr(blocks, "_arrow", lambda: None)
+        monkeypatch.setattr(csv_blocks, "_arrow", lambda: None)
     monkeypatch.setattr(delimited, "read_block", read_block)
     monkeypatch.setattr(delimited, "_BLOCK", 1)  # the size of the first 100 lines
     monkeypatch.setattr(delimited, "_PARTS", 3)

@@ -15,7 +15,7 @@ from roleml.library import floors
 from roleml.library.data.data import read
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.sources import Piece
-from roleml.library.data.tables.permitted import permitted_grid
+from roleml.library.data.tables.permitted_columns import permitted_grid
 
 WHOLE = {"test": 0, "validation": 0}
 Impose = Callable[..., None]
@@ -193,7 +193,7 @@ def test_only_allowed_columns_keep_their_categories_and_their_place_in_the_index
     whole = permitted_grid(Piece(file), ReadOptions())
     whole.categories = {"name": ["Ann", "Bo"], "ward": ["a", "b"]}  # as from a Parquet file
     whole.index = [0, 2]
-    monkeypatch.setattr("roleml.library.data.tables.permitted.grid_of", lambda *_: whole)
+    monkeypatch.setattr("roleml.library.data.tables.permitted_columns.grid_of", lambda *_: whole)
     impose(columns=[rule(file, never=("name",))])
     grid = permitted_grid(Piece(file), ReadOptions())
     assert [grid.names[at] for at in grid.index] == ["id"]

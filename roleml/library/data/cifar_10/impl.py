@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from roleml.library.data.cifar_10.util import (
+from roleml.library.data.cifar_10.files import (
     load_array_from_files,
     rows_to_images,
     unpickle,

@@ -14,8 +14,8 @@ from typing import Any, Literal
 import numpy as np
 import numpy.typing as npt
 
+from roleml.library.data.cifar_10.files import rows_to_images, unpickle
 from roleml.library.data.cifar_10.impl import TRAINING_FILES, CiFar10Dataset
-from roleml.library.data.cifar_10.util import rows_to_images, unpickle
 from roleml.library.data.partition import split_by_shards, split_dirichlet, split_evenly
 
 __all__ = ["slice_cifar_10_dataset", "slice_cifar_10_dataset_from_cli", "split_cifar_10_dataset"]

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.library.data.options import ReadOptions
-from roleml.library.data.tables.blocks import read_block
+from roleml.library.data.tables.csv_blocks import read_block
 from roleml.library.data.tables.grid import Block, Body, Grid, check_size, grid_of_rows
 from roleml.library.data.tables.values import is_value
 from roleml.shared.errors import option_error

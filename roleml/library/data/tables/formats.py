@@ -29,8 +29,8 @@ from roleml.library.data.tables.grid import (
     grid_of_rows,
     unique_names,
 )
+from roleml.library.data.tables.json_rows import Records, flat, json_records
 from roleml.library.data.tables.progress import Progress
-from roleml.library.data.tables.records import Records, flat, json_records
 from roleml.library.data.tables.values import Typed
 from roleml.library.data.tables.workbook import sheet_rows
 

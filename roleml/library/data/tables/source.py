@@ -11,12 +11,12 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.data.layout import PART_NAMES
+from roleml.library.data.folder_layout import PART_NAMES
 from roleml.library.data.options import PARTS, ReadOptions, listed
 from roleml.library.data.sources import LEFT_OUT, Array, Piece, Source, key_of, some
-from roleml.library.data.tables.keys import groups_in, repeating_identifiers, times_in
-from roleml.library.data.tables.permitted import permitted_grid
-from roleml.library.data.tables.spellings import hints, rename
+from roleml.library.data.tables.group_columns import groups_in, repeating_identifiers, times_in
+from roleml.library.data.tables.permitted_columns import permitted_grid
+from roleml.library.data.tables.renaming import hints, rename
 from roleml.library.data.tables.survey import Style
 from roleml.library.data.tables.table import Table, common_names
 from roleml.shared.errors import option_error
@@ -257,7 +257,7 @@ def _labels(table: Table, target: list[str]) -> Array | None:
 
 
 def _images(source: TableSource, column: str, pieces: Sequence[Piece], options: ReadOptions) -> Source:
-    from roleml.library.data.folders import named_images  # needs Pillow
+    from roleml.library.data.image_folders import named_images  # needs Pillow
 
     tables = [each.content if isinstance(each.content, Path) else Path.cwd() / "table" for each in pieces]
     of_rows = np.array(tables, object).repeat(source.table.sizes).tolist()

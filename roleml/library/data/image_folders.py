@@ -9,7 +9,7 @@ from pathlib import Path
 
 import numpy as np
 
-from roleml.library.data.layout import Placed, files_in, placed
+from roleml.library.data.folder_layout import Placed, files_in, placed
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.pixels import ImageFiles, is_image
 from roleml.library.data.sources import Piece, Source, name_of, some

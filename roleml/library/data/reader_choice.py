@@ -12,13 +12,13 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.data.guard import require_no_columns
+from roleml.library.data.folder_layout import PART_NAMES, Placed, files_in, placed
 from roleml.library.data.holdout import check_keys
-from roleml.library.data.layout import PART_NAMES, Placed, files_in, placed
 from roleml.library.data.leaf import is_leaf, read_leaf
 from roleml.library.data.mnist import read_parts
-from roleml.library.data.objects import image_column, is_itemised, read_objects
+from roleml.library.data.object_reader import image_column, is_itemised, read_objects
 from roleml.library.data.options import DataOptions
+from roleml.library.data.site_rules import require_no_columns
 from roleml.library.data.sources import Piece, Source, extra, name_of, some
 from roleml.library.data.tables.formats import FORMATS, as_cell, columns_of, has_images, is_frame, suffix_of
 from roleml.library.data.tables.source import IMAGE_SUFFIXES, read_tables
@@ -61,7 +61,7 @@ def open_source(source: Any, options: DataOptions) -> Source:
         )
     readers = {"tables": read_tables, "files of LEAF": read_leaf, "arrays": read_objects}
     if kinds == {"image folders"}:
-        from roleml.library.data.folders import read_folders  # needs Pillow
+        from roleml.library.data.image_folders import read_folders  # needs Pillow
 
         readers["image folders"] = read_folders
     found = readers[kinds.pop()](pieces, options)

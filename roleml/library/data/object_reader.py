@@ -11,8 +11,8 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
+from roleml.library.data.dataset_items import Layout, fields_of
 from roleml.library.data.datasets import Datasets, plain
-from roleml.library.data.items import Layout, fields_of
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.sources import Array, Piece, Source, Store, blocks, name_of, some
 from roleml.library.data.tables.formats import as_cell
