@@ -81,7 +81,7 @@ def _options() -> Any:
     from roleml.core.builders.value_types import Record
     from roleml.library.data.options import DataOptions
 
-    return Record.of(DataOptions, "data", "data").fields
+    return Record.of(DataOptions, "data", "data", checks_ranges=False).fields
 
 
 def _read(sources: list[str], options: dict[str, Any]) -> tuple[list[Data], list[tuple[str, str]]]:

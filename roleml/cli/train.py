@@ -18,22 +18,6 @@ Train a model with simulated clients, as in 'roleml train photos --model my_app.
 try: 'roleml train digits --model mlp'. The options are those of federated.train in Python, and of the section
 'federated' in a configuration."""
 
-#: the options by their purpose, as the help lists them
-GROUPS = {
-    "the usual options": "model target clients rounds algorithm architecture seed",
-    "the model": "model_args start_from scale_target loss fit evaluate script script_args",
-    "the rounds": "per_round epochs optimizer lr batch_size shuffle drop_last updates",
-    "dividing the data among clients": "by alpha classes_per_client sizes division",
-    "testing and choosing the model": "test validation group time_column metric scores patience baselines",
-    "privacy": "epsilon of delta clip",
-    "reading the data": "task classes schema normalize",
-    "tables": "columns ignore types rename text files header delimiter decimal dates encoding missing sheet",
-    "images": "size grey pixel_range keep augment transforms",
-    "simulated devices": "devices seeded_noise max_busy_s",
-    "running": "device workers stack separate_actors prefetch checkpoint resume",
-    "output": "track",
-}
-
 
 def register(commands: Any) -> None:
     """Add `train` to the command line."""
@@ -51,19 +35,18 @@ def register(commands: Any) -> None:
 
 
 def _add_options(parser: Any) -> None:
-    from roleml.experiments.short_form.options import DATA_KEYS, TRAINING
+    """Add a flag for each option of `federated.train`, under the heading that the option declares."""
+    from roleml.experiments.short_form.options import TRAINING
+    from roleml.shared.options import HelpGroup
 
-    left = {name: field for name, field in TRAINING.fields.items() if name not in ("data", "clock")}
-    groups = {title: parser.add_argument_group(title) for title in GROUPS}
-    add_clock(groups["simulated devices"])
-    for title, names in GROUPS.items():
-        fields = {name: left.pop(name) for name in names.split()}
-        add_flags(groups[title], fields, script_args=shlex.split, model=str)
-    for name, field in left.items():
-        add_flags(groups["reading the data" if name in DATA_KEYS else "running"], {name: field})
-    add_simulation_broker(groups["running"])
-    add_recording(groups["output"])
-    add = groups["output"].add_argument
+    groups = {group: parser.add_argument_group(group.value) for group in HelpGroup}
+    add_clock(groups[HelpGroup.DEVICES])
+    for name, field in TRAINING.fields.items():
+        if name not in ("data", "clock"):  # the parser already has these arguments
+            add_flags(groups[field.option.group], {name: field}, script_args=shlex.split, model=str)
+    add_simulation_broker(groups[HelpGroup.RUNNING])
+    add_recording(groups[HelpGroup.OUTPUT])
+    add = groups[HelpGroup.OUTPUT].add_argument
     add("--json", action="store_true", help="print the outcome as one line of JSON at the end")
     add("-v", "--verbose", action="store_true", help="show the logs of the actors, and the output of scripts")
 

@@ -24,6 +24,7 @@ from roleml.core.builders.value_types import (
 )
 from roleml.experiments.ranges import Interval, NumberOrRange
 from roleml.experiments.traces import read_trace
+from roleml.shared.options import HelpGroup, Option
 from roleml.shared.system_errors import explain
 
 if TYPE_CHECKING:
@@ -48,10 +49,21 @@ __all__ = [
 #: Two keys that the section `experiment` and the short form share.
 ClockKey = Annotated[
     Literal["real", "virtual"],
-    "with 'virtual', waiting takes no real time, and the same seed gives the same run",
+    Option(
+        "with 'virtual', waiting takes no real time, and the same seed gives the same run",
+        group=HelpGroup.DEVICES,
+        absent_in_old_runs=True,
+        copied_to_sweeps=False,
+    ),
 ]
 SeededNoiseKey = Annotated[
-    bool, "with the virtual clock: the noise for privacy follows the seed, and so protects nothing"
+    bool,
+    Option(
+        "with the virtual clock: the noise for privacy follows the seed, and so protects nothing",
+        group=HelpGroup.DEVICES,
+        absent_in_old_runs=True,
+        copied_to_sweeps=False,
+    ),
 ]
 
 # The manual has the sources of these figures, in the section "Ready devices" of simulation.md.

@@ -14,7 +14,6 @@ from roleml.core.builders.value_types import (
     DottedName,
     Either,
     Field,
-    Integer,
     ListOf,
     MappingOf,
     Number,
@@ -26,6 +25,7 @@ from roleml.experiments.device_profiles import DEVICES, ClockKey, SeededNoiseKey
 from roleml.library.conductor.helpers import repeated
 from roleml.runs.defaults import with_defaults
 from roleml.runs.folder import TRACKERS
+from roleml.shared.options import Option
 from roleml.shared.suggestions import did_you_mean
 
 if TYPE_CHECKING:
@@ -52,67 +52,89 @@ class ExperimentOptions:
 
     conductor: Annotated[
         Any,
-        Field(
-            Either((ROLE, DottedName("a class"))),
+        Option(
             "the role that deploys the run and carries out commands: its class, or 'class' and 'options'",
+            config_type=Either((ROLE, DottedName("a class"))),
         ),
     ] = DEFAULT_CONDUCTOR
     commands: Annotated[
         Sequence[str] | None,
-        Field(
-            ListOf(Text("a command"), "commands"),
-            "the Conductor's commands after the deployment; without this key, it reads commands from "
-            "the console",
+        Option(
+            "the Conductor's commands after the deployment; without this key, it reads commands from the "
+            "console",
+            config_type=ListOf(Text("a command"), "commands"),
         ),
     ] = None
-    seed: Annotated[int, "the seed of everything random that has no seed of its own; -1 draws one"] = 0
+    seed: Annotated[
+        int, Option("the seed of everything random that has no seed of its own; -1 draws one")
+    ] = 0
     track: Annotated[
         str | Sequence[str],
-        Field(
-            ListOf(Choice(TRACKERS), "trackers", or_single=True),
+        Option(
             "the trackers that get the settings, metrics, model and state of the run",
+            changes_results=False,
+            config_type=ListOf(Choice(TRACKERS), "trackers", or_single=True),
         ),
     ] = ()
     workers: Annotated[
         int,
-        Field(Integer(1), "the number of processes that share the actors with equal roles, such as clients"),
+        Option(
+            "the number of processes that share the actors with equal roles, such as clients",
+            minimum=1,
+            changes_results=False,
+        ),
     ] = 1
     remote_workers: Annotated[
-        int, Field(Integer(0), "the number of further workers to wait for, which join with 'roleml worker'")
+        int,
+        Option(
+            "the number of further workers to wait for, which join with 'roleml worker'",
+            minimum=0,
+            changes_results=False,
+        ),
     ] = 0
     batch: Annotated[
         int,
-        Field(
-            Integer(1), "the number of clients whose small torch models train as one stack, in each process"
+        Option(
+            "the number of clients whose small torch models train as one stack, in each process",
+            minimum=1,
+            changes_results=False,
         ),
     ] = 1
     devices: Annotated[
-        Mapping[str, Mapping[str, Any]], Field(DEVICES, "profiles of the devices to simulate")
+        Mapping[str, Mapping[str, Any]], Option("profiles of the devices to simulate", config_type=DEVICES)
     ] = field(default_factory=dict)
     idle_models_mb: Annotated[
         float,
-        Field(
-            Number("a size in MB", 0),
+        Option(
             "the memory for the models of idle clients, in MB; the others are kept in temporary files",
+            minimum=0,
+            changes_results=False,
+            config_type=Number("a size in MB"),
         ),
     ] = 1000
     actor: Annotated[
         Mapping[str, Any],
-        Field(
-            MappingOf(Text("a key"), Anything(), "keys to values"),
+        Option(
             "configuration keys for every actor, such as 'log_console_level'",
+            config_type=MappingOf(Text("a key"), Anything(), "keys to values"),
         ),
     ] = field(default_factory=dict)
     separate_actors: Annotated[
-        bool, "make each simulated client an actor, even if a group trainer could stand for it"
+        bool,
+        Option(
+            "make each simulated client an actor, even if a group trainer could stand for it",
+            changes_results=False,
+        ),
     ] = False
     clock: ClockKey = "real"
     seeded_noise: SeededNoiseKey = False
     max_busy_s: Annotated[
         float,
-        Field(
-            Number("a time in seconds", 0, above=True),
+        Option(
             "with the virtual clock: the real time after which code that computes or blocks ends the run",
+            above=0,
+            changes_results=False,
+            config_type=Number("a time in seconds"),
         ),
     ] = 600
 

@@ -37,6 +37,7 @@ from roleml.core.builders.errors import (
 )
 from roleml.names import SHORT_NAMES
 from roleml.shared.limits import beyond
+from roleml.shared.options import Option, with_range
 from roleml.shared.printable import without_passwords
 from roleml.shared.suggestions import did_you_mean
 
@@ -67,6 +68,7 @@ __all__ = [
 JSON = dict[str, Any]
 
 _DOTTED = re.compile(r"[^.\s]+(\.[^.\s]+)+")
+_UNDECLARED = Option("")
 
 
 @runtime_checkable
@@ -411,6 +413,8 @@ class Field:
     required: bool = False
     #: accepted for older configurations, but without effect
     ignored: bool = False
+    #: the declaration, with the help group and other facts; a key without one has the default facts
+    option: Option = _UNDECLARED
 
     def initial(self) -> Any:
         """Return the value for a configuration without this key: the default, or a new empty collection."""
@@ -439,16 +443,19 @@ class Record(_Simple):
     fields: Mapping[str, Field]
 
     @classmethod
-    def of(cls, spec: type, name: str, what: str) -> Record:
+    def of(cls, spec: type, name: str, what: str, *, checks_ranges: bool = True) -> Record:
         """Make a record of a frozen dataclass or, for options that stay a dictionary, of a TypedDict.
 
-        Each option is `Annotated[type, "its meaning"]`, or `Annotated[type, Field(...)]` if its type does not
-        say enough. A dataclass gives the defaults, too.
+        Each option is `Annotated[type, "its meaning"]`. If that does not say enough, an `Option` or a `Field`
+        replaces the string. A dataclass gives the defaults, too.
+
+        Args:
+            checks_ranges: False for a dataclass whose constructor checks the range of each `Option` itself.
         """
         fields = {}
         for key, hint in get_type_hints(spec, include_extras=True).items():
             annotation, about = get_args(hint)[:2]
-            field = about if isinstance(about, Field) else Field(kind_of(annotation), about)
+            field = _declared_field(annotation, about, checks_ranges)
             fields[key] = replace(field, default=getattr(spec, key, None)) if is_dataclass(spec) else field
         return cls(name, what, fields)
 
@@ -499,6 +506,61 @@ class Record(_Simple):
             "additionalProperties": False,
             **({"required": required} if required else {}),
         }
+
+
+def _declared_field(annotation: Any, declaration: Field | Option | str, checks_range: bool) -> Field:
+    """Return the field for `Annotated[annotation, declaration]`."""
+    if isinstance(declaration, Field):
+        return declaration
+    if isinstance(declaration, str):
+        return Field(kind_of(annotation), declaration)
+    kind = declaration.config_type or kind_of(annotation)
+    if checks_range:
+        kind = _restrict(kind, declaration)
+    return Field(kind, declaration.description, option=declaration)
+
+
+def _restrict(kind: Kind, option: Option) -> Kind:
+    """Return a type that accepts only the values in an option's range, or among its choices."""
+    if isinstance(kind, ListOf):
+        return replace(kind, item=_restrict(kind.item, option))
+    if isinstance(kind, Either):
+        return Either(tuple(_restrict(member, option) for member in kind.kinds))
+    if option.choices:
+        return Choice(option.choices, kind_of_error=ConfigError)
+    if not isinstance(kind, Integer | Number) or not option.describe_range():
+        return kind
+    if option.maximum is None and option.below is None:
+        if isinstance(kind, Number) and option.above is not None:
+            return replace(kind, minimum=option.above, above=True)
+        if isinstance(kind, Number) and option.minimum is not None:
+            return replace(kind, minimum=option.minimum)
+        if option.minimum is not None:
+            return replace(kind, minimum=math.ceil(option.minimum))
+    return _Bounded(kind, option)
+
+
+@dataclass(frozen=True, eq=False, repr=False)
+class _Bounded(_Simple):
+    """A number in a range that `Integer` and `Number` cannot express, such as one with an upper bound."""
+
+    number: Integer | Number
+    option: Option
+
+    def accepts(self, value: Any) -> bool:
+        return self.number.accepts(value) and self.option.is_in_range(value)
+
+    def expected(self) -> str:
+        return with_range(self.number.expected(), self.option)
+
+    def schema(self) -> JSON:
+        bounds = {
+            "minimum": self.option.minimum,
+            "exclusiveMinimum": self.option.above,
+            "maximum": self.option.maximum,
+            "exclusiveMaximum": self.option.below,
+        }
+        return self.number.schema() | without_empty(bounds)
 
 
 FUNCTION = DottedName("a function", is_object=callable)

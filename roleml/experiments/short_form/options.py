@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from roleml.core.builders.errors import Problems, UnknownKeyError
 from roleml.core.builders.keys import ACTOR
-from roleml.core.builders.value_types import Field, Flag, Integer, Number, Record, without_empty
+from roleml.core.builders.value_types import Record, without_empty
 from roleml.experiments.device_profiles import ClockKey, SeededNoiseKey
 from roleml.experiments.short_form.devices import ClientDevices, devices_section
-from roleml.library.data.options import BatchOptions, DataOptions
+from roleml.library.data.options import DataOptions
 from roleml.library.statistics.options import StatisticsOptions
+from roleml.shared.options import HelpGroup, Option
 from roleml.shared.suggestions import nearest
 
 if TYPE_CHECKING:
@@ -36,7 +37,6 @@ __all__ = [
 
 #: the name of the section
 FEDERATED = "federated"
-_POSITIVE = Number("a number", 0, above=True)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -45,121 +45,266 @@ class Training(DataOptions):
 
     model: Annotated[
         Any,
-        "a torch module or scikit-learn estimator, its class or dotted name; a pretrained model, as its name "
-        "at Hugging Face or its folder; 'trees' for boosted trees; or 'mlp'",
+        Option(
+            "a torch module or scikit-learn estimator, its class or dotted name; a pretrained model, as "
+            "its name at Hugging Face or its folder; 'trees' for boosted trees; or 'mlp'",
+            group=HelpGroup.USUAL,
+        ),
     ] = None
     data: Annotated[
-        Any, "a folder or file, 'digits', 'mnist', an object, or a list or function with each client's data"
+        Any,
+        Option(
+            "a folder or file, 'digits', 'mnist', an object, or a list or function with each client's data",
+            group=HelpGroup.USUAL,
+            for_statistics=True,
+        ),
     ] = None
     model_args: Annotated[
         Mapping[str, Any] | None,
-        "arguments of the model's class; for a pretrained model: rank, layers, max_tokens, dtype; for "
-        "trees: max_depth and others",
+        Option(
+            "arguments of the model's class; for a pretrained model: rank, layers, max_tokens, dtype; for"
+            " trees: max_depth and others",
+            group=HelpGroup.MODEL,
+        ),
     ] = None
-    start_from: Annotated[str | None, "the folder of an earlier run, whose model is trained further"] = None
+    start_from: Annotated[
+        str | None,
+        Option(
+            "the folder of an earlier run, whose model is trained further",
+            group=HelpGroup.MODEL,
+            python_type="FilePath",
+        ),
+    ] = None
 
-    rounds: Annotated[int, Field(Integer(1), "the number of rounds; for trees, 100 by default")] = 10
+    rounds: Annotated[
+        int, Option("the number of rounds; for trees, 100 by default", group=HelpGroup.USUAL, minimum=1)
+    ] = 10
     per_round: Annotated[
         int | float | None,
-        Field(_POSITIVE, "the number of clients in a round, or a share such as 0.1; by default all"),
+        Option(
+            "the number of clients in a round, or a share such as 0.1; by default all",
+            group=HelpGroup.ROUNDS,
+            above=0,
+        ),
     ] = None
-    epochs: Annotated[int, Field(Integer(1), "the passes of a client over its data in a round")] = 1
+    epochs: Annotated[
+        int, Option("the passes of a client over its data in a round", group=HelpGroup.ROUNDS, minimum=1)
+    ] = 1
     loss: Annotated[
-        Any, "cross-entropy, nll, binary, mse, mae, huber, or your own; by default that of the task"
+        Any,
+        Option(
+            "cross-entropy, nll, binary, mse, mae, huber, or your own; by default that of the task",
+            group=HelpGroup.MODEL,
+        ),
     ] = None
     optimizer: Annotated[
         Any,
-        "sgd, adam, adamw, a class, or {type: sgd, options: {momentum: 0.9}}; by default sgd, and adamw for "
-        "a pretrained model",
+        Option(
+            "sgd, adam, adamw, a class, or {type: sgd, options: {momentum: 0.9}}; by default sgd, and "
+            "adamw for a pretrained model",
+            group=HelpGroup.ROUNDS,
+        ),
     ] = None
     lr: Annotated[
-        float | None, Field(_POSITIVE, "the learning rate; by default 0.05 for sgd, and else the optimiser's")
+        float | None,
+        Option(
+            "the learning rate; by default 0.05 for sgd, and else the optimiser's",
+            group=HelpGroup.ROUNDS,
+            above=0,
+        ),
     ] = None
-    fit: Annotated[Any, "your function for one epoch: fit(model, batches), or with a third 'optimizer'"] = (
-        None
-    )
+    fit: Annotated[
+        Any,
+        Option(
+            "your function for one epoch: fit(model, batches), or with a third 'optimizer'",
+            group=HelpGroup.MODEL,
+            python_type="str | Callable[..., Any]",
+        ),
+    ] = None
     evaluate: Annotated[
-        Any, "your function for a test: evaluate(model, batches) returns metrics by name, or (loss, accuracy)"
+        Any,
+        Option(
+            "your function for a test: evaluate(model, batches) returns metrics by name, or (loss, accuracy)",
+            group=HelpGroup.MODEL,
+            python_type="str | Callable[..., Any]",
+        ),
     ] = None
-    script: Annotated[str | None, "a Python file with a loop over federated.rounds; each client runs it"] = (
-        None
-    )
-    script_args: Annotated[Sequence[Any] | None, "the command line of the script"] = None
+    script: Annotated[
+        str | None,
+        Option(
+            "a Python file with a loop over federated.rounds; each client runs it",
+            group=HelpGroup.MODEL,
+            python_type="FilePath",
+        ),
+    ] = None
+    script_args: Annotated[
+        Sequence[Any] | None, Option("the command line of the script", group=HelpGroup.MODEL)
+    ] = None
 
     algorithm: Annotated[
         Any,
-        "fedavg, fedprox, scaffold, fednova, fedbn, ditto, fedadam, fedyogi, fedadagrad, fedavgm, median, "
-        "trimmed-mean, a subclass of Algorithm, or {type: fedprox, options: {mu: 0.1}}; for trees: "
-        "histograms or bagging",
+        Option(
+            "fedavg, fedprox, scaffold, fednova, fedbn, ditto, fedadam, fedyogi, fedadagrad, fedavgm, "
+            "median, trimmed-mean, a subclass of Algorithm, or {type: fedprox, options: {mu: 0.1}}; for "
+            "trees: histograms or bagging",
+            group=HelpGroup.USUAL,
+            python_type="str | Mapping[str, Any] | type | Algorithm",
+        ),
     ] = "fedavg"
-    updates: Annotated[Any, "small, tiny, a step for updates such as int8, or a list of them"] = None
-    epsilon: Annotated[float | None, Field(_POSITIVE, "the budget of differential privacy for the run")] = (
-        None
-    )
+    updates: Annotated[
+        Any,
+        Option(
+            "small, tiny, a step for updates such as int8, or a list of them",
+            group=HelpGroup.ROUNDS,
+            for_statistics=True,
+        ),
+    ] = None
+    epsilon: Annotated[
+        float | None,
+        Option("the budget of differential privacy for the run", group=HelpGroup.PRIVACY, above=0),
+    ] = None
     of: Annotated[
         Literal["clients", "records"],
-        "whom 'epsilon' protects: whole clients, or single records such as patients",
+        Option(
+            "whom 'epsilon' protects: whole clients, or single records such as patients",
+            group=HelpGroup.PRIVACY,
+        ),
     ] = "clients"
-    delta: Annotated[float, Field(_POSITIVE, "the probability that 'epsilon' does not hold")] = 1e-5
+    delta: Annotated[
+        float, Option("the probability that 'epsilon' does not hold", group=HelpGroup.PRIVACY, above=0)
+    ] = 1e-5
     clip: Annotated[
         float | None,
-        Field(
-            _POSITIVE,
+        Option(
             "the largest norm of an update, or of a record's gradient; with 'epsilon', 1 by default",
+            group=HelpGroup.PRIVACY,
+            above=0,
         ),
     ] = None
 
     metric: Annotated[
-        str | None, "the metric that chooses the model, such as f1; by default accuracy or loss"
+        str | None,
+        Option(
+            "the metric that chooses the model, such as f1; by default accuracy or loss",
+            group=HelpGroup.TESTING,
+        ),
     ] = None
-    scores: Annotated[Sequence[str] | None, "further metrics to report, such as f1 and auc"] = None
+    scores: Annotated[
+        Sequence[str] | None, Option("further metrics to report, such as f1 and auc", group=HelpGroup.TESTING)
+    ] = None
     patience: Annotated[
-        int | None, Field(Integer(1), "stop after this many rounds without a better model")
+        int | None,
+        Option("stop after this many rounds without a better model", group=HelpGroup.TESTING, minimum=1),
     ] = None
 
-    device: Annotated[str | None, "the torch device, such as cuda or auto"] = None
-    workers: Annotated[int, Field(Integer(1), "the number of processes that share the clients")] = 1
-    stack: Annotated[
+    device: Annotated[
+        str | None,
+        Option("the torch device, such as cuda or auto", group=HelpGroup.RUNNING, changes_results=False),
+    ] = None
+    workers: Annotated[
         int,
-        Field(
-            Integer(1),
-            "the number of clients whose small torch models train as one computation; the result differs by "
-            "rounding",
+        Option(
+            "the number of processes that share the clients",
+            group=HelpGroup.RUNNING,
+            minimum=1,
+            changes_results=False,
+            for_statistics=True,
         ),
     ] = 1
-    separate_actors: Annotated[bool, "make each simulated client an actor, which is slower"] = False
-    track: Annotated[str | None, "a tracker for the run: mlflow, tensorboard or wandb"] = None
-    checkpoint: Annotated[str | None, "a folder for the state after each round, to resume the run"] = None
-    resume: Annotated[bool, "continue from 'checkpoint'"] = False
+    stack: Annotated[
+        int,
+        Option(
+            "the number of clients whose small torch models train as one computation; the result differs "
+            "by rounding",
+            group=HelpGroup.RUNNING,
+            minimum=1,
+            changes_results=False,
+        ),
+    ] = 1
+    separate_actors: Annotated[
+        bool,
+        Option(
+            "make each simulated client an actor, which is slower",
+            group=HelpGroup.RUNNING,
+            changes_results=False,
+        ),
+    ] = False
+    track: Annotated[
+        str | None,
+        Option(
+            "a tracker for the run: mlflow, tensorboard or wandb",
+            group=HelpGroup.OUTPUT,
+            changes_results=False,
+        ),
+    ] = None
+    checkpoint: Annotated[
+        str | None,
+        Option(
+            "a folder for the state after each round, to resume the run",
+            group=HelpGroup.RUNNING,
+            changes_results=False,
+            python_type="FilePath",
+        ),
+    ] = None
+    resume: Annotated[
+        bool,
+        Option(
+            "continue from 'checkpoint'",
+            group=HelpGroup.RUNNING,
+            changes_results=False,
+            copied_to_sweeps=False,
+        ),
+    ] = False
 
     scale_target: Annotated[
         bool | None,
-        "let a regression learn standardised numbers; default: unless the model is trained or scales itself",
+        Option(
+            "let a regression learn standardised numbers; default: unless the model is trained or scales "
+            "itself",
+            group=HelpGroup.MODEL,
+        ),
     ] = None
 
     architecture: Annotated[
         Any,
-        "server, hierarchy, async, gossip, local, pooled, a subclass of Architecture, or {type: gossip, "
-        "options: {graph: torus}}",
+        Option(
+            "server, hierarchy, async, gossip, local, pooled, a subclass of Architecture, or {type: "
+            "gossip, options: {graph: torus}}",
+            group=HelpGroup.USUAL,
+            absent_in_old_runs=True,
+            python_type="str | Mapping[str, Any] | type[Architecture] | Architecture",
+        ),
     ] = "server"
     baselines: Annotated[
-        bool, "also test, at each client, a model that it has trained alone, and one trained on all data"
+        bool,
+        Option(
+            "also test, at each client, a model that it has trained alone, and one trained on all data",
+            group=HelpGroup.TESTING,
+            absent_in_old_runs=True,
+        ),
     ] = False
 
     devices: Annotated[
         Any,
-        Field(
-            ClientDevices(),
+        Option(
             "the simulated device of all clients, such as phone or {up_mbps: 5}; patterns of actors with "
             "their devices; or a YAML file with such patterns",
+            group=HelpGroup.DEVICES,
+            copied_to_sweeps=False,
+            config_type=ClientDevices(),
+            python_type="FilePath | Mapping[str, Any]",
         ),
     ] = None
     clock: ClockKey = "real"
     seeded_noise: SeededNoiseKey = False
     max_busy_s: Annotated[
         float | None,
-        Field(
-            _POSITIVE, "with the virtual clock: the most processor time for one training; by default 600 s"
+        Option(
+            "with the virtual clock: the most processor time for one training; by default 600 s",
+            group=HelpGroup.DEVICES,
+            above=0,
+            changes_results=False,
+            copied_to_sweeps=False,
         ),
     ] = None
 
@@ -168,54 +313,52 @@ class Training(DataOptions):
 DATA_KEYS = tuple(each.name for each in fields(DataOptions) if each.name != "seed")
 
 
-def _record() -> Record:
+def _training_record() -> Record:
+    """Collect the options of `federated.train`: those that `Training` adds, the seed, and the data's."""
     record = Record.of(Training, FEDERATED, "a federated training")
-    seed = replace(record.fields["seed"], description="the seed of all random numbers of the run")
-    own = {name: each for name, each in record.fields.items() if name in Training.__annotations__}
-    return replace(record, fields={**own, "seed": seed, **{name: record.fields[name] for name in DATA_KEYS}})
+    data_fields = dict(Record.of(DataOptions, "data", "data", checks_ranges=False).fields)
+    own_fields = {name: field for name, field in record.fields.items() if name not in data_fields}
+    seed = replace(data_fields.pop("seed"), description="the seed of all random numbers of the run")
+    return replace(record, fields={**own_fields, "seed": seed, **data_fields})
 
 
-TRAINING = _record()
+TRAINING = _training_record()
+"""The options of `federated.train`, of the section `federated`, and of `roleml train`."""
 
 
-def _study() -> Record:
-    record = Record.of(StatisticsOptions, "statistics", "a study")
-    unused = {
-        "test",
-        "validation",
-        "group",
-        "time_column",
-        "schema",
-        "text",
-        "files",
-        "size",
-        "grey",
-        "pixel_range",
-        "keep",
-        "normalize",
-        "raw",
-        "ignore_index",
-    }
-    unused |= {each.name for each in fields(BatchOptions)}
-    changed = {
+@dataclass(frozen=True, kw_only=True)
+class SimulatedConsent:
+    """The statistics that simulated clients reveal about themselves. On real devices, the owners decide."""
+
+    each: Annotated[
+        bool | None,
+        Option(
+            "show each simulated client's figures; the default, except in secure sums",
+            group=HelpGroup.PRIVACY,
+        ),
+    ] = None
+    extremes: Annotated[
+        bool | None, Option("show the minimum and maximum of each simulated client", group=HelpGroup.PRIVACY)
+    ] = None
+
+
+def _statistics_record() -> Record:
+    """Collect the options of `federated.statistics`: its own, and those that it shares with `train`."""
+    record = Record.of(StatisticsOptions, "statistics", "a study", checks_ranges=False)
+    consent = Record.of(SimulatedConsent, "consent", "consent").fields
+    shared = {name: field for name, field in TRAINING.fields.items() if field.option.for_statistics}
+    descriptions = {
         "data": "a table, a folder or list with one for each client, or an object",
         "updates": "secure-sum, which hides each client's part of the sums",
         "columns": "the columns to describe; by default all but texts and identifiers",
         "target": "the column by which 'alpha' divides the rows",
     }
-    shared = {
-        name: replace(each, description=changed.get(name, each.description))
-        for name, each in TRAINING.fields.items()
-        if name in {*changed, "seed", "workers", *DATA_KEYS} - unused
-    }
-    consent = {
-        "each": Field(Flag(), "show each simulated client's figures; the default, except in secure sums"),
-        "extremes": Field(Flag(), "show the minimum and maximum of each simulated client"),
-    }
+    for name, description in descriptions.items():
+        shared[name] = replace(shared[name], description=description)
     return replace(record, fields={"data": shared["data"], **record.fields, **consent, **shared})
 
 
-STUDY = _study()
+STUDY = _statistics_record()
 """The options of `federated.statistics`, of the section `statistics`, and of `roleml stats`."""
 
 

@@ -11,6 +11,7 @@ from roleml.library.architectures.coordinator import Coordinator
 from roleml.library.architectures.observer import Observer
 from roleml.library.architectures.registry import ARCHITECTURES, make_architecture
 from roleml.library.architectures.setup import ClientNames, Setup
+from roleml.shared.options import Option
 
 __all__ = [
     "ARCHITECTURES",
@@ -19,6 +20,7 @@ __all__ = [
     "ClientNames",
     "Coordinator",
     "Observer",
+    "Option",
     "Setup",
     "make_architecture",
 ]

@@ -5,14 +5,13 @@ Nguyen et al., "Federated Learning with Buffered Asynchronous Aggregation", AIST
 
 from __future__ import annotations
 
-import math
 import random
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 from roleml.core.context import RoleInstanceID
-from roleml.library.architectures.base import Architecture, require_count
+from roleml.library.architectures.base import Architecture
 from roleml.library.architectures.coordinator import Coordinator
 from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.architectures.turns import Turns
@@ -24,6 +23,7 @@ from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.round import Round
 from roleml.library.updates.pipeline import size_of_update
 from roleml.shared.errors import option_error
+from roleml.shared.options import Option
 from roleml.shared.shares import share_of
 from roleml.shared.units import counted
 
@@ -34,18 +34,32 @@ __all__ = ["Async", "BufferedServer"]
 class Async(Architecture):
     """Asynchronous training. A round ends when the server has merged as many updates as there are clients."""
 
-    buffer: int | None = None
-    """The number of updates for a step of the server; by default half of `concurrency`, and at most 10."""
-    concurrency: int | None = None
-    """The number of clients that train at the same time; by default all, or `per_round`."""
-    staleness_power: float = 0.5
-    """An update that is `s` steps old has the weight `1 / (1 + s) ** staleness_power`."""
-    max_staleness: int | None = None
-    """Older updates are dropped."""
-    rate: float = 1.0
-    """The server's learning rate."""
-    next_model: Literal["at-once", "after-step"] = "at-once"
-    """When a client whose update is in the buffer may train again."""
+    buffer: Annotated[
+        int | None,
+        Option(
+            "the number of updates for a step of the server; by default half of 'concurrency', and at "
+            "most 10",
+            minimum=1,
+        ),
+    ] = None
+    concurrency: Annotated[
+        int | None,
+        Option(
+            "the number of clients that train at the same time; by default all, or 'per_round'", minimum=1
+        ),
+    ] = None
+    staleness_power: Annotated[
+        float,
+        Option("an update that is s steps old has the weight 1 / (1 + s) ** staleness_power", minimum=0),
+    ] = 0.5
+    max_staleness: Annotated[
+        int | None, Option("updates that are more steps old than this are dropped", minimum=0)
+    ] = None
+    rate: Annotated[float, Option("the server's learning rate", above=0)] = 1.0
+    next_model: Annotated[
+        Literal["at-once", "after-step"],
+        Option("when a client whose update is in the buffer may train again"),
+    ] = "at-once"
 
     supports = Architecture.supports | {"optimizer", "per-round"}
     reasons = {
@@ -54,21 +68,6 @@ class Async(Architecture):
         "secure-sum": "a sum would hide the staleness of each update",
         "script": "only the architecture server leads scripts",
     }
-
-    def __post_init__(self) -> None:
-        for name, least in (("buffer", 1), ("concurrency", 1), ("max_staleness", 0)):
-            if getattr(self, name) is not None:
-                require_count(name, getattr(self, name), least)
-        for name, wanted in (("rate", "above 0"), ("staleness_power", "of at least 0")):
-            value = getattr(self, name)
-            if (
-                not isinstance(value, int | float)
-                or not 0 <= value < math.inf
-                or (name, value) == ("rate", 0)
-            ):
-                raise option_error(name, f"is {value!r}; write a number {wanted}")
-        if self.next_model not in ("at-once", "after-step"):
-            raise option_error("next_model", f"is {self.next_model!r}; write at-once or after-step")
 
     def sizes(self, clients: int, per_round: int | float | None, least: int) -> tuple[int, int, int]:
         """Return the number of updates in a round, the concurrency, and the size of the buffer."""

@@ -8,6 +8,7 @@ from typing import Any, ClassVar
 
 from roleml.library.architectures.setup import Setup
 from roleml.shared.errors import option_error
+from roleml.shared.options import declared_options
 
 __all__ = ["FEATURES", "Architecture", "require_count"]
 
@@ -29,7 +30,14 @@ FEATURES = {
 
 
 class Architecture(ABC):
-    """A way to train together. The arguments of its constructor are its options."""
+    """A way to train together. The arguments of its constructor are its options.
+
+    To have the options checked, make the subclass a dataclass, and annotate its fields with `Option`::
+
+        @dataclass
+        class Clustered(Architecture):
+            clusters: Annotated[int, Option("the number of models", minimum=1)] = 2
+    """
 
     supports: ClassVar[frozenset[str] | set[str]] = frozenset(
         {"client-algorithm", "merger", "rounding", "selection", "clip", "records"}
@@ -44,6 +52,18 @@ class Architecture(ABC):
 
     sends_changes: ClassVar[bool] = True
     """False if a receiver does not know the model from which a sender has trained. `delta` is left out."""
+
+    def __post_init__(self) -> None:
+        """Raise ValueError if a field with an `Option` has the wrong type, or is out of its range.
+
+        The constructor of a dataclass calls this method. Extend it to check options against each other.
+        """
+        mixin_post_init = getattr(super(), "__post_init__", None)
+        if mixin_post_init is not None:
+            mixin_post_init()
+        cls: type = type(self)
+        for declared in declared_options(cls):
+            declared.check(getattr(self, declared.name))
 
     @abstractmethod
     def build(self, setup: Setup) -> dict[str, Any]:

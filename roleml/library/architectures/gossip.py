@@ -12,14 +12,14 @@ import random
 import threading
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange, MemberHandler, Service, Task
 from roleml.core.role.exceptions import CallerError, ChannelNotFoundError, RoleInteractionError
 from roleml.core.role.types import ErrorHandlingStrategy, Message
-from roleml.library.architectures.base import Architecture, require_count
+from roleml.library.architectures.base import Architecture
 from roleml.library.architectures.graphs import GRAPHS, neighbours_in
 from roleml.library.architectures.observer import Observer
 from roleml.library.architectures.setup import ClientNames, Setup
@@ -36,6 +36,7 @@ from roleml.library.rounds.round import Round
 from roleml.library.updates.pipeline import Pipeline, size_of_update
 from roleml.library.updates.step import Stage
 from roleml.shared.errors import option_error
+from roleml.shared.options import Option
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.units import counted
 
@@ -298,12 +299,18 @@ class GossipObserver(Observer):
 class Gossip(Architecture):
     """Peers on a graph."""
 
-    graph: Any = "ring"
-    """One of `GRAPHS`, or a list of edges, each of which is a pair of clients."""
-    degree: int | None = None
-    """The number of neighbours in a `random` graph; by default 4."""
-    mode: Literal["rounds", "push"] = "rounds"
-    """With `push`, no peer waits: each trains at its own pace, and passes its model to one neighbour."""
+    graph: Annotated[
+        Any, Option("ring, torus, complete, random, or a list of edges, each of which is a pair of clients")
+    ] = "ring"
+    degree: Annotated[
+        int | None, Option("the number of neighbours in a random graph; by default 4", minimum=2)
+    ] = None
+    mode: Annotated[
+        Literal["rounds", "push"],
+        Option(
+            "with 'push', no peer waits: each trains at its own pace, and passes its model to one neighbour"
+        ),
+    ] = "rounds"
 
     supports = frozenset({"client-algorithm", "merger", "rounding", "records"})
     reasons = {
@@ -321,12 +328,9 @@ class Gossip(Architecture):
             raise option_error(
                 "graph", f"is {self.graph!r}, not a name or edges such as [[1, 2], [2, 3]]{hint}"
             )
-        if self.degree is not None:
-            require_count("degree", self.degree, 2)
-            if self.graph != "random":
-                raise option_error("degree", "needs 'graph: random'")
-        if self.mode not in ("rounds", "push"):
-            raise option_error("mode", f"is {self.mode!r}; write rounds or push")
+        super().__post_init__()
+        if self.degree is not None and self.graph != "random":
+            raise option_error("degree", "needs 'graph: random'")
 
     def build(self, setup: Setup) -> dict[str, Any]:
         updates, merger, actors = (

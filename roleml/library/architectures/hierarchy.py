@@ -11,12 +11,13 @@ import math
 import threading
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import Any
+from dataclasses import dataclass
+from typing import Annotated, Any
 
 from roleml.core.context import RoleInstanceID, check_name
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange, MemberHandler, Task
-from roleml.library.architectures.base import Architecture, require_count
+from roleml.library.architectures.base import Architecture
 from roleml.library.architectures.coordinator import Coordinator
 from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.mergers.robust import least_models, merger_factory
@@ -31,6 +32,7 @@ from roleml.library.updates.sender import Sender
 from roleml.library.updates.step import Cohort, Stage
 from roleml.shared.errors import option_error
 from roleml.shared.executors import waiting
+from roleml.shared.options import Option
 from roleml.shared.units import counted
 
 __all__ = ["EdgeAggregator", "Hierarchy", "Root"]
@@ -226,8 +228,26 @@ class Root(Coordinator):
         self.upper.load_state_dict(state_dict["upper"])
 
 
+@dataclass(eq=False, repr=False)
 class Hierarchy(Architecture):
     """Clients in groups, with one or more levels of aggregators between them and a server."""
+
+    aggregators: Annotated[
+        int | Sequence[int] | Mapping[Any, Any] | None,
+        Option(
+            "the number of aggregators; a list with the number of each level, from the clients upwards; "
+            "or a mapping from each aggregator's name to a list of clients, or to {label: east} on "
+            "standing devices; by default the square root of the number of clients",
+            minimum=1,
+        ),
+    ] = None
+    steps: Annotated[
+        int | Sequence[int],
+        Option(
+            "the merges of an aggregator for each of its answers; a list has a number for each level",
+            minimum=1,
+        ),
+    ] = 1
 
     supports = Architecture.supports | {"optimizer", "secure-sum"}
     reasons = {
@@ -237,23 +257,14 @@ class Hierarchy(Architecture):
         "script": "only a single server leads scripts",
     }
 
-    def __init__(self, aggregators: Any = None, steps: int | Sequence[int] = 1) -> None:
-        """
-        Args:
-            aggregators: their number; a list with the number of each level, from the clients upwards; or a
-                mapping from each aggregator's name to a list of clients, or to `{label: east}` on standing
-                devices. By default, the root of the number of clients.
-            steps: the merges of an aggregator for each of its answers; a list has a number for each level.
-        """
-        levels = len(aggregators) if isinstance(aggregators, list | tuple) else 1
-        self.aggregators = aggregators
-        self.steps: list[Any] = list(steps) if isinstance(steps, list | tuple) else [steps] * levels
-        if not levels or aggregators == {}:
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        levels = len(self.aggregators) if isinstance(self.aggregators, Sequence) else 1
+        if not levels or self.aggregators == {}:
             raise option_error("aggregators", "is empty; write their number, such as 4")
+        self.steps = list(self.steps) if isinstance(self.steps, Sequence) else [self.steps] * levels
         if len(self.steps) != levels:
             raise option_error("steps", f"has {len(self.steps)} numbers for {counted(levels, 'level')}")
-        for each in self.steps:
-            require_count("steps", each)
 
     def build(self, setup: Setup) -> dict[str, Any]:
         updates, merger = setup.options.get("updates", ()), setup.options.get("merger")
@@ -272,10 +283,12 @@ class Hierarchy(Architecture):
             below, level = level, [f"level{height + 1}-aggregator{i + 1}" for i in range(count)]
             for i, name in enumerate(level):
                 members = below[len(below) * i // count : len(below) * (i + 1) // count]
-                roles[name] = setup.role(EdgeAggregator, every=math.prod(self.steps[:height]), updates=upper)
+                roles[name] = setup.role(EdgeAggregator, every=self._rounds_per_merge(height), updates=upper)
                 rules[name] = {AGGREGATOR: "|".join(members)}
                 parents |= dict.fromkeys(members, name)
-        root = setup.coordinator(Root, every=math.prod(self.steps), upper_updates=upper or None, merger=None)
+        root = setup.coordinator(
+            Root, every=self._rounds_per_merge(), upper_updates=upper or None, merger=None
+        )
         return {
             "profiles": [{"name": name} for name in ("server", *roles)],
             "roles": {
@@ -294,9 +307,14 @@ class Hierarchy(Architecture):
         }
 
     def describe(self, setup: Setup) -> str:
-        counts, every = self._counts(setup.clients), math.prod(self.steps)
+        counts, every = self._counts(setup.clients), self._rounds_per_merge()
         levels = ", then ".join([counted(counts[0], "aggregator"), *map(str, counts[1:])])
         return f"{levels}; the server merges " + ("in each round" if every == 1 else f"every {every} rounds")
+
+    def _rounds_per_merge(self, height: int | None = None) -> int:
+        """Return the rounds between two merges above `height` levels of aggregators, or at the server."""
+        assert isinstance(self.steps, Sequence)
+        return math.prod(self.steps[:height])
 
     def _counts(self, clients: ClientNames) -> list[int]:
         """Return the number of aggregators of each level."""
@@ -305,11 +323,10 @@ class Hierarchy(Architecture):
             given = 2 if clients.names is None else round(math.sqrt(most))
         counts = (
             list(given)
-            if isinstance(given, list | tuple)
+            if isinstance(given, Sequence)
             else [len(given) if isinstance(given, Mapping) else given]
         )
         for count in counts:
-            require_count("aggregators", count)
             if count > most:
                 raise option_error("aggregators", f"has {count} for {most} members; write at most {most}")
             most = count

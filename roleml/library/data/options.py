@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
@@ -10,6 +9,7 @@ from typing import Annotated, Any, Literal, SupportsIndex, get_args
 
 from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
+from roleml.shared.options import HelpGroup, Option, declared_options
 from roleml.shared.suggestions import did_you_mean
 
 __all__ = [
@@ -44,57 +44,184 @@ NEW_DATA = (*OF_FILES, "transforms")
 class ReadOptions:
     """The options that decide which samples a source has."""
 
-    target: Annotated[Any, "the column or field to predict, or a list of them; false for none"] = None
-    task: Annotated[Task | None, "classification, regression, multilabel or text"] = None
-    classes: Annotated[list[Any] | None, "the names of all classes, in the order of their numbers"] = None
-    by: Annotated[Any, "the column that names the client of a row, or 'folder' or 'file'"] = None
-    test: Annotated[Any, "the share of the samples that tests the chosen model, or a path"] = 0.2
-    validation: Annotated[Any, "the share of the samples that chooses the model, or a path"] = 0.1
-    group: Annotated[str | None, "a column such as the patient; rows with one value stay in one part"] = None
-    time_column: Annotated[str | None, "a column of dates or numbers; the latest rows test the model"] = None
-    schema: Annotated[dict[str, Any] | None, "the classes, columns and scales that all clients use"] = None
+    target: Annotated[
+        Any,
+        Option(
+            "the column or field to predict, or a list of them; false for none",
+            group=HelpGroup.USUAL,
+            for_statistics=True,
+        ),
+    ] = None
+    task: Annotated[
+        Task | None,
+        Option(
+            "classification, regression, multilabel or text",
+            group=HelpGroup.READING,
+            choices=get_args(Task),
+            for_statistics=True,
+        ),
+    ] = None
+    classes: Annotated[
+        list[Any] | None,
+        Option(
+            "the names of all classes, in the order of their numbers",
+            group=HelpGroup.READING,
+            for_statistics=True,
+        ),
+    ] = None
+    by: Annotated[
+        Any,
+        Option(
+            "the column that names the client of a row, or 'folder' or 'file'",
+            group=HelpGroup.DIVIDING,
+            for_statistics=True,
+        ),
+    ] = None
+    test: Annotated[
+        Any,
+        Option("the share of the samples that tests the chosen model, or a path", group=HelpGroup.TESTING),
+    ] = 0.2
+    validation: Annotated[
+        Any, Option("the share of the samples that chooses the model, or a path", group=HelpGroup.TESTING)
+    ] = 0.1
+    group: Annotated[
+        str | None,
+        Option("a column such as the patient; rows with one value stay in one part", group=HelpGroup.TESTING),
+    ] = None
+    time_column: Annotated[
+        str | None,
+        Option("a column of dates or numbers; the latest rows test the model", group=HelpGroup.TESTING),
+    ] = None
+    schema: Annotated[
+        dict[str, Any] | None,
+        Option("the classes, columns and scales that all clients use", group=HelpGroup.READING),
+    ] = None
 
     columns: Annotated[
-        list[Any] | None, "the columns or fields that the model gets; by default all others"
+        list[Any] | None,
+        Option(
+            "the columns or fields that the model gets; by default all others",
+            group=HelpGroup.TABLES,
+            for_statistics=True,
+        ),
     ] = None
-    ignore: Annotated[list[str] | None, "columns to leave out"] = None
-    types: Annotated[dict[str, Any] | None, "number, date, category or a list of categories, by column"] = (
-        None
-    )
+    ignore: Annotated[
+        list[str] | None, Option("columns to leave out", group=HelpGroup.TABLES, for_statistics=True)
+    ] = None
+    types: Annotated[
+        dict[str, Any] | None,
+        Option(
+            "number, date, category or a list of categories, by column",
+            group=HelpGroup.TABLES,
+            for_statistics=True,
+        ),
+    ] = None
     rename: Annotated[
-        dict[Any, Any] | None, "new names of columns and values, as in {Gender: Sex, Sex: {female: F}}"
+        dict[Any, Any] | None,
+        Option(
+            "new names of columns and values, as in {Gender: Sex, Sex: {female: F}}",
+            group=HelpGroup.TABLES,
+            for_statistics=True,
+        ),
     ] = None
-    text: Annotated[str | None, "the column with texts, which the model gets as strings"] = None
-    files: Annotated[str | None, "the column with the names of image files"] = None
-    header: Annotated[int | None, "the line with the names of the columns, from 1; 0 for none"] = None
-    delimiter: Annotated[str | None, "the character between the cells of a row"] = None
-    decimal: Annotated[str | None, "the decimal sign: '.' or ','"] = None
-    dates: Annotated[str | None, "day-first or month-first, for dates such as 01/02/2024"] = None
-    encoding: Annotated[str | None, "the encoding of text files, such as cp1251"] = None
-    missing: Annotated[list[Any] | None, "further values that mark a missing value, such as -999"] = None
-    sheet: Annotated[str | None, "the sheet of an Excel workbook"] = None
+    text: Annotated[
+        str | None, Option("the column with texts, which the model gets as strings", group=HelpGroup.TABLES)
+    ] = None
+    files: Annotated[
+        str | None, Option("the column with the names of image files", group=HelpGroup.TABLES)
+    ] = None
+    header: Annotated[
+        int | None,
+        Option(
+            "the line with the names of the columns, from 1; 0 for none",
+            group=HelpGroup.TABLES,
+            minimum=0,
+            for_statistics=True,
+        ),
+    ] = None
+    delimiter: Annotated[
+        str | None,
+        Option("the character between the cells of a row", group=HelpGroup.TABLES, for_statistics=True),
+    ] = None
+    decimal: Annotated[
+        str | None,
+        Option(
+            "the decimal sign: '.' or ','", group=HelpGroup.TABLES, choices=(".", ","), for_statistics=True
+        ),
+    ] = None
+    dates: Annotated[
+        str | None,
+        Option(
+            "day-first or month-first, for dates such as 01/02/2024",
+            group=HelpGroup.TABLES,
+            choices=("day-first", "month-first"),
+            for_statistics=True,
+        ),
+    ] = None
+    encoding: Annotated[
+        str | None,
+        Option("the encoding of text files, such as cp1251", group=HelpGroup.TABLES, for_statistics=True),
+    ] = None
+    missing: Annotated[
+        list[Any] | None,
+        Option(
+            "further values that mark a missing value, such as -999",
+            group=HelpGroup.TABLES,
+            for_statistics=True,
+        ),
+    ] = None
+    sheet: Annotated[
+        str | None, Option("the sheet of an Excel workbook", group=HelpGroup.TABLES, for_statistics=True)
+    ] = None
 
-    size: Annotated[int, "the width and height to which images are scaled, in pixels"] = 32
-    grey: Annotated[bool, "read images with one channel instead of three"] = False
+    size: Annotated[
+        int,
+        Option(
+            "the width and height to which images are scaled, in pixels", group=HelpGroup.IMAGES, minimum=1
+        ),
+    ] = 32
+    grey: Annotated[bool, Option("read images with one channel instead of three", group=HelpGroup.IMAGES)] = (
+        False
+    )
     pixel_range: Annotated[
-        list[float] | None, "the values of black and white, for images with over 8 bits"
+        list[float] | None,
+        Option("the values of black and white, for images with over 8 bits", group=HelpGroup.IMAGES),
     ] = None
-    keep: Annotated[bool, "keep up to 256 MB of scaled images in memory"] = True
+    keep: Annotated[bool, Option("keep up to 256 MB of scaled images in memory", group=HelpGroup.IMAGES)] = (
+        True
+    )
 
-    raw: Annotated[bool | None, "pass on a dataset's batches as they are, without any preprocessing"] = None
-    ignore_index: Annotated[int | None, "the label that is not a class; by default that of the loss"] = None
+    raw: Annotated[
+        bool | None,
+        Option("pass on a dataset's batches as they are, without any preprocessing", group=HelpGroup.READING),
+    ] = None
+    ignore_index: Annotated[
+        int | None,
+        Option("the label that is not a class; by default that of the loss", group=HelpGroup.READING),
+    ] = None
 
 
 @dataclass(frozen=True, kw_only=True)
 class BatchOptions:
     """The options for the way of the samples to the model."""
 
-    batch_size: Annotated[int, "the number of samples in a batch"] = 32
-    shuffle: Annotated[bool, "train in a new order in each pass"] = True
-    drop_last: Annotated[bool, "leave out the last batch of a training pass if it is smaller"] = False
-    prefetch: Annotated[int, "the number of batches that a thread reads ahead"] = 0
-    augment: Annotated[list[Any] | None, "transforms of torchvision for the training part"] = None
-    transforms: Annotated[Any, "transforms of torchvision: a list for all parts, or a list by part"] = None
+    batch_size: Annotated[
+        int, Option("the number of samples in a batch", group=HelpGroup.ROUNDS, minimum=1)
+    ] = 32
+    shuffle: Annotated[bool, Option("train in a new order in each pass", group=HelpGroup.ROUNDS)] = True
+    drop_last: Annotated[
+        bool, Option("leave out the last batch of a training pass if it is smaller", group=HelpGroup.ROUNDS)
+    ] = False
+    prefetch: Annotated[
+        int, Option("the number of batches that a thread reads ahead", group=HelpGroup.RUNNING, minimum=0)
+    ] = 0
+    augment: Annotated[
+        list[Any] | None, Option("transforms of torchvision for the training part", group=HelpGroup.IMAGES)
+    ] = None
+    transforms: Annotated[
+        Any,
+        Option("transforms of torchvision: a list for all parts, or a list by part", group=HelpGroup.IMAGES),
+    ] = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -105,38 +232,75 @@ class DataOptions(BatchOptions, ReadOptions):
         ValueError: an option is invalid, or contradicts another one.
     """
 
-    clients: Annotated[int | None, "the number of clients among which the samples are divided"] = None
-    alpha: Annotated[
-        float | None, "the Dirichlet parameter for non-IID clients; with 0.1, each has few classes"
+    clients: Annotated[
+        int | None,
+        Option(
+            "the number of clients among which the samples are divided",
+            group=HelpGroup.USUAL,
+            minimum=1,
+            for_statistics=True,
+        ),
     ] = None
-    classes_per_client: Annotated[int | None, "the number of classes that each client has"] = None
-    sizes: Annotated[Any, "unequal sizes: a weight for each client, or their spread, such as 1.0"] = None
-    division: Annotated[Any, "your own way to divide the samples: a subclass of Division"] = None
-    seed: Annotated[int, "changes the division among clients and the order of batches"] = 0
-    normalize: Annotated[bool | None, "scale inputs to mean 0 and deviation 1; default for tables"] = None
+    alpha: Annotated[
+        float | None,
+        Option(
+            "the Dirichlet parameter for non-IID clients; with 0.1, each has few classes",
+            group=HelpGroup.DIVIDING,
+            above=0,
+            advice="a number above 0, such as 0.1, or remove it",
+            for_statistics=True,
+        ),
+    ] = None
+    classes_per_client: Annotated[
+        int | None,
+        Option(
+            "the number of classes that each client has",
+            group=HelpGroup.DIVIDING,
+            minimum=1,
+            for_statistics=True,
+        ),
+    ] = None
+    sizes: Annotated[
+        Any,
+        Option(
+            "unequal sizes: a weight for each client, or their spread, such as 1.0",
+            group=HelpGroup.DIVIDING,
+            for_statistics=True,
+        ),
+    ] = None
+    division: Annotated[
+        Any,
+        Option(
+            "your own way to divide the samples: a subclass of Division",
+            group=HelpGroup.DIVIDING,
+            for_statistics=True,
+        ),
+    ] = None
+    seed: Annotated[
+        int,
+        Option(
+            "changes the division among clients and the order of batches",
+            group=HelpGroup.USUAL,
+            copied_to_sweeps=False,
+            for_statistics=True,
+        ),
+    ] = 0
+    normalize: Annotated[
+        bool | None,
+        Option("scale inputs to mean 0 and deviation 1; default for tables", group=HelpGroup.READING),
+    ] = None
 
     def __post_init__(self) -> None:
-        choices = {"task": get_args(Task), "decimal": (".", ","), "dates": ("day-first", "month-first")}
-        for name, allowed in choices.items():
-            if (value := getattr(self, name)) not in (None, *allowed):
-                raise option_error(name, f"is {value!r}; write {' or '.join(map(repr, allowed))}")
-        least = {
-            "size": 1,
-            "batch_size": 1,
-            "clients": 1,
-            "classes_per_client": 1,
-            "prefetch": 0,
-            "header": 0,
-        }
-        for name, low in least.items():
-            value = getattr(self, name)
-            if value is not None and (not isinstance(value, SupportsIndex) or int(value) < low):
-                raise option_error(name, f"is {value!r}; write a whole number of at least {low}")
+        for declared in declared_options(DataOptions):
+            value = getattr(self, declared.name)
+            if value is None:
+                continue
+            if declared.is_count and not isinstance(value, SupportsIndex):
+                raise declared.error(value)
+            declared.check_range(value)
         for name, limit in (("clients", "clients"), ("size", "pixels")):
             value = int(getattr(self, name) or 0)
             check_limit(limit, value, f"{name!r} is {value:,}", "lower it")
-        if isinstance(self.alpha, int | float) and not 0 < self.alpha < math.inf:
-            raise option_error("alpha", f"is {self.alpha}; write a number above 0, such as 0.1, or remove it")
         test, validation = self.share("test"), self.share("validation")
         if min(test, validation) < 0 or test + validation >= 1:
             raise option_error(

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 from roleml.shared.errors import option_error
+from roleml.shared.options import HelpGroup, Option, declared_options
 
 __all__ = ["StatisticsOptions"]
 
@@ -16,26 +17,56 @@ __all__ = ["StatisticsOptions"]
 class StatisticsOptions:
     """The figures to calculate, and their protection. Raises ValueError for an invalid option."""
 
-    min_count: Annotated[int, "groups with fewer rows are hidden"] = 5
-    bins: Annotated[int, "the approximate number of bins in a histogram"] = 12
-    quantiles: Annotated[Sequence[float], "the quantiles of each column"] = (0.05, 0.25, 0.5, 0.75, 0.95)
+    min_count: Annotated[
+        int,
+        Option("groups with fewer rows are hidden", group=HelpGroup.PRIVACY, minimum=1, advice="at least 1"),
+    ] = 5
+    bins: Annotated[
+        int,
+        Option(
+            "the approximate number of bins in a histogram",
+            group=HelpGroup.USUAL,
+            minimum=1,
+            maximum=1000,
+            advice="a number from 1 to 1000",
+        ),
+    ] = 12
+    quantiles: Annotated[
+        Sequence[float],
+        Option(
+            "the quantiles of each column",
+            group=HelpGroup.USUAL,
+            above=0,
+            below=1,
+            advice="numbers above 0 and below 1",
+        ),
+    ] = (0.05, 0.25, 0.5, 0.75, 0.95)
     ranges: Annotated[
         Mapping[str, Sequence[float]] | None,
-        "the ranges of histograms, such as {age: [0, 100]}; others are found from counts",
+        Option(
+            "the ranges of histograms, such as {age: [0, 100]}; others are found from counts",
+            group=HelpGroup.USUAL,
+        ),
     ] = None
-    epsilon: Annotated[float | None, "the privacy budget of a row, which adds noise to all figures"] = None
-    delta: Annotated[float, "the probability with which the guarantee of epsilon may fail"] = 1e-5
+    epsilon: Annotated[
+        float | None,
+        Option(
+            "the privacy budget of a row, which adds noise to all figures", group=HelpGroup.PRIVACY, above=0
+        ),
+    ] = None
+    delta: Annotated[
+        float,
+        Option(
+            "the probability with which the guarantee of epsilon may fail",
+            group=HelpGroup.PRIVACY,
+            above=0,
+            below=1,
+        ),
+    ] = 1e-5
 
     def __post_init__(self) -> None:
-        for name, valid, expected in (
-            ("min_count", self.min_count >= 1, "at least 1"),
-            ("bins", 1 <= self.bins <= 1000, "a number from 1 to 1000"),
-            ("quantiles", all(0 < each < 1 for each in self.quantiles), "numbers above 0 and below 1"),
-            ("epsilon", self.epsilon is None or 0 < self.epsilon < math.inf, "a number above 0"),
-            ("delta", 0 < self.delta < 1, "a number above 0 and below 1"),
-        ):
-            if not valid:
-                raise option_error(name, f"is {getattr(self, name)}; write {expected}")
+        for declared in declared_options(StatisticsOptions):
+            declared.check_range(getattr(self, declared.name))
         for name, given in (self.ranges or {}).items():
             if len(given) != 2 or not -math.inf < given[0] < given[1] < math.inf:
                 raise option_error("ranges", f"has {list(given)} for {name!r}; write [low, high]")

@@ -17,9 +17,6 @@ from roleml.simulation.launching import read_experiment
 
 __all__ = ["experiment_of_run"]
 
-#: Options that are not taken over. The run's section `experiment` has the values that were really used.
-_LEFT_OUT = ("resume", "seed", "devices", "clock", "seeded_noise", "max_busy_s")
-
 
 def experiment_of_run(path: str, **changes: Any) -> Experiment:
     """Work like `read_experiment` for the folder of a run. Keep the short form, if the run had one."""
@@ -40,8 +37,9 @@ def experiment_of_run(path: str, **changes: Any) -> Experiment:
         section = {  # a default that is written out may be refused, like `size` for a table
             name: options[name]
             for name, field in TRAINING.fields.items()
-            if name in options and options[name] != plain(field.default) and name not in _LEFT_OUT
+            if name in options and options[name] != plain(field.default) and field.option.copied_to_sweeps
         }
+        # the run's section `experiment` has the devices and the clock that were really used
         config = {
             TRAINING.name: {**section, "seed": run.seed or 0},
             "experiment": {key: each for key, each in complete.config["experiment"].items() if key != "seed"},
