@@ -3,8 +3,18 @@
 from __future__ import annotations
 
 from roleml.core.actor.actor import Actor, BaseActor
+from roleml.core.actor.checkpoints import CheckpointError
+from roleml.core.actor.group.makers import Relationship
+from roleml.core.actor.group.util.collections import (
+    MergerTimeoutError,
+    MergingFailedError,
+    TaskResultCollector,
+)
+from roleml.core.actor.promise import Promise
+from roleml.core.actor.rng_state import seeded
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.element import ParsedElementImplementationSpec
+from roleml.core.builders.errors import ConfigError
 from roleml.core.builders.keys import (
     ActorBootstrapSpec,
     ElementImplementationSpec,
@@ -12,7 +22,7 @@ from roleml.core.builders.keys import (
     RoleDescriptor,
     RoleSpec,
 )
-from roleml.core.context import RoleInstanceID, RoleInstanceIDTuple
+from roleml.core.context import ActorNotFoundError, RoleInstanceID, RoleInstanceIDTuple
 from roleml.core.role.base import Role
 from roleml.core.role.channels import (
     Event,
@@ -28,11 +38,14 @@ from roleml.core.role.exceptions import (
     CallerError,
     ChannelNotFoundError,
     HandlerError,
+    NoSuchRoleError,
+    RoleInteractionError,
     TaskCancelledError,
     TaskResultTimeoutError,
 )
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.metrics import Metrics
+from roleml.core.role.proxies import Payload
 from roleml.core.role.types import (
     Args,
     ErrorHandlingStrategy,
@@ -44,18 +57,27 @@ from roleml.core.role.types import (
     PluginAttribute,
     TaskInvocation,
 )
-from roleml.messaging.codec import register_dataclass
+from roleml.messaging.codec import register_dataclass, register_named_tuple
+from roleml.messaging.exceptions import MessagingError
+from roleml.shared.deadline import Deadline
+from roleml.shared.errors import RoleMLError
+from roleml.shared.executors import waiting
 from roleml.shared.interfaces import Runnable
+from roleml.shared.training_time import pace_training
 
 __all__ = [
     "Actor",
     "ActorBootstrapSpec",
     "ActorBuilder",
+    "ActorNotFoundError",
     "Args",
     "BaseActor",
     "CallerError",
     "ChannelNotFoundError",
+    "CheckpointError",
+    "ConfigError",
     "ConstructStrategy",
+    "Deadline",
     "Element",
     "ElementImplementationSpec",
     "ErrorHandlingStrategy",
@@ -68,25 +90,39 @@ __all__ = [
     "LogConsoleType",
     "MemberChange",
     "MemberHandler",
+    "MergerTimeoutError",
+    "MergingFailedError",
     "Message",
+    "MessagingError",
     "Metrics",
     "MyArgs",
     "MyPayloads",
+    "NoSuchRoleError",
     "ParsedElementImplementationSpec",
+    "Payload",
     "Payloads",
     "PluginAttribute",
+    "Promise",
+    "Relationship",
     "Role",
     "RoleDescriptor",
     "RoleInstanceID",
     "RoleInstanceIDTuple",
+    "RoleInteractionError",
+    "RoleMLError",
     "RoleSpec",
     "Runnable",
     "Service",
     "Task",
     "TaskCancelledError",
     "TaskInvocation",
+    "TaskResultCollector",
     "TaskResultTimeoutError",
     "attribute",
     "check_cancelled",
+    "pace_training",
     "register_dataclass",
+    "register_named_tuple",
+    "seeded",
+    "waiting",
 ]

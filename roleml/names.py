@@ -1,12 +1,13 @@
-"""Short names that configurations may use instead of dotted ones.
+"""The names of the library's classes and functions in configurations, messages and stored runs.
 
-They work wherever a configuration names a class or a function. Nothing is imported before it is used.
+A short name works wherever a configuration names a class or a function. Nothing is imported before its use.
 """
 
 from __future__ import annotations
 
-__all__ = ["SHORT_NAMES", "released_name"]
+from typing import Any
 
+from roleml.exports import exports_of
 
 SHORT_NAMES: dict[str, str] = {
     # roles
@@ -47,19 +48,49 @@ SHORT_NAMES: dict[str, str] = {
     "images": "roleml.library.data.images.images",
 }
 
-#: the current and the released path of packages whose classes are named in runs
-_RELEASED = {
+#: The current path of a package, a module or a class -> the path under which a1609ed9 stores and sends it.
+#: Older actors resolve a class by that name, so add a row when you move a class that is stored or sent.
+STORED_PATHS: dict[str, str] = {
+    "roleml.library.algorithms": "roleml.library.federated.algorithm",
+    "roleml.library.algorithms.base": "roleml.library.federated.algorithm",
+    "roleml.library.algorithms.ditto": "roleml.library.federated.algorithm",
+    "roleml.library.algorithms.fedbn": "roleml.library.federated.algorithm",
+    "roleml.library.algorithms.fednova": "roleml.library.federated.algorithm",
+    "roleml.library.algorithms.fedprox": "roleml.library.federated.algorithm",
+    "roleml.library.algorithms.registry": "roleml.library.federated.algorithm",
+    "roleml.library.algorithms.scaffold": "roleml.library.federated.algorithm",
     "roleml.library.analytics": "roleml.library.tables",
+    "roleml.library.peers.meeting.Arrival": "roleml.library.roles.peers.meeting.Arrival",
+    "roleml.library.peers.meeting.Outcome": "roleml.library.roles.peers.meeting.Outcome",
     "roleml.library.script_clients": "roleml.library.scripts",
 }
-_ALGORITHMS = "roleml.library.algorithms.", "roleml.library.federated.algorithm"
 
 
 def released_name(dotted: str) -> str:
-    """Return the dotted name of a class or function as released actors and stored runs know it."""
-    if dotted.startswith(_ALGORITHMS[0]):
-        return f"{_ALGORITHMS[1]}.{dotted.rpartition('.')[2]}"
-    for current, released in _RELEASED.items():
-        if dotted.startswith(f"{current}."):
-            return released + dotted.removeprefix(current)
-    return dotted
+    """Return the dotted name under which released actors and stored runs know a class or function.
+
+    The argument is its public name, or its name in the module that defines it. Any other string is returned
+    unchanged. Nothing is imported.
+    """
+    package, _, name = dotted.rpartition(".")
+    defining_module = exports_of(package).get(name)
+    if defining_module is not None:
+        dotted = f"{defining_module}.{name}"
+    if not dotted.startswith("roleml."):
+        return dotted
+    rows = [path for path in STORED_PATHS if dotted == path or dotted.startswith(f"{path}.")]
+    if not rows:
+        return dotted
+    most_specific = max(rows, key=len)
+    return STORED_PATHS[most_specific] + dotted.removeprefix(most_specific)
+
+
+def with_released_names(config: Any) -> Any:
+    """Return a copy of a configuration that released actors can read: see `released_name`."""
+    if type(config) is str:
+        return released_name(config)
+    if type(config) in (list, tuple):
+        return type(config)(map(with_released_names, config))
+    if type(config) is dict:
+        return {key: with_released_names(value) for key, value in config.items()}
+    return config

@@ -46,7 +46,13 @@ CORE_LAYER_OF_MODULE = {
 FACADES = {"roleml.essentials": "library", "roleml.kits": "library", "roleml.legacy": "library"}
 
 # packages on the level of a layer
-EQUAL_TO = {**FACADES, "roleml.extensions": "library", "roleml.names": "shared", "roleml.scripts": "cli"}
+EQUAL_TO = {
+    **FACADES,
+    "roleml.extensions": "library",
+    "roleml.exports": "shared",
+    "roleml.names": "shared",
+    "roleml.scripts": "cli",
+}
 
 # package -> path prefixes of the files that may import it
 HEAVY = {

@@ -1,12 +1,19 @@
-"""The public names of RoleML's modules are documented and complete."""
+"""The packages of the API reference export the public names, and the manual uses no others."""
 
 from __future__ import annotations
 
-import ast
 import importlib
+import inspect
+import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
+
+import roleml.essentials as rml
+from roleml.exports import EXPORTS
+from tests.released.list_names import public_names, public_packages
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -25,6 +32,9 @@ ESSENTIALS = f"""
     InitializeStrategy {ROLE_TYPES} Runnable CallerError HandlerError ChannelNotFoundError
     TaskResultTimeoutError ErrorHandlingStrategy register_dataclass Metrics
     TaskCancelledError check_cancelled
+    CheckpointError Relationship MergerTimeoutError MergingFailedError TaskResultCollector Promise seeded
+    ConfigError ActorNotFoundError NoSuchRoleError RoleInteractionError Payload register_named_tuple
+    MessagingError Deadline RoleMLError waiting pace_training
 """
 
 # Names that applications, configuration files and the tutorial import, by module.
@@ -61,52 +71,14 @@ PUBLIC = {
 }
 
 
-def declared_all(module: str) -> list[str] | None:
-    value = getattr(importlib.import_module(module), "__all__", None)
-    return None if value is None else list(value)
-
-
-def has_code(module: str) -> bool:
-    path = ROOT / Path(*module.split("."))
-    file = path / "__init__.py" if path.is_dir() else path.with_suffix(".py")
-    tree = ast.parse(file.read_text(encoding="utf-8"))
-    return any(isinstance(node, ast.ClassDef | ast.FunctionDef) for node in tree.body)
-
-
-def is_public(module: str) -> bool:
-    return not any(part.startswith("_") for part in module.split("."))
-
-
-@pytest.mark.parametrize("module", [name for name in MODULES if is_public(name)])
-def test_every_public_module_has_an_all_list(module: str) -> None:
-    names = declared_all(module)
-    if names is None:
-        assert not has_code(module), f"{module} defines classes or functions and has no __all__"
-        return
-    assert len(names) == len(set(names)), "a name is listed twice"
-    missing = [name for name in names if not hasattr(importlib.import_module(module), name)]
-    assert not missing, f"{module}.__all__ lists missing names: {missing}"
-    hidden = [name for name in names if name.startswith("_") and not name.startswith("__")]
-    assert not hidden, f"{module}.__all__ lists private names: {hidden}"
-
-
-@pytest.mark.parametrize("module", [name for name in MODULES if is_public(name)])
-def test_names_without_an_underscore_are_in_all(module: str) -> None:
-    names = declared_all(module)
-    if names is None:
-        return
+@pytest.mark.extra
+@pytest.mark.parametrize("module", MODULES)
+def test_a_module_can_be_imported_and_has_the_names_that_it_lists(module: str) -> None:
     loaded = importlib.import_module(module)
-    own = {
-        name
-        for name, value in vars(loaded).items()
-        if not name.startswith("_")
-        and isinstance(value, type)
-        and value.__module__ == module
-        and value.__qualname__ == name
-    }
-    assert own <= set(names), (
-        f"public classes of {module} that __all__ does not list: {sorted(own - set(names))}"
-    )
+    names = getattr(loaded, "__all__", [])
+    assert len(names) == len(set(names)), "a name is listed twice"
+    assert [name for name in names if not hasattr(loaded, name)] == []
+    assert [name for name in names if name.startswith("_") and not name.startswith("__")] == []
 
 
 @pytest.mark.parametrize("module", sorted(PUBLIC))
@@ -117,7 +89,96 @@ def test_a_documented_module_has_the_documented_names(module: str) -> None:
 
 
 def test_the_essentials_are_exactly_the_documented_names() -> None:
-    assert sorted(declared_all("roleml.essentials") or []) == sorted(ESSENTIALS.split())
+    assert sorted(rml.__all__) == sorted(ESSENTIALS.split())
+
+
+@pytest.mark.extra
+@pytest.mark.parametrize("package", public_packages())
+def test_each_export_exists_and_is_documented(package: str) -> None:
+    loaded = importlib.import_module(package)
+    assert set(loaded.__all__) <= set(dir(loaded))
+    for name in loaded.__all__:
+        value = getattr(loaded, name)
+        assert not inspect.ismodule(value), f"a module hides {package}.{name}"
+        if inspect.isclass(value) or inspect.isfunction(value):
+            assert inspect.getdoc(value), f"{package}.{name} has no docstring"
+    with pytest.raises(AttributeError, match=f"{package}.*Missing"):
+        loaded.Missing
+
+
+def test_each_package_with_exports_is_in_the_reference() -> None:
+    assert {f"roleml.library.{subject}" for subject in EXPORTS} <= set(public_packages())
+
+
+def test_no_public_package_imports_torch() -> None:
+    program = f"""
+import sys, {", ".join(public_packages())}
+from roleml.library.architectures import Architecture, Coordinator, Round, Setup
+print(*sys.modules)
+"""
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True, cwd=ROOT).split()
+    assert "roleml.library.models" in loaded
+    assert "torch" not in loaded
+
+
+#: the README, the manual, the examples and the templates
+TEXTS = (
+    "README.md",
+    "docs/*/*.md",
+    "examples/**/*.md",
+    "examples/**/*.py",
+    "examples/**/*.ipynb",
+    "examples/**/*.yaml",
+    "roleml/cli/explain/pages/*.md",
+    "roleml/cli/new/templates/**/*.tmpl",
+)
+#: file -> its dotted names that need not be public: programs, other files, and the paths of the tutorial
+EXCEPTIONS = {
+    "docs/deploy/deployment.md": r"roleml\.service",
+    "docs/reference/coming-from-0.3.md": r"roleml\.scripts\.runner\..*",
+    "docs/reference/configuration.md": r"roleml\.core\.builders\.keys",
+    "examples/tutorial/fedavg.py": r".*\.(TaskResultCollector|DictKeyValueMerger)",
+    "examples/tutorial/fedavg.ipynb": r".*\.(TaskResultCollector|DictKeyValueMerger)",
+}
+
+
+def internal_names_in(text: str) -> set[str]:
+    """Return the dotted names of RoleML that a text imports or mentions, and that are not public."""
+    from_import = r"from (roleml[\w.]*) import (\([^)]*\)|[\w, ]+)"
+    used = set(re.findall(r"\broleml(?:\.\w+)+", re.sub(from_import, "", text)))
+    for module, names in re.findall(from_import, text):
+        used.update(f"{module}.{name}" for name in re.findall(r"(\w+)(?: as \w+)?", names))
+    return used - {"roleml.library", *public_packages(), *public_names()}
+
+
+def test_internal_names_are_found_in_programs_and_configurations() -> None:
+    text = """
+        from roleml import federated, hub
+        from roleml.library.rounds import (ClientPool as Pool,
+            quorum)
+        import roleml.core.context
+        roles: {a: roleml.library.trainers.EpochTrainer, b: roleml.library.trainers.epoch.EpochTrainer}
+    """
+    assert internal_names_in(text) == {
+        "roleml.hub",
+        "roleml.library.rounds.quorum",
+        "roleml.core.context",
+        "roleml.library.trainers.epoch.EpochTrainer",
+    }
+
+
+@pytest.mark.parametrize("pattern", TEXTS)
+def test_the_manual_the_examples_and_the_templates_use_only_public_names(pattern: str) -> None:
+    files = [file.relative_to(ROOT) for file in ROOT.glob(pattern)]
+    assert files
+    internal = [
+        f"{file}: {name}"
+        for file in files
+        if "runs" not in file.parts
+        for name in internal_names_in((ROOT / file).read_text(encoding="utf-8"))
+        if not re.fullmatch(EXCEPTIONS.get(file.as_posix(), ""), name)
+    ]
+    assert not internal, "\n".join(internal)
 
 
 def test_the_package_has_its_version_and_log_level() -> None:

@@ -14,6 +14,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import api_reference
+
 from roleml.cli.explain.pages import codes, file_name, title
 from roleml.core.builders.actor import CONVERTED_KEYS, BaseActorBuilder
 from roleml.core.builders.keys import (
@@ -31,6 +33,7 @@ from roleml.experiments.keys import SECTION
 from roleml.experiments.short_form.options import DATA_KEYS, STUDY, TRAINING
 from roleml.experiments.short_form.trees_and_statistics import TREES
 from roleml.hub.settings import DEVICE_FILE, HUB_FILE
+from roleml.legacy import current_path
 from roleml.library.architectures import ARCHITECTURES, FEATURES
 from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.types import COUNTED_PROFILE, TEMPLATE
@@ -129,102 +132,6 @@ AUDIENCES = {
     "B": "At the broker",
 }
 
-#: file of the API reference -> title, introduction, and packages with their modules
-PAGES: dict[str, tuple[str, str, dict[str, str]]] = {
-    "federated": (
-        "Training in one call",
-        "The names in `from roleml import federated`.",
-        {
-            "roleml.federated": "training loading",
-            "roleml.library.prediction": "predictor",
-            "roleml.library.script_clients": "loop",
-        },
-    ),
-    "roles": (
-        "Writing roles",
-        "The names in `import roleml.essentials as rml`, and a few others for role authors.",
-        {
-            "roleml.core.role": "base channels elements metrics types helpers proxies exceptions",
-            "roleml.core": "status",
-        },
-    ),
-    "actors": (
-        "Actors and groups",
-        "Actors, their context, and group calls.",
-        {
-            "roleml.core.builders": "actor errors",
-            "roleml.core.actor": "actor checkpoints group.makers group.util.collections promise",
-            "roleml.core": "context",
-        },
-    ),
-    "workload": (
-        "Models, data and mergers",
-        "Protocols for the elements of the library's roles, and classes that implement them.",
-        {
-            "roleml.library.models": "bases",
-            "roleml.library.data": "bases views samplers partition",
-            "roleml.shared.collections": "merger",
-            "roleml.library.mergers": "numpy server robust",
-        },
-    ),
-    "library": (
-        "Ready-made roles",
-        "Trainers, federated averaging, groups without a server, the Conductor, initiators, the recorder.",
-        {
-            "roleml.library.script_clients": "roles",
-            "roleml.library.trainers": "epoch gradient",
-            "roleml.library.algorithms": "base fedprox scaffold ditto fedbn fednova registry",
-            "roleml.library.federated": "selector configurator schedules aggregator coordinator",
-            "roleml.library.updates": "step pipeline sender merger clip noise accountant selection rounding "
-            "packing",
-            "roleml.library.conductor": "base deployment peers",
-            "roleml.library.peers": "group base",
-            "roleml.library.initiator": "server client",
-            "roleml.library.recorder": "recording",
-        },
-    ),
-    "rounds": (
-        "The parts of a round",
-        "The client pool, local training, the partial sum, evaluation and stopping.",
-        {
-            "roleml.library.rounds": "pool presence answers local_training aggregation partial_sum "
-            "server_step round quorum late_answers evaluation stopping coordinating baselines",
-        },
-    ),
-    "architectures": (
-        "Architectures",
-        "The interface of architectures, and the library's six.",
-        {
-            "roleml.library.architectures": "base setup coordinator observer server hierarchy asynchronous "
-            "gossip local pooled",
-        },
-    ),
-    "simulation": (
-        "Simulation",
-        "Complete applications in one process.",
-        {"roleml.experiments": "experiment", "roleml.simulation": "session devices"},
-    ),
-    "messaging": (
-        "Messaging",
-        "The interface of transports, the codec, and errors.",
-        {"roleml.messaging": "transport codec exceptions", "roleml.shared": "errors"},
-    ),
-}
-
-WRITTEN = "<!-- written by docs/tools/generate.py from its list: edit that, then `make schema` -->"
-
-MODULE = """
-## {name}
-
-[Source](../../../{file}): {names}
-
-```{{eval-rst}}
-.. automodule:: {name}
-   :members:
-   :show-inheritance:
-```
-"""
-
 
 def keys() -> str:
     """Return the tables of all keys, as Markdown."""
@@ -234,7 +141,11 @@ def keys() -> str:
 def short_names() -> str:
     """Return the table of short names, as Markdown."""
     head = "\n## Short names\n\nYou can use these instead of the dotted names of classes and functions.\n\n"
-    rows = [f"| `{name}` | `{full}` |" for name, full in SHORT_NAMES.items()]
+    rows = []
+    for short_name, dotted in SHORT_NAMES.items():
+        module, _, name = dotted.rpartition(".")
+        file = current_path(module).replace(".", "/") + ".py"
+        rows.append(f"| `{short_name}` | [`{name}`](../../{file}) |")
     return f"{head}| name | class or function |\n|---|---|\n" + "\n".join(rows) + "\n"
 
 
@@ -287,36 +198,6 @@ def error_codes() -> str:
         ]
         parts.append(f"\n## {audience}\n\n| code | meaning |\n|---|---|\n" + "\n".join(rows) + "\n")
     return "".join(parts)
-
-
-def reference(page: str) -> str:
-    """Return a page of the reference, as Markdown."""
-    title, introduction, packages = PAGES[page]
-    names = [f"{package}.{module}" for package, modules in packages.items() for module in modules.split()]
-    return f"# {title}\n\n{WRITTEN}\n\n{introduction}\n" + "".join(map(module_section, names))
-
-
-def module_section(name: str) -> str:
-    """Return the section of a module. Its names and its link serve readers who have not built the manual."""
-    path = Path(*name.split("."))
-    file = path / "__init__.py" if (DOCS.parent / path).is_dir() else path.with_suffix(".py")
-    (public,) = (
-        ast.literal_eval(line.value)
-        for line in ast.parse((DOCS.parent / file).read_text(encoding="utf-8")).body
-        if isinstance(line, ast.Assign) and ast.unparse(line.targets[0]) == "__all__"
-    )
-    return MODULE.format(name=name, file=file.as_posix(), names=", ".join(f"`{each}`" for each in public))
-
-
-def contents() -> str:
-    """Return the page that lists the pages of the reference."""
-    listed = "\n".join(f"api/{page}" for page in PAGES)
-    rows = "".join(f"| [{title}](api/{page}.md) | {about} |\n" for page, (title, about, _) in PAGES.items())
-    return (
-        f"# API reference\n\n{WRITTEN}\n\nThese pages list the public names, and link to their source. "
-        f"`make docs` adds the docstrings.\n\n| page | content |\n|---|---|\n{rows}\n"
-        f"```{{toctree}}\n:hidden:\n\n{listed}\n```\n"
-    )
 
 
 def declared(cls: type) -> dict[str, str]:
@@ -393,9 +274,8 @@ def files() -> dict[Path, str]:
     return {
         DOCS / "reference/keys.md": keys(),
         DOCS / "reference/codes.md": error_codes(),
-        DOCS / "reference/api.md": contents(),
         DOCS / "methods/architectures.md": with_features(),
-        **{DOCS / "reference/api" / f"{name}.md": reference(name) for name in PAGES},
+        **api_reference.files(),
         DOCS / "actor.schema.json": json.dumps(json_schema(), indent=2) + "\n",
         DOCS / "run.schema.json": json.dumps(run_schema(), indent=2) + "\n",
         **with_block("role/elements.py", element_overloads()),

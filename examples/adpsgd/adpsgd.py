@@ -12,7 +12,7 @@ import threading
 from typing import Any
 
 import roleml.essentials as rml
-from roleml.library.conductor.peers import PeersConductor
+from roleml.library.conductor import PeersConductor
 
 __all__ = [
     "ActiveAggregator",

@@ -14,10 +14,8 @@ from torch import nn
 
 import roleml.essentials as rml
 from roleml.library.conductor import Conductor
-from roleml.library.data.bases import IterableDataset
-from roleml.library.data.digits import combine
-from roleml.library.models.bases import TestableModel
-from roleml.library.models.torch.classification import SimpleTorchXYModel
+from roleml.library.data import IterableDataset, combine
+from roleml.library.models import SimpleTorchXYModel, TestableModel
 
 __all__ = [
     "AllReduceAggregator",

@@ -3,15 +3,15 @@ profiles: [{name: member, count: 5}, {name: global}]
 roles:
   member.:
     trainer:
-      class: roleml.library.trainers.gradient.GradientsTrainer
+      class: roleml.library.trainers.GradientsTrainer
       callers: global
       impl:
         model: &model {class: allreduce.FlatGradientsModel, constructor_args: {num_threads: 1}}
         dataset:
-          constructor: roleml.library.data.views.DatasetViewFactory
+          constructor: roleml.library.data.DatasetViewFactory
           constructor_args:
             dataset:
-              type: roleml.library.data.digits.DigitsDataset
+              type: roleml.library.data.DigitsDataset
               options: {client: '$c[0-4]', clients: 5}
             combiner: allreduce.tensors
             sampler: {type: random-oneoff, options: {seed: '$c[100-104]'}}
@@ -36,10 +36,10 @@ roles:
         model: *model
         init_op: {constructor: allreduce.he_initialisation}
         dataset:
-          constructor: roleml.library.data.views.DatasetViewFactory
+          constructor: roleml.library.data.DatasetViewFactory
           constructor_args:
             dataset:
-              type: roleml.library.data.digits.DigitsDataset
+              type: roleml.library.data.DigitsDataset
               options: {part: test}
             combiner: allreduce.tensors
             batch_size: 500

@@ -5,7 +5,7 @@ relationships:
   recorded: [server/coordinator]
 roles:
   recorder:
-    class: roleml.library.recorder.base.MetricsRecorder
+    class: roleml.library.recorder.MetricsRecorder
     options: {folder: /results}
   experiment:
     class: federation.Experiment

@@ -12,8 +12,7 @@ from typing import Any
 import numpy as np
 
 import roleml.essentials as rml
-from roleml.library.data.digits import DigitsDataset
-from roleml.library.data.templates import XYDataset
+from roleml.library.data import DigitsDataset, XYDataset
 
 #: time limit for the last events of a run, which may arrive after its result
 LAST_EVENTS_S = 10.0

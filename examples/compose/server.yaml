@@ -3,31 +3,31 @@ name: server
 relationships:
   manager: [/registration]  # this role adds clients to the relationship `client`
 roles:
-  client-selector: {class: roleml.library.federated.selector.ClientSelector, callers: []}
+  client-selector: {class: roleml.library.federated.ClientSelector, callers: []}
   configurator:
-    class: roleml.library.federated.configurator.ClientConfigurator
+    class: roleml.library.federated.ClientConfigurator
     callers: []
     options: {num_epochs: 5}
   aggregator:
-    class: roleml.library.federated.aggregator.WeightedCollectiveAggregator
+    class: roleml.library.federated.WeightedCollectiveAggregator
     callers: []
     impl:
-      merger: {class: roleml.library.mergers.numpy.WeightedArrayDictAverager}
+      merger: {class: roleml.library.mergers.WeightedArrayDictAverager}
   coordinator:
-    class: roleml.library.federated.coordinator.FLCoordinator
+    class: roleml.library.federated.FLCoordinator
     callers: conductor
     options: {rounds: 50, clients: 1.0, min_clients: 3}
     impl:
       model: !include client.yaml roles.trainer.impl.model
       dataset:
-        constructor: roleml.library.data.views.DatasetViewFactory
+        constructor: roleml.library.data.DatasetViewFactory
         constructor_args:
           dataset:
-            type: roleml.library.data.digits.DigitsDataset
+            type: roleml.library.data.DigitsDataset
             options: {part: test}
-          combiner: roleml.library.data.digits.combine
+          combiner: roleml.library.data.combine
           batch_size: 500
   registration:
-    class: roleml.library.initiator.server.ServerInitiator
+    class: roleml.library.initiator.ServerInitiator
     callers: client.*
     options: {relationship_name: client, min_clients: 3}

@@ -12,9 +12,8 @@ from itertools import islice
 from typing import Any
 
 import roleml.essentials as rml
-from roleml.library.data.bases import IterableDataset
-from roleml.library.models.bases import TestableModel
-from roleml.library.models.entries import Entries
+from roleml.library.data import IterableDataset
+from roleml.library.models import Entries, TestableModel
 from roleml.library.peers import PeerGroup, Peers
 
 __all__ = ["DiLoCoWorker", "GossipWorker", "OuterOptimizer"]

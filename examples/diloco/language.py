@@ -10,8 +10,8 @@ import numpy as np
 import torch
 from torch import nn
 
-from roleml.library.data.views import DatasetView, DatasetViewFactory
-from roleml.library.models.torch.classification import SimpleTorchXYModel
+from roleml.library.data import DatasetView, DatasetViewFactory
+from roleml.library.models import SimpleTorchXYModel
 
 __all__ = ["NextCharacter", "test_text", "training_text"]
 

@@ -2,16 +2,16 @@
 profiles: [{name: server}, {name: client, count: 10}]
 roles:
   server:
-    client-selector: {class: roleml.library.federated.selector.ClientSelector}
+    client-selector: {class: roleml.library.federated.ClientSelector}
     configurator:
-      class: roleml.library.federated.configurator.ClientConfigurator
+      class: roleml.library.federated.ClientConfigurator
       options: {num_epochs: 5}
     aggregator:
-      class: roleml.library.federated.aggregator.WeightedCollectiveAggregator
+      class: roleml.library.federated.WeightedCollectiveAggregator
       impl:
-        merger: {class: roleml.library.mergers.torch.WeightedTorchStateDictAverager}
+        merger: {class: roleml.library.mergers.WeightedTorchStateDictAverager}
     coordinator:
-      class: roleml.library.federated.coordinator.FLCoordinator
+      class: roleml.library.federated.FLCoordinator
       callers: []
       options:
         algorithm: scaffold
@@ -22,21 +22,21 @@ roles:
           class: drift.SmallCNN
           constructor_args: {seed: 0, num_threads: 1}
         dataset:
-          constructor: roleml.library.data.views.DatasetViewFactory
+          constructor: roleml.library.data.DatasetViewFactory
           constructor_args:
             dataset:
-              type: &images roleml.library.data.digits.MNIST5kDataset
+              type: &images roleml.library.data.MNIST5kDataset
               options: {part: test, as_images: true}
-            combiner: &combine roleml.library.data.digits.combine
+            combiner: &combine roleml.library.data.combine
             batch_size: 500
   client.*:
     trainer:
-      class: roleml.library.trainers.epoch.EpochTrainer
+      class: roleml.library.trainers.EpochTrainer
       callers: server
       impl:
         model: *model
         dataset:
-          constructor: roleml.library.data.views.DatasetViewFactory
+          constructor: roleml.library.data.DatasetViewFactory
           constructor_args:
             dataset:
               type: *images
@@ -45,7 +45,7 @@ roles:
             sampler: {type: random-oneoff, options: {seed: '$c[100-109]'}}
             batch_size: 32
         dataset_test:
-          constructor: roleml.library.data.views.DatasetViewFactory
+          constructor: roleml.library.data.DatasetViewFactory
           constructor_args:
             dataset:
               type: *images

@@ -8,7 +8,7 @@ import torch
 from torch import nn
 
 from roleml.library.conductor import Conductor
-from roleml.library.models.torch.classification import SimpleTorchXYModel
+from roleml.library.models import SimpleTorchXYModel
 
 __all__ = ["DriftConductor", "SmallCNN"]
 

@@ -10,7 +10,7 @@ roles:
       class: etree.LayeredCollectiveAggregator
       options: {layer: 0, num_steps: 2}
       impl: &averages
-        merger: {class: roleml.library.mergers.numpy.ArrayDictAverager}
+        merger: {class: roleml.library.mergers.ArrayDictAverager}
   client1:
     aggregator-1:
       class: etree.LayeredCollectiveAggregator

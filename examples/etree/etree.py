@@ -10,11 +10,10 @@ from typing import Any
 
 import roleml.essentials as rml
 from roleml.library.conductor import Conductor
-from roleml.library.data.bases import IterableDataset
-from roleml.library.mergers.numpy import ArrayDictAverager
-from roleml.library.models.bases import TestableModel
-from roleml.library.rounds.aggregation import Aggregation
-from roleml.library.rounds.pool import ClientPool
+from roleml.library.data import IterableDataset
+from roleml.library.mergers import ArrayDictAverager
+from roleml.library.models import TestableModel
+from roleml.library.rounds import Aggregation, ClientPool
 
 __all__ = ["ELConductor", "ELCoordinator", "LayeredCollectiveAggregator"]
 

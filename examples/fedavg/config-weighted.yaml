@@ -4,12 +4,12 @@ roles:
   server:
     client-selector: !include server.yaml client-selector
     configurator:
-      class: roleml.library.federated.configurator.WarmUpClientConfigurator
+      class: roleml.library.federated.WarmUpClientConfigurator
       options: {selected_rounds_threshold: 2, num_epochs_before: 2, num_epochs_after: 1}
     aggregator:
-      class: roleml.library.federated.aggregator.WeightedCollectiveAggregator
+      class: roleml.library.federated.WeightedCollectiveAggregator
       impl:
-        merger: {class: roleml.library.mergers.numpy.WeightedArrayDictAverager}
+        merger: {class: roleml.library.mergers.WeightedArrayDictAverager}
     coordinator: !include server.yaml coordinator
   client.*:
     trainer:

@@ -11,8 +11,7 @@ from typing import Any
 
 import roleml.essentials as rml
 from roleml.library.conductor import Conductor
-from roleml.library.initiator.client import ClientInitiator
-from roleml.library.initiator.server import ServerInitiator
+from roleml.library.initiator import ClientInitiator, ServerInitiator
 
 __all__ = ["FedAvgConductor", "MyClientInitiator", "MyServerInitiator", "WaitingConductor"]
 

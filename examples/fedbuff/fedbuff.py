@@ -14,15 +14,11 @@ from typing import Any
 
 import roleml.essentials as rml
 from roleml.library.conductor import Conductor
-from roleml.library.data.bases import IterableDataset
-from roleml.library.mergers.server import FedAvgM
-from roleml.library.models.bases import TestableModel
-from roleml.library.rounds.aggregation import Aggregation
-from roleml.library.rounds.answers import Answers
-from roleml.library.rounds.partial_sum import PartialSum
-from roleml.library.rounds.pool import ClientPool
-from roleml.library.updates.pipeline import Pipeline
-from roleml.shared.deadline import Deadline
+from roleml.library.data import IterableDataset
+from roleml.library.mergers import FedAvgM
+from roleml.library.models import TestableModel
+from roleml.library.rounds import Aggregation, Answers, ClientPool, PartialSum
+from roleml.library.updates import Pipeline
 
 __all__ = ["BufferedServer", "FedBuffConductor", "staleness_weight"]
 
@@ -83,7 +79,7 @@ class BufferedServer(rml.Role):
         """Add the next updates to the buffer. The older the model of an update is, the less it counts."""
         while buffer.count < self.buffer_size:
             self.keep_busy(buffer, calls)
-            if answer := next(calls.until(Deadline()), None):
+            if answer := next(calls.until(rml.Deadline()), None):
                 staleness = self.version - self.given[answer.client]
                 if buffer.add(answer, late_weight=staleness_weight(staleness)):
                     self.stalenesses.append(staleness)

@@ -11,9 +11,8 @@ import threading
 from typing import Any
 
 import roleml.essentials as rml
-from roleml.library.conductor.peers import PeersConductor
-from roleml.library.mergers.numpy import ArrayDictCumulator
-from roleml.shared.collections.merger import ValueMerger
+from roleml.library.conductor import PeersConductor
+from roleml.library.mergers import ArrayDictCumulator, ValueMerger
 
 __all__ = ["GLCoordinator", "GossipAggregator", "GossipConductor", "average"]
 

@@ -12,12 +12,10 @@ import threading
 from typing import Any
 
 import roleml.essentials as rml
-from roleml.core.actor.group.util.collections import TaskResultCollector
 from roleml.library.conductor import Conductor
-from roleml.library.data.bases import IterableDataset
-from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
-from roleml.library.models.bases import TestableModel
-from roleml.shared.collections.merger import make_kv_merger
+from roleml.library.data import IterableDataset
+from roleml.library.mergers import ArrayDictAverager, WeightedArrayDictAverager, make_kv_merger
+from roleml.library.models import TestableModel
 
 __all__ = ["Cloud", "Edge", "Mover", "MovingConductor"]
 
@@ -35,7 +33,7 @@ class Edge(rml.Role):
         clients = sorted(self.ctx.members("client"))
         self.call_group(clients, "apply-update", payloads={"update": update})
         merger = make_kv_merger(ArrayDictAverager())
-        collector: TaskResultCollector[Any] = TaskResultCollector(clients, merger=merger)
+        collector: rml.TaskResultCollector[Any] = rml.TaskResultCollector(clients, merger=merger)
         self.call_task_group(clients, "train", on_result=collector.push)
         merged = collector.result()
         self.served += 1

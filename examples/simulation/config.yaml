@@ -4,30 +4,30 @@ roles:
   server:
     client-selector: !include ../fedavg/server.yaml client-selector
     configurator:
-      class: roleml.library.federated.configurator.ClientConfigurator
+      class: roleml.library.federated.ClientConfigurator
       options: {num_epochs: 3}
     aggregator: !include ../fedavg/server.yaml aggregator
     coordinator:
-      class: roleml.library.federated.coordinator.FLCoordinator
+      class: roleml.library.federated.FLCoordinator
       callers: []
       impl:
         model: &model
-          class: roleml.library.models.sklearn.MLPClassifierModel
+          class: roleml.library.models.MLPClassifierModel
           constructor_args: {hidden: [64], lr: 0.5, seed: 0}
         dataset: !include ../digits.yaml test
   client.*:
     trainer:
-      class: roleml.library.trainers.epoch.EpochTrainer
+      class: roleml.library.trainers.EpochTrainer
       callers: server
       impl:
         model: *model
         dataset:
-          constructor: roleml.library.data.views.DatasetViewFactory
+          constructor: roleml.library.data.DatasetViewFactory
           constructor_args:
             dataset:
-              type: roleml.library.data.digits.DigitsDataset
+              type: roleml.library.data.DigitsDataset
               options: {client: '$c[0-499]', clients: 500}
-            combiner: roleml.library.data.digits.combine
+            combiner: roleml.library.data.combine
             sampler: {type: random-oneoff, options: {seed: '$c[1000-1499]'}}
             batch_size: 16
 relationship_rules:

@@ -12,19 +12,19 @@ roles:
       impl:
         layers: {class: splitlearning.LowerHalf, constructor_args: {lr: 0.1}}
         dataset:
-          constructor: roleml.library.data.views.DatasetViewFactory
+          constructor: roleml.library.data.DatasetViewFactory
           constructor_args:
             dataset:
-              type: roleml.library.data.digits.DigitsDataset
+              type: roleml.library.data.DigitsDataset
               options: {client: '$c[0-3]', clients: 4}
             combiner: splitlearning.tensors
             sampler: {type: random-oneoff, options: {seed: '$c[100-103]'}}
             batch_size: 16
         dataset_test:
-          constructor: roleml.library.data.views.DatasetViewFactory
+          constructor: roleml.library.data.DatasetViewFactory
           constructor_args:
             dataset:
-              type: roleml.library.data.digits.DigitsDataset
+              type: roleml.library.data.DigitsDataset
               options: {part: test}
             combiner: splitlearning.tensors
             batch_size: 500

@@ -17,8 +17,7 @@ from torch import nn
 
 import roleml.essentials as rml
 from roleml.library.conductor import Conductor
-from roleml.library.data.bases import IterableDataset
-from roleml.library.data.digits import combine
+from roleml.library.data import IterableDataset, combine
 
 __all__ = ["LowerHalf", "SplitClient", "SplitConductor", "SplitServer", "UpperHalf", "tensors"]
 

@@ -6,11 +6,13 @@ from roleml.federated.loading import load
 from roleml.federated.training import Trained, statistics, train
 from roleml.library.algorithms import Algorithm
 from roleml.library.prediction.predictor import Predictor
+from roleml.library.prediction.saved import MissingCodeError
 from roleml.library.script_clients.loop import client, rounds
 from roleml.runs.statistics.result import Statistics
 
 __all__ = [
     "Algorithm",
+    "MissingCodeError",
     "Predictor",
     "Statistics",
     "Trained",

@@ -20,6 +20,7 @@ from roleml.hub.submission import MOST_BYTES, SCRIPT_FILE, Study, Submission
 from roleml.hub.use import class_of
 from roleml.library.conductor.fleet import FLEET, FleetOptions
 from roleml.library.conductor.helpers import match_actors
+from roleml.names import with_released_names
 from roleml.runs.code import own_code
 from roleml.runs.settings import settings as values_in
 from roleml.runs.values import plain
@@ -125,7 +126,7 @@ def _submission(
     with importing_from(experiment.sources):
         _require_commands(experiment)
         experiment = experiment.with_run_seed()
-        config = dict(experiment.config)
+        config = with_released_names(dict(experiment.config))
         described = plain(with_all_defaults(config))
         honours = _honours(config)
         used = own_code(experiment.sources, {**config, "script": str(script or "")}) if key_file else {}
@@ -145,7 +146,7 @@ def _submission(
         described,
         modules,
         files if key_file else {},
-        short=plain(experiment.short),
+        short=with_released_names(plain(experiment.short)),
         # a short form has its schema, and the data of any other run are not those of the devices
         predictor=plain(describe_model(experiment, read=short)),
         used={name: names[content] for name, content in used.items() if content in names},

@@ -81,8 +81,9 @@ class Allowed:
 
     def __call__(self, name: str) -> None:
         """Raise ValueError for a full name that is not allowed."""
-        is_class, released = name.rpartition(".")[2][:1].isupper(), released_name(name)
-        known = released in _SHORT or _matches(name, _CLASSES if is_class else _FUNCTIONS)
+        released = released_name(name)
+        is_class = name.rpartition(".")[2][:1].isupper()
+        known = released in _SHORT or _matches(released, _CLASSES if is_class else _FUNCTIONS)
         if not _matches(released, self._patterns) and (not known or _matches(released, _NEVER)):
             raise ValueError(f"{name} is not allowed here")
 

@@ -3,5 +3,11 @@
 from __future__ import annotations
 
 from roleml.runs.compare import compare
+from roleml.runs.compare.comparison import Comparison
+from roleml.runs.run import Run
 
-__all__ = ["compare"]
+__all__ = [
+    "Comparison",
+    "Run",
+    "compare",
+]

@@ -1,13 +1,13 @@
 """Print the names that a release offers, with their arguments.
 
-Use: `PYTHONPATH=CHECKOUT python list_names.py > names/VERSION.txt`, with all extras installed.
+Use: `python -m tests.released.list_names > tests/released/names/VERSION.txt`, with all extras installed.
 
-A release offers the names that its API reference lists, and those that its manual, examples and templates
-use. Any other name is internal, even if it is in an `__all__`.
+A release offers the exports of the packages in its API reference. Any other name is internal.
 """
 
 from __future__ import annotations
 
+import importlib
 import inspect
 import pkgutil
 import re
@@ -16,87 +16,36 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import roleml
-
-CHECKOUT = Path(roleml.__file__).parents[1]
-#: the files of the manual, the examples and the templates
-TEXTS = (
-    "README.md",
-    "brokers/README.md",
-    "docs/**/*.md",
-    "examples/**/*.md",
-    "examples/**/*.py",
-    "examples/**/*.ipynb",
-    "examples/**/*.yaml",
-    "roleml/cli/explain/pages/*.md",
-    "roleml/cli/new/templates/**/*.tmpl",
-)
-#: the names under which these texts import packages
-ALIASES = {"rml": "roleml.essentials", "federated": "roleml.federated", "runs": "roleml.runs"}
+REFERENCE = Path(__file__).resolve().parents[2] / "docs/reference/api"
 
 
-def read_texts() -> str:
-    """Return the manual, the examples and the templates as one string."""
-    files = [file for pattern in TEXTS for file in CHECKOUT.glob(pattern)]
-    return "\n".join(file.read_text(encoding="utf-8") for file in files)
+def public_packages() -> list[str]:
+    """Return the packages in the API reference."""
+    text = "".join(page.read_text(encoding="utf-8") for page in REFERENCE.glob("*.md"))
+    return sorted(re.findall(r"automodule:: (\S+)", text))
 
 
-def listed_names() -> set[str]:
-    """Return the dotted names in the API reference, which also covers the two packages that it introduces."""
-    found = set()
-    for page in CHECKOUT.glob("docs/reference/api/*.md"):
-        sections = re.findall(r"\n## (\S+)\n\n\[Source\]\S+ (.*)", page.read_text(encoding="utf-8"))
-        for module, names in sections:
-            found.update(f"{module}.{name}" for name in re.findall(r"`(\w+)`", names))
-    for package in ("roleml.essentials", "roleml.federated"):
-        found.update(f"{package}.{name}" for name in pkgutil.resolve_name(package).__all__)
-    return found
-
-
-def used_names(text: str) -> set[str]:
-    """Return the dotted names in a text. Some may be something else, such as the file `roleml.service`."""
-    found = set(re.findall(r"\broleml(?:\.\w+)+", text))
-    for module, names in re.findall(r"from (roleml[\w.]*) import (\([^)]*\)|[\w, ]+)", text):
-        found.update(f"{module}.{name}" for name in re.findall(r"\w+", names))
-    for alias, package in ALIASES.items():
-        found.update(f"{package}.{name}" for name in re.findall(rf"(?<![\w.]){alias}\.(\w+)", text))
-    return found
-
-
-def resolve(names: set[str]) -> dict[str, Any]:
-    """Return the object of each dotted name that exists."""
-    found = {}
-    for name in sorted(names):
-        module, _, attribute = name.rpartition(".")
-        try:
-            pkgutil.resolve_name(name)  # this imports a module
-            found[name] = pkgutil.resolve_name(f"{module}:{attribute}")  # a function can hide that module
-        except (ImportError, AttributeError):
-            continue
-    return found
+def public_names() -> list[str]:
+    """Return the dotted name of each export of these packages."""
+    names = []
+    for package in public_packages():
+        names += [f"{package}.{name}" for name in importlib.import_module(package).__all__]
+    return sorted(names)
 
 
 def offered_lines() -> Iterator[str]:
-    """Yield a line for each name, such as `roleml.core.role.base:Role.call target channel_name * timeout`.
+    """Yield a line for each name, such as `roleml.essentials:Role.call target channel_name * timeout`.
 
-    A class of the API reference offers all its public members. Any other class offers those that the texts
-    use. A member that comes from a listed base class is only recorded there.
+    A class offers all its public members. A member that comes from a public base class is only listed there.
     """
-    text = read_texts()
-    listed = resolve(listed_names())
-    listed_classes = {each for each in listed.values() if inspect.isclass(each)}
-    used_members = set(re.findall(r"(?:\.|def )(\w+)", text))
-    for name, value in sorted((listed | resolve(used_names(text))).items()):
-        if inspect.ismodule(value):
-            yield name
-            continue
-        module, _, attribute = name.rpartition(".")
-        yield " ".join([f"{module}:{attribute}", *arguments_of(value)])
-        if not inspect.isclass(value) or (value in listed_classes and name not in listed):
-            continue
-        for member, arguments in members_of(value, listed_classes - {value}):
-            if value in listed_classes or member in used_members:
-                yield " ".join([f"{module}:{attribute}.{member}", *arguments])
+    places = [":".join(name.rsplit(".", 1)) for name in public_names()]
+    values = {place: pkgutil.resolve_name(place) for place in places}
+    classes = {value for value in values.values() if inspect.isclass(value)}
+    for place, value in values.items():
+        yield " ".join([place, *arguments_of(value)])
+        if inspect.isclass(value):
+            for member, arguments in members_of(value, classes - {value}):
+                yield " ".join([f"{place}.{member}", *arguments])
 
 
 def members_of(cls: type, recorded_elsewhere: set[type]) -> Iterator[tuple[str, list[str]]]:

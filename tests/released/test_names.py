@@ -15,6 +15,7 @@ from roleml.messaging.disabled import DisabledTransport
 from roleml.messaging.transport import Stats
 from roleml.simulation.session import conduct
 from tests.actors import Actors
+from tests.released.list_names import offered_lines, public_packages
 
 NAMES = Path(__file__).parent / "names"
 
@@ -90,6 +91,13 @@ def test_the_names_of_released_versions_exist(version: str) -> None:
 def test_a_new_parameter_must_come_last_and_have_a_default(function, breaks) -> None:
     parameters = list(inspect.signature(function).parameters.values())
     assert bool(broken_calls(["a", "b", "*", "c"], parameters, in_order=True)) == breaks
+
+
+def test_the_list_for_the_next_release_has_the_exports_and_no_internal_name() -> None:
+    lines = list(offered_lines())
+    assert "roleml.library.architectures:Architecture.build setup" in lines
+    assert {line.partition(":")[0] for line in lines} == set(public_packages())
+    assert [line for line in lines if missing(line, in_order=True)] == []
 
 
 def test_the_arguments_of_an_actor_have_their_old_names_too(actors: Actors) -> None:

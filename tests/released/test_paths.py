@@ -79,7 +79,7 @@ def test_classes_travel_under_their_released_names() -> None:
     for old in RELEASED:
         importlib.import_module(old)
     ours = [cls for cls in classes._row_of_class if cls.__module__.startswith("roleml.")]
-    assert {classes._wire_name(cls) for cls in ours} >= {
+    assert {classes.wire_name(cls) for cls in ours} >= {
         "roleml.core.context:ActorProfile",
         "roleml.core.context:RoleInstanceID",
         "roleml.core.role.types:Message",

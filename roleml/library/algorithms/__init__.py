@@ -7,13 +7,20 @@ transferred.
 
 from __future__ import annotations
 
-from roleml.library.algorithms.base import Algorithm, LocalTraining
-from roleml.library.algorithms.ditto import Ditto
-from roleml.library.algorithms.fedbn import FedBN
-from roleml.library.algorithms.fednova import FedNova, walked
-from roleml.library.algorithms.fedprox import FedProx, near
-from roleml.library.algorithms.registry import ALGORITHMS, make_algorithm, name_of, saved_state
-from roleml.library.algorithms.scaffold import Scaffold
+from typing import TYPE_CHECKING
+
+from roleml.exports import export_lazily
+
+# `make schema` writes the rest of this file from the table in roleml/exports.py.
+
+if TYPE_CHECKING:
+    from roleml.library.algorithms.base import Algorithm, LocalTraining
+    from roleml.library.algorithms.ditto import Ditto
+    from roleml.library.algorithms.fedbn import FedBN
+    from roleml.library.algorithms.fednova import FedNova, walked
+    from roleml.library.algorithms.fedprox import FedProx, near
+    from roleml.library.algorithms.registry import ALGORITHMS, make_algorithm, name_of, saved_state
+    from roleml.library.algorithms.scaffold import Scaffold
 
 __all__ = [
     "ALGORITHMS",
@@ -30,3 +37,5 @@ __all__ = [
     "saved_state",
     "walked",
 ]
+
+export_lazily(__name__)

@@ -6,21 +6,42 @@ See docs/methods/architectures.md and docs/write-roles/add-architecture.md.
 
 from __future__ import annotations
 
-from roleml.library.architectures.base import FEATURES, Architecture
-from roleml.library.architectures.coordinator import Coordinator
-from roleml.library.architectures.observer import Observer
-from roleml.library.architectures.registry import ARCHITECTURES, make_architecture
-from roleml.library.architectures.setup import ClientNames, Setup
-from roleml.shared.options import Option
+from typing import TYPE_CHECKING
+
+from roleml.exports import export_lazily
+
+# `make schema` writes the rest of this file from the table in roleml/exports.py.
+
+if TYPE_CHECKING:
+    from roleml.library.architectures.asynchronous import Async
+    from roleml.library.architectures.base import FEATURES, Architecture
+    from roleml.library.architectures.coordinator import Coordinator
+    from roleml.library.architectures.gossip import Gossip
+    from roleml.library.architectures.hierarchy import Hierarchy
+    from roleml.library.architectures.local import Local
+    from roleml.library.architectures.observer import Observer
+    from roleml.library.architectures.pooled import Pooled
+    from roleml.library.architectures.registry import ARCHITECTURES, make_architecture
+    from roleml.library.architectures.server import Server
+    from roleml.library.architectures.setup import ClientNames, Setup
+    from roleml.library.rounds.round import Round
 
 __all__ = [
     "ARCHITECTURES",
     "FEATURES",
     "Architecture",
+    "Async",
     "ClientNames",
     "Coordinator",
+    "Gossip",
+    "Hierarchy",
+    "Local",
     "Observer",
-    "Option",
+    "Pooled",
+    "Round",
+    "Server",
     "Setup",
     "make_architecture",
 ]
+
+export_lazily(__name__)

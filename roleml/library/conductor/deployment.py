@@ -20,6 +20,7 @@ from roleml.core.role.exceptions import (
     TaskResultTimeoutError,
 )
 from roleml.library.conductor.types import RunSpec
+from roleml.names import with_released_names
 from roleml.shared.errors import RoleMLError
 
 __all__ = ["AbsentError", "Deployment", "DeploymentError", "members_of"]
@@ -245,7 +246,7 @@ class Deployment:
             yield f"roles '{name}'", partial(self._assign, native, assignment)
 
     def _assign(self, native: RoleInstanceID, assignment: dict[str, Any]) -> None:
-        self._role.call_task(native, "assign-role", args=assignment).result()
+        self._role.call_task(native, "assign-role", args=with_released_names(assignment)).result()
 
 
 def members_of(

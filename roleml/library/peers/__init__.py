@@ -1,8 +1,18 @@
-"""Equal roles that work together without a server: see `group.PeerGroup`."""
+"""Equal roles that work together without a server: see `PeerGroup`."""
 
 from __future__ import annotations
 
-from roleml.library.peers.base import Peers
-from roleml.library.peers.group import PeerGroup
+from typing import TYPE_CHECKING
 
-__all__ = ["PeerGroup", "Peers"]
+from roleml.exports import export_lazily
+
+# `make schema` writes the rest of this file from the table in roleml/exports.py.
+
+if TYPE_CHECKING:
+    from roleml.library.peers.base import Peers
+    from roleml.library.peers.consensus import spread
+    from roleml.library.peers.group import PeerGroup
+
+__all__ = ["PeerGroup", "Peers", "spread"]
+
+export_lazily(__name__)

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 
 from roleml.core.context import RoleInstanceID
 from roleml.messaging.codec import register_dataclass
-from roleml.messaging.codec.classes import keep_wire_name
 
 __all__ = ["Arrival", "Outcome", "decide"]
 
@@ -54,10 +53,6 @@ class Outcome:
         if peer not in self.members:
             return False
         return self.members[peer] == arrival.token or (not arrival.joins and arrival.turn < self.turn)
-
-
-keep_wire_name(Arrival, "roleml.library.roles.peers.meeting")
-keep_wire_name(Outcome, "roleml.library.roles.peers.meeting")
 
 
 def decide(arrivals: Mapping[RoleInstanceID, Arrival], finished: Mapping[RoleInstanceID, int]) -> Outcome:

@@ -1,13 +1,38 @@
 """The parts of a round, for any architecture. docs/write-roles/own-server.md builds a server from them.
 
-| part | file |
-|---|---|
-| `ClientPool` asks clients, and knows who is offline | `pool.py` |
-| `LocalTrainer` turns a request into a client's answer | `local_training.py` |
-| `Aggregation` begins a `PartialSum`, which checks and adds answers | `aggregation.py`, `partial_sum.py` |
-| a sum becomes a model, with the server's noise and optimiser | `server_step.py` |
-| a round waits for enough answers | `quorum.py`, `deadline.py`, `late_answers.py` |
-| `Cost` adds up the bytes and seconds of the learning | `cost.py` |
-| the model is tested, and the run ends | `evaluation.py`, `uncertainty.py`, `stopping.py` |
-| all coordinators share the course of a run, and its baselines | `coordinating.py`, `baselines.py` |
+- A `ClientPool` asks clients, and knows which of them are offline.
+- A `LocalTrainer` turns a request into a client's answer.
+- An `Aggregation` begins a `PartialSum`, which checks and adds answers, and becomes the next model.
 """
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from roleml.exports import export_lazily
+
+# `make schema` writes the rest of this file from the table in roleml/exports.py.
+
+if TYPE_CHECKING:
+    from roleml.library.rounds.aggregation import Aggregation
+    from roleml.library.rounds.answers import Answer, Answers
+    from roleml.library.rounds.local_training import LocalTrainer, Request
+    from roleml.library.rounds.partial_sum import PartialSum
+    from roleml.library.rounds.pool import ClientPool
+    from roleml.library.rounds.round import Round
+    from roleml.library.secure.messages import ForgeryError, TooFewClientsError
+
+__all__ = [
+    "Aggregation",
+    "Answer",
+    "Answers",
+    "ClientPool",
+    "ForgeryError",
+    "LocalTrainer",
+    "PartialSum",
+    "Request",
+    "Round",
+    "TooFewClientsError",
+]
+
+export_lazily(__name__)

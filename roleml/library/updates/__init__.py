@@ -1,1 +1,19 @@
 """Steps that make updates smaller or more private on their way from the clients to the server."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from roleml.exports import export_lazily
+
+# `make schema` writes the rest of this file from the table in roleml/exports.py.
+
+if TYPE_CHECKING:
+    from roleml.library.updates.merger import UnpackingMerger
+    from roleml.library.updates.pipeline import Pipeline
+    from roleml.library.updates.sender import Sender
+    from roleml.library.updates.step import Cohort, Stage, Step, Transfer
+
+__all__ = ["Cohort", "Pipeline", "Sender", "Stage", "Step", "Transfer", "UnpackingMerger"]
+
+export_lazily(__name__)

@@ -26,7 +26,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from roleml.messaging.codec.classes import NAMED_TUPLE, register_dataclass, register_named_tuple
+from roleml.messaging.codec.classes import NAMED_TUPLE, register_dataclass, register_named_tuple, wire_name
 from roleml.messaging.codec.errors import Refused, full_name
 from roleml.messaging.codec.frame import Body
 from roleml.messaging.codec.registry import Row, Unsupported, shown
@@ -53,7 +53,7 @@ class _Usual(NamedTuple):
 
     @staticmethod
     def of(kind: Any) -> _Usual:
-        return _Usual(kind, f"{kind.__module__}:{kind.__qualname__}", len(kind._fields))
+        return _Usual(kind, wire_name(kind), len(kind._fields))
 
 
 class Codec:

@@ -19,14 +19,15 @@ from typing import Any, TypeVar, cast
 
 from roleml.messaging.codec.registry import Decoding, Encoding, Row, Unsupported, paired, shown
 from roleml.messaging.exceptions import DecodeError
+from roleml.names import released_name
 
 __all__ = [
     "CLASS_ROWS",
     "NAMED_TUPLE",
-    "keep_wire_name",
     "register_dataclass",
     "register_named_tuple",
     "row_of_class",
+    "wire_name",
 ]
 
 C = TypeVar("C", bound=type[Any])
@@ -35,8 +36,6 @@ C = TypeVar("C", bound=type[Any])
 _class_of_name: dict[str, type[Any]] = {}
 # All classes: two applications of this process may have modules of the same name, and use them in turn.
 _row_of_class: dict[type[Any], Row] = {}
-# The names under which released versions know classes that have moved since.
-_kept_names: dict[type[Any], str] = {}
 
 
 def register_dataclass(cls: C) -> C:
@@ -71,21 +70,15 @@ def register_named_tuple(cls: C) -> C:
     return _register(cls, NAMED_TUPLE)
 
 
-def keep_wire_name(cls: type[Any], old_module: str) -> None:
-    """Send a registered class with the name of its old module, so that earlier versions can read it."""
-    _kept_names[cls] = f"{old_module}:{cls.__qualname__}"
-    _register(cls, _row_of_class[cls])
-
-
 def row_of_class(kind: type[Any]) -> Row | None:
     """Return the row for an application's class, if it has one."""
-    if kind in _row_of_class and _registered(_wire_name(kind)) is kind:
+    if kind in _row_of_class and _registered(wire_name(kind)) is kind:
         return _row_of_class[kind]
     return ENUM if issubclass(kind, Enum) else None
 
 
 def _register(cls: C, row: Row) -> C:
-    _class_of_name[_wire_name(cls)] = cls
+    _class_of_name[wire_name(cls)] = cls
     _row_of_class[cls] = row
     return cls
 
@@ -96,8 +89,16 @@ def _registered(name: str) -> type[Any] | None:
     return found if found in _row_of_class else _class_of_name.get(name)
 
 
-def _wire_name(cls: type[Any]) -> str:
-    return _kept_names.get(cls) or f"{cls.__module__}:{cls.__qualname__}"
+def wire_name(cls: type[Any]) -> str:
+    """Return the name of a class in messages, as `module:Class`. It stays the same when the class moves."""
+    return _released_wire_name(cls.__module__, cls.__qualname__)
+
+
+@functools.cache
+def _released_wire_name(module: str, name: str) -> str:
+    outermost, dot, inner = name.partition(".")
+    released_module, _, released_class = released_name(f"{module}.{outermost}").rpartition(".")
+    return f"{released_module}:{released_class}{dot}{inner}"
 
 
 def _class(name: Any, row: Row) -> type[Any]:
@@ -119,7 +120,7 @@ def _dataclass_parts(value: Any, out: Encoding) -> Iterable[Any]:
         state = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     except AttributeError as error:
         raise Unsupported(f"one of its fields is not set: {error}") from None
-    return [_wire_name(type(value)), *out.pairs(state)]
+    return [wire_name(type(value)), *out.pairs(state)]
 
 
 def _dataclass_value(parts: list[Any], _: Decoding) -> Any:
@@ -128,12 +129,12 @@ def _dataclass_value(parts: list[Any], _: Decoding) -> Any:
     fields = {field.name: field for field in dataclasses.fields(cls)}
     if unknown := sent.keys() - fields.keys():
         raise DecodeError(
-            f"{_wire_name(cls)} has no field {shown(unknown.pop())!r}; it has {', '.join(fields)}"
+            f"{wire_name(cls)} has no field {shown(unknown.pop())!r}; it has {', '.join(fields)}"
         )
     try:
         value = cls(**{name: part for name, part in sent.items() if fields[name].init})
     except Exception as error:  # __post_init__ is the application's, and refuses in its own way
-        raise DecodeError(f"{_wire_name(cls)} rejects the received values: {error}") from error
+        raise DecodeError(f"{wire_name(cls)} rejects the received values: {error}") from error
     for name, part in sent.items():
         object.__setattr__(
             value, name, part
@@ -145,15 +146,14 @@ def _dataclass_value(parts: list[Any], _: Decoding) -> Any:
 
 
 def _named_tuple_parts(value: Any, out: Encoding) -> Iterable[Any]:
-    cls = type(value)
-    return [f"{cls.__module__}:{cls.__qualname__}", *out.items(value)]
+    return [wire_name(type(value)), *out.items(value)]
 
 
 def _named_tuple_value(parts: list[Any], _: Decoding) -> Any:
     cls: Any = _class(parts[0], NAMED_TUPLE)
     if len(parts) - 1 != len(cls._fields):
         raise DecodeError(
-            f"{_wire_name(cls)} has the fields {', '.join(cls._fields)}; got {len(parts) - 1} values"
+            f"{wire_name(cls)} has the fields {', '.join(cls._fields)}; got {len(parts) - 1} values"
         )
     return cls._make(parts[1:])
 
@@ -162,7 +162,7 @@ def _named_tuple_value(parts: list[Any], _: Decoding) -> Any:
 
 
 def _enum_parts(value: Enum, _: Encoding) -> Iterable[Any]:
-    name = _wire_name(type(value))
+    name = wire_name(type(value))
     if _find(name) is not type(value):
         raise Unsupported("an enum must be reachable by name in its module")
     return [name, *_member_names(value)]

@@ -1,0 +1,143 @@
+"""The public names of the packages in `roleml.library`, each with the module that defines it.
+
+A package imports a name when a program first uses it. So `roleml.library.models` can export classes for
+torch, and still be imported on a device without torch.
+
+After you change the table, run `make schema`. It writes each package's `__all__`, the imports that editors
+and type checkers read, and the API reference.
+"""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from typing import Any
+
+#: package in `roleml.library` -> module -> the names that the package exports from that module.
+#: A module that begins with a dot is within the package.
+EXPORTS: dict[str, dict[str, list[str]]] = {
+    "algorithms": {
+        ".base": ["Algorithm", "LocalTraining"],
+        ".ditto": ["Ditto"],
+        ".fedbn": ["FedBN"],
+        ".fednova": ["FedNova", "walked"],
+        ".fedprox": ["FedProx", "near"],
+        ".registry": ["ALGORITHMS", "make_algorithm", "name_of", "saved_state"],
+        ".scaffold": ["Scaffold"],
+    },
+    "architectures": {
+        ".asynchronous": ["Async"],
+        ".base": ["Architecture", "FEATURES"],
+        ".coordinator": ["Coordinator"],
+        ".gossip": ["Gossip"],
+        ".hierarchy": ["Hierarchy"],
+        ".local": ["Local"],
+        ".observer": ["Observer"],
+        ".pooled": ["Pooled"],
+        ".registry": ["ARCHITECTURES", "make_architecture"],
+        ".server": ["Server"],
+        ".setup": ["ClientNames", "Setup"],
+        "roleml.library.rounds.round": ["Round"],
+    },
+    "conductor": {
+        ".base": ["Conductor"],
+        ".deployment": ["AbsentError", "DeploymentError"],
+        ".peers": ["PeersConductor"],
+    },
+    "data": {
+        ".bases": ["Dataset", "IterableDataset"],
+        ".data": ["Data", "read"],
+        ".digits": ["DigitsDataset", "MNIST5kDataset", "combine"],
+        ".reading": ["read_once"],
+        ".templates": ["XYDataset"],
+        ".views": ["DatasetView", "DatasetViewFactory"],
+    },
+    "federated": {
+        ".aggregator": ["CollectiveAggregator", "WeightedCollectiveAggregator"],
+        ".configurator": ["ClientConfigurator", "WarmUpClientConfigurator"],
+        ".coordinator": ["FLCoordinator"],
+        ".selector": ["ClientSelector"],
+    },
+    "initiator": {
+        ".client": ["ClientInitiator"],
+        ".server": ["ServerInitiator"],
+    },
+    "mergers": {
+        ".numpy": ["ArrayDictAverager", "ArrayDictCumulator", "WeightedArrayDictAverager"],
+        ".robust": ["CoordinateMedian", "Krum", "MultiKrum", "RobustMerger", "TrimmedMean"],
+        ".server": ["FedAdagrad", "FedAdam", "FedAvgM", "FedYogi", "ServerOptimizer"],
+        ".torch": ["TorchStateDictAverager", "TorchStateDictCumulator", "WeightedTorchStateDictAverager"],
+        "roleml.shared.collections.merger": [
+            "DictKeyValueMerger",
+            "KeyValueMerger",
+            "ValueMerger",
+            "make_kv_merger",
+        ],
+    },
+    "models": {
+        ".bases": ["GradientsOperableModel", "TestableModel", "TrainableModel"],
+        ".entries": ["Entries"],
+        ".sklearn": ["MLPClassifierModel"],
+        ".torch.base": ["SimpleTorchModel"],
+        ".torch.classification": ["SimpleTorchXYModel"],
+    },
+    "peers": {
+        ".base": ["Peers"],
+        ".consensus": ["spread"],
+        ".group": ["PeerGroup"],
+    },
+    "recorder": {
+        ".base": ["MetricsRecorder"],
+    },
+    "rounds": {
+        ".aggregation": ["Aggregation"],
+        ".answers": ["Answer", "Answers"],
+        ".local_training": ["LocalTrainer", "Request"],
+        ".partial_sum": ["PartialSum"],
+        ".pool": ["ClientPool"],
+        ".round": ["Round"],
+        "roleml.library.secure.messages": ["ForgeryError", "TooFewClientsError"],
+    },
+    "trainers": {
+        ".epoch": ["EpochTrainer"],
+        ".gradient": ["GradientsTrainer"],
+    },
+    "updates": {
+        ".merger": ["UnpackingMerger"],
+        ".pipeline": ["Pipeline"],
+        ".sender": ["Sender"],
+        ".step": ["Cohort", "Stage", "Step", "Transfer"],
+    },
+}
+
+
+def exports_of(package: str) -> dict[str, str]:
+    """Return the defining module of each name that a package of the library exports.
+
+    The argument is a full name, such as `roleml.library.data`. The result is empty for any other package.
+    """
+    parent, _, subject = package.rpartition(".")
+    if parent != "roleml.library":
+        return {}
+    modules = {}
+    for module, names in EXPORTS.get(subject, {}).items():
+        if module.startswith("."):
+            module = package + module
+        modules.update(dict.fromkeys(names, module))
+    return modules
+
+
+def export_lazily(package: str) -> None:
+    """Let a package import each of its public names on first use (PEP 562)."""
+    namespace = vars(sys.modules[package])
+    modules = exports_of(package)
+
+    def import_name(name: str) -> Any:
+        if name not in modules:
+            raise AttributeError(f"module {package!r} has no attribute {name!r}")
+        return getattr(importlib.import_module(modules[name]), name)
+
+    def list_names() -> list[str]:
+        return sorted({*namespace, *modules})
+
+    namespace.update(__getattr__=import_name, __dir__=list_names)
