@@ -38,6 +38,7 @@ EXPORTS: dict[str, dict[str, list[str]]] = {
         ".server": ["Server"],
         ".setup": ["ClientNames", "Setup"],
         "roleml.library.rounds.round": ["Round"],
+        "roleml.shared.options": ["Option"],
     },
     "conductor": {
         ".base": ["Conductor"],

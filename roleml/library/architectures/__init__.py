@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from roleml.library.architectures.server import Server
     from roleml.library.architectures.setup import ClientNames, Setup
     from roleml.library.rounds.round import Round
+    from roleml.shared.options import Option
 
 __all__ = [
     "ARCHITECTURES",
@@ -37,6 +38,7 @@ __all__ = [
     "Hierarchy",
     "Local",
     "Observer",
+    "Option",
     "Pooled",
     "Round",
     "Server",
