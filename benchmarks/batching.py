@@ -21,7 +21,7 @@ MODELS = {"logistic": 500, "mlp": 500, "deep": 500}
 def compare(model: str, rounds: int, turns: int) -> list[Row]:
     """Return the processor time and the time with stacks, compared with those without."""
     task = {"model": model, "clients": 100, "per_round": 50, "rounds": rounds, "samples": MODELS[model]}
-    runs = [(measure(ROLEML, task, batch=1), measure(ROLEML, task, batch=50)) for _ in range(turns)]
+    runs = [(measure(ROLEML, task, stack=1), measure(ROLEML, task, stack=50)) for _ in range(turns)]
     rows = []
     for key, unit in (("cpu_s", "s of CPU"), ("rounds_s", "s")):
         alone, together = (statistics.median(run[key] for run in each) for each in zip(*runs, strict=True))

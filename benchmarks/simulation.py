@@ -50,7 +50,7 @@ class Program(NamedTuple):
 
 ROLEML = Program("RoleML", "roleml")
 WORKERS = Program("RoleML with two workers", "roleml", setting=("workers", 2))
-STACKED = Program("RoleML with `batch`", "roleml", setting=("batch", 100))
+STACKED = Program("RoleML with `stack`", "roleml", setting=("stack", 100))
 ACTORS = Program("RoleML with separate actors", "roleml", setting=("separate_actors", True))
 SHORT = Program("`federated.train`", "short")
 PFL = Program("pfl-research", "pfl", "pfl")

@@ -9,6 +9,7 @@ import ast
 import inspect
 import json
 import re
+import runpy
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -72,7 +73,7 @@ SECTIONS = [
     ),
     (
         "A training",
-        "The section `federated`, and the options of `federated.train` and `roleml train`.",
+        "The section `federated`, and the [options](options.md) of `federated.train` and `roleml train`.",
         TRAINING,
     ),
     ("Boosted trees", "The `model_args` of the model [`trees`](../train/tables.md).", TREES),
@@ -278,6 +279,7 @@ def files() -> dict[Path, str]:
         **api_reference.files(),
         DOCS / "actor.schema.json": json.dumps(json_schema(), indent=2) + "\n",
         DOCS / "run.schema.json": json.dumps(run_schema(), indent=2) + "\n",
+        **runpy.run_path(str(DOCS / "tools/option_files.py"))["files"](),
         **with_block("role/elements.py", element_overloads()),
         **with_block("builders/element.py", element_dictionaries()),
         **with_block("builders/actor.py", builder_attributes()),

@@ -21,7 +21,7 @@ __all__ = ["Parser", "add_flags", "given_data", "given_flags"]
 
 def add_flags(parser: Any, fields: Mapping[str, Field], **types: Callable[[str], Any]) -> None:
     """Add a flag for each option. A list is `a,b`, and nested values are YAML. `types` replace this."""
-    from roleml.core.builders.value_types import Flag, Integer, ListOf, Number, Text
+    from roleml.core.builders.value_types import BoundedNumber, Flag, Integer, ListOf, Number, Text
 
     for name, field in fields.items():
         flag, kind = f"--{name.replace('_', '-')}", field.kind
@@ -32,7 +32,7 @@ def add_flags(parser: Any, fields: Mapping[str, Field], **types: Callable[[str],
             parser.add_argument(flag, action=argparse.BooleanOptionalAction, help=text)
             continue
         read: Callable[[str], Any] = str if isinstance(kind, Text) else _value
-        metavar = "N" if isinstance(kind, Integer | Number) else "VALUE"
+        metavar = "N" if isinstance(kind, Integer | Number | BoundedNumber) else "VALUE"
         if isinstance(kind, ListOf) and name not in types:
             read, metavar = partial(_list, str if isinstance(kind.item, Text) else _value), "A,B"
         parser.add_argument(flag, type=types.get(name, read), metavar=metavar, help=text)

@@ -86,12 +86,13 @@ def register(commands: Any) -> None:
         help="number of further workers to wait for, which join with 'roleml worker'; needs RabbitMQ",
     )
     add(
-        "--batch",
+        "--stack",
         type=at_least(1),
         metavar="N",
         help="number of small torch models that each process may train as one computation; overrides the "
         "configuration (default: 1)",
     )
+    add("--batch", dest="stack", type=at_least(1), metavar="N", help="the old name of --stack")
     add(
         "--separate-actors",
         action="store_true",
@@ -158,7 +159,7 @@ def run(arguments: argparse.Namespace) -> int:
         seed=arguments.seed,
         workers=arguments.workers,
         remote_workers=arguments.remote_workers,
-        batch=arguments.batch,
+        stack=arguments.stack,
         separate_actors=arguments.separate_actors,
         clock=arguments.clock,
         track=arguments.track,

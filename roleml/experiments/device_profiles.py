@@ -264,11 +264,12 @@ def check_simulated(section: Mapping[str, Any], marks: Marks | None, problems: P
                 "on the virtual clock, computing takes no time, so 'speed' needs a cost to scale; add one, "
                 "such as 'seconds_per_sample: 0.01' or 'profile: phone', or use 'seconds' instead of 'speed'",
             )
-        elif (section.get("batch") or 1) > 1:
+        elif (section.get("stack") or section.get("batch") or 1) > 1:
+            key = "stack" if section.get("stack") else "batch"
             problems.add(
-                ("experiment", "batch"),
+                ("experiment", key),
                 "models that are trained together have no processor time of their own, which 'speed' of "
-                "devices needs; remove 'batch', or use 'seconds' instead of 'speed'",
+                f"devices needs; remove {key!r}, or use 'seconds' instead of 'speed'",
             )
             return
 

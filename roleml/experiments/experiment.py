@@ -32,6 +32,7 @@ from roleml.experiments.keys import (
     check_section,
     configures_actors,
     shared_keys,
+    without_replaced_stack,
 )
 from roleml.experiments.short_form.changes import changed
 from roleml.experiments.short_form.decisions import Decisions, decisions_to_continue
@@ -117,6 +118,7 @@ class Experiment:
             check_options(config, marks)
             config = _own_copy(config)  # the caller may change it before it is expanded
             short, usual = config, {"experiment": run_section(config[form_of(config).name], path.parent)}
+            usual["experiment"] = without_replaced_stack(usual["experiment"], config.get("experiment"))
             section = changed(usual, {"experiment": config.get("experiment")})["experiment"]
             section = _with_values(section, settings)
         else:
@@ -290,9 +292,14 @@ class Experiment:
         return self._options.remote_workers
 
     @property
+    def stack(self) -> int:
+        """The number of clients' models that each process may train as one computation."""
+        return self.batch  # a subclass may override the old name
+
+    @property
     def batch(self) -> int:
-        """The number of models that each process may train as one computation."""
-        return self._options.batch
+        """The old name of `stack`."""
+        return self._options.stack
 
     @property
     def separate_actors(self) -> bool:
@@ -348,10 +355,12 @@ class Experiment:
         track: str | Sequence[str] | None = None,
         separate_actors: bool | None = None,
         clock: str | None = None,
+        stack: int | None = None,
     ) -> Experiment:
         """Return an experiment with other settings. `None` leaves a setting unchanged.
 
         Args:
+            batch: the old name of `stack`.
             device_marks: the positions of the devices in their file.
             actor: keys for the configuration of every actor, which override those of the experiment.
             settings: values of options, arguments and other keys by a short name, such as `trainer.lr`.
@@ -366,6 +375,10 @@ class Experiment:
         settings = dict(settings or {})
         for name in list(filter(self._means_run_seed, settings)):
             seed = settings.pop(name)
+        for name in list(filter(self._is_other_name_of_stack, settings)):
+            size = settings.pop(name)
+            if batch is None:
+                batch = size
         result = self
         if actor and self.short:  # a setting may expand the short form, which needs the checkpoints for that
             result = self._with_section({**self._section, "actor": {**self.actor, **actor}})
@@ -379,7 +392,7 @@ class Experiment:
                 "seed": seed,
                 "workers": workers,
                 "remote_workers": remote_workers,
-                "batch": batch,
+                "stack": batch if stack is None else stack,
                 "separate_actors": separate_actors,
                 "clock": clock,
                 "track": track,
@@ -392,6 +405,15 @@ class Experiment:
             if not result.conducted:
                 check_list(result.config, self.marks)
         return result._with(_pending=self._pending or self.short is not None)
+
+    def _is_other_name_of_stack(self, name: str) -> bool:
+        """Return True if a `--set` name says `batch` where the experiment has `stack`, or the reverse.
+
+        In a handwritten configuration, only the full name counts: a role may have an argument `batch`.
+        """
+        if name == "experiment.batch" or (name == "batch" and self.short):
+            return "stack" in self._section
+        return name == "experiment.stack" and "batch" in self._section
 
     def _means_run_seed(self, name: str) -> bool:
         """Tell whether a setting is the seed of the run, which the configuration does not need to have."""
@@ -416,6 +438,7 @@ class Experiment:
                 del rest[name]
         if own and self.short:
             section = {key: value for key, value in self._section.items() if key not in own}
+            section = without_replaced_stack(section, own)
             config = {**self.short, form.name: {**self.short[form.name], **own}, "experiment": section}
             result = replace(self, config=config)._with(_decisions=self._decisions)
         return replace(result, config=with_settings(result, rest), short=None) if rest else result
@@ -542,7 +565,7 @@ def _own_copy(config: Any) -> Any:
 def _with_values(section: Any, values: Mapping[str, Any]) -> Any:
     """Return a section `experiment` with other values. `None` leaves one unchanged."""
     given = {key: list(value) if key == "commands" else value for key, value in without_empty(values).items()}
-    return {**section, **given} if given else section
+    return {**without_replaced_stack(section, given), **given} if given else section
 
 
 def _reseeded(config: Any, number: int) -> Any:

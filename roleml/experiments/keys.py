@@ -92,14 +92,7 @@ class ExperimentOptions:
             changes_results=False,
         ),
     ] = 0
-    batch: Annotated[
-        int,
-        Option(
-            "the number of clients whose small torch models train as one stack, in each process",
-            minimum=1,
-            changes_results=False,
-        ),
-    ] = 1
+    batch: Annotated[int, Option("the old name of 'stack'", minimum=1, changes_results=False)] = 1
     devices: Annotated[
         Mapping[str, Mapping[str, Any]], Option("profiles of the devices to simulate", config_type=DEVICES)
     ] = field(default_factory=dict)
@@ -137,6 +130,19 @@ class ExperimentOptions:
             config_type=Number("a time in seconds"),
         ),
     ] = 600
+    stack: Annotated[
+        int,
+        Option(
+            "the number of clients whose small torch models train as one stack, in each process",
+            minimum=1,
+            changes_results=False,
+        ),
+    ] = 1
+
+    def __post_init__(self) -> None:
+        """Give `stack` and its old name `batch` the same value."""
+        size = max(self.stack, self.batch)
+        vars(self).update(stack=size, batch=size)
 
 
 SECTION = Record.of(ExperimentOptions, "experiment", "an experiment")
@@ -153,6 +159,7 @@ LIST = Record(
     },
 )
 
+_STACK_KEYS = ("stack", "batch")
 _NO_COMMANDS = "remove this key: these actors already have their roles, so there is no Conductor"
 
 
@@ -160,6 +167,25 @@ def value_of(section: Mapping[str, Any], key: str) -> Any:
     """Return the value of a key of the section `experiment`, or its default."""
     value = section.get(key)
     return SECTION.fields[key].default if value is None else value
+
+
+def without_replaced_stack(section: Mapping[str, Any], changes: Any) -> dict[str, Any]:
+    """Return an `experiment` section without its stack size, if the mapping `changes` sets a new one.
+
+    The key has two names, `stack` and `batch`, and a new value under either name replaces both.
+    """
+    if not isinstance(changes, Mapping) or changes.keys().isdisjoint(_STACK_KEYS):
+        return dict(section)
+    return {key: value for key, value in section.items() if key not in _STACK_KEYS}
+
+
+def with_old_stack_key(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a run configuration with `stack` for `experiment.stack`, which older hubs would reject."""
+    section = dict(config.get("experiment") or {})
+    if "stack" not in section:
+        return dict(config)
+    section["batch"] = section.pop("stack") or section.get("batch")
+    return {**config, "experiment": section}
 
 
 def shared_keys(section: Mapping[str, Any]) -> dict[str, Any]:
@@ -201,6 +227,11 @@ def check_section(section: Any, marks: Marks | None) -> None:
     problems = Problems(marks)
     SECTION.check(section, ("experiment",), problems)
     problems.raise_if_any()
+    if len({section.get(key) for key in _STACK_KEYS} - {None}) > 1:
+        problems.add(
+            ("experiment", "batch"),
+            "'batch' is the old name of 'stack', which has another value; remove 'batch'",
+        )
     check_simulated(section, marks, problems)
     _check_clock(section, problems)
     own = ("name", "roles", "relationships")

@@ -377,7 +377,7 @@ class Overview:
     def _suggested_stack(self) -> int | None:
         experiment, selected = self.experiment, self._method.clients or 1.0
         has_actors = experiment.devices or experiment.separate_actors
-        if experiment.batch > 1 or has_actors or value_at(experiment.short, "roles"):
+        if experiment.stack > 1 or has_actors or value_at(experiment.short, "roles"):
             return None
         per_round = selected if isinstance(selected, int) else round(selected * self.plan.clients)
         with importing_from([self.plan.folder]):

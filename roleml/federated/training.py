@@ -8,13 +8,14 @@ import sys
 from collections.abc import Callable
 from contextlib import nullcontext
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from roleml.core.builders.value_types import Record
 from roleml.experiments.lifecycle import begin_run
 from roleml.experiments.notebook import in_notebook, run_as_html
 from roleml.experiments.short_form.options import STUDY, TRAINING
 from roleml.experiments.validation import validate
+from roleml.federated.keyword_arguments import StatisticsKeywords, TrainKeywords
 from roleml.federated.overview import Overview, rounds_of
 from roleml.federated.trees_and_statistics import overview_of
 from roleml.library.prediction.predictor import Predictor
@@ -25,6 +26,9 @@ from roleml.shared.named import as_named, as_plain
 from roleml.shared.output import fitted, showing_progress
 from roleml.simulation import Experiment, Outcome, run
 from roleml.simulation.virtual.caller import require_clock, suggestion
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack  # type checkers bring it along; `typing` has it from Python 3.11 on
 
 __all__ = ["Trained", "experiment_of", "statistics", "train"]
 
@@ -70,7 +74,7 @@ def train(
     *,
     output: str | os.PathLike[str] | None = None,
     quiet: bool = False,
-    **options: Any,
+    **options: Unpack[TrainKeywords],
 ) -> Trained:
     """Train a model with simulated clients, and return the run. The given model is not changed.
 
@@ -86,7 +90,11 @@ def train(
 
 
 def statistics(
-    data: Any, *, output: str | os.PathLike[str] | None = None, quiet: bool = False, **options: Any
+    data: Any,
+    *,
+    output: str | os.PathLike[str] | None = None,
+    quiet: bool = False,
+    **options: Unpack[StatisticsKeywords],
 ) -> Statistics:
     """Describe each column of the tables of simulated clients, and find the clients that differ.
 
@@ -161,6 +169,7 @@ def _document_options(function: Callable[..., Any], form: Record) -> None:
         if name not in signature.parameters:
             parameters.append(inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=field.default))
     vars(function)["__signature__"] = signature.replace(parameters=parameters)
+    function.__annotations__["options"] = "Any"  # `get_type_hints` could not evaluate `Unpack`
     lines = (f"    {name}: {field.description}." for name, field in form.fields.items())
     function.__doc__ = "\n".join([inspect.getdoc(function) or "", *lines])
 

@@ -13,7 +13,7 @@ from typing import Any
 from roleml.core.builders.errors import Problems, require_mapping
 from roleml.core.builders.value_types import without_empty
 from roleml.experiments.experiment import Experiment
-from roleml.experiments.keys import with_all_defaults
+from roleml.experiments.keys import with_all_defaults, with_old_stack_key
 from roleml.experiments.saved_model import describe_model
 from roleml.experiments.short_form.options import FEDERATED, STUDY, TRAINING, check_options, is_short
 from roleml.hub.submission import MOST_BYTES, SCRIPT_FILE, Study, Submission
@@ -113,10 +113,8 @@ def _submission(
         experiment = Experiment(file.absolute(), config, marks).changed(settings=settings)
     if experiment.track:
         logger.warning("'track' has no effect on a submitted run; roleml fetch gets its metrics")
-    if experiment.batch > 1:
-        logger.warning(
-            "%r has no effect on a submitted run; each device trains alone", "stack" if short else "batch"
-        )
+    if experiment.stack > 1:
+        logger.warning("'stack' has no effect on a submitted run; each device trains alone")
     if experiment.devices:
         logger.warning("simulated devices have no effect on a submitted run")
     if experiment.clock != "real":
@@ -126,7 +124,7 @@ def _submission(
     with importing_from(experiment.sources):
         _require_commands(experiment)
         experiment = experiment.with_run_seed()
-        config = with_released_names(dict(experiment.config))
+        config = with_released_names(with_old_stack_key(experiment.config))
         described = plain(with_all_defaults(config))
         honours = _honours(config)
         used = own_code(experiment.sources, {**config, "script": str(script or "")}) if key_file else {}

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from roleml.runs.inputs import DATA_CHECKSUM
+from roleml.runs.option_facts import TRAINING_ABSENT_IN_OLD_RUNS, TRAINING_NOT_COMPARED
 from roleml.runs.place import with_places
 from roleml.runs.run import Run
 
@@ -15,10 +16,6 @@ __all__ = ["IN_SWEEP", "OPTIONS", "compared_options"]
 OPTIONS = "options"
 #: the name of the position of a run's combination in its sweep, in the same place
 IN_SWEEP = "position_in_sweep"
-#: the options that do not change a result, and the seed, in which repetitions differ
-_NOT_COMPARED = "seed device workers stack separate_actors track checkpoint resume max_busy_s".split()
-#: the options that the runs of earlier versions lack, with the values that they stand for
-_ADDED = {"architecture": "server", "baselines": False, "clock": "real", "seeded_noise": False}
 
 
 def compared_options(runs: Sequence[Run | None]) -> list[dict[str, Any]] | None:
@@ -27,13 +24,21 @@ def compared_options(runs: Sequence[Run | None]) -> list[dict[str, Any]] | None:
     if len(described) < len(runs):
         return None
     found = [
-        {name: value for name, value in run.details[OPTIONS].items() if name not in _NOT_COMPARED}
+        {
+            name: value
+            for name, value in run.details[OPTIONS].items()
+            if name not in ("seed", *TRAINING_NOT_COMPARED)
+        }
         for run in described
     ]
     sections = [(run.settings or {}).get("experiment") or {} for run in described]
     for options, section in zip(found, sections, strict=True):  # a flag may have replaced these options
         options |= {name: section[name] for name in ("clock", "seeded_noise") if name in section}
-    lacking = {name: value for name, value in _ADDED.items() if any(name in each for each in found)}
+    lacking = {
+        name: value
+        for name, value in TRAINING_ABSENT_IN_OLD_RUNS.items()
+        if any(name in each for each in found)
+    }
     found = [each | {name: lacking[name] for name in lacking if name not in each} for each in found]
     checksums = [(run.settings or {}).get(DATA_CHECKSUM) for run in described]
     sources = [repr([each.get(name) for name in ("data", "test", "validation")]) for each in found]

@@ -147,6 +147,8 @@ class DeclaredOption:
     def _describe_valid_values(self) -> str:
         if self.option.choices:
             return " or ".join(map(repr, self.option.choices))
+        if get_origin(self.annotation) in (list, Sequence):
+            return "a list"
         types = union_members(self.annotation)
         alternatives = []
         if _takes_only_whole_numbers(self.annotation):

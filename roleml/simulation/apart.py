@@ -43,7 +43,7 @@ def run_apart(
 
     Raises:
         CommandError: the broker is the embedded one; there is no Conductor; or there are workers, a
-            batch or device profiles.
+            stack or device profiles.
         EndedTooEarlyError: one of the actors could not start.
         AbsentError, DeploymentError: see `Conductor.configure`.
         Exception: the errors of `roleml.simulation.session.run`.
@@ -63,9 +63,9 @@ def require_separable(experiment: Experiment) -> None:
         raise CommandError(
             "with --processes, each actor has its own process, so there are no workers; remove one of the two"
         )
-    if experiment.batch > 1:
+    if experiment.stack > 1:
         raise CommandError(
-            "models are trained at once only within one process; remove --processes or the batch"
+            "models are trained at once only within one process; remove --processes or the stack"
         )
     if experiment.clock == "virtual":
         raise CommandError("the virtual clock works only within one process; remove --processes")

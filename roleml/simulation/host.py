@@ -134,8 +134,8 @@ class Host:
                 process = SimulatedProcess(
                     config, self._broker, device, self._timeline, self._idle, self._feed
                 )
-            if process.group and experiment.batch > 1:
-                process.group.use_stacks(experiment.batch)
+            if process.group and experiment.stack > 1:
+                process.group.use_stacks(experiment.stack)
             process.when_returned(partial(self._returned, name))
             self.processes[name] = process
         if self._chosen:

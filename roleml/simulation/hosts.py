@@ -95,7 +95,7 @@ class Hosts:
         self.bare = experiment.conductor_deploys()
         all_here = broker.startswith("embedded:") and experiment.workers + experiment.remote_workers == 1
         grouping = self._grouping = choose_groups(experiment, every, broker)
-        if experiment.batch > 1 and not grouping.members:
+        if experiment.stack > 1 and not grouping.members:
             reason = grouping.objection or (
                 "of the option 'separate_actors'"
                 if experiment.separate_actors

@@ -146,7 +146,7 @@ def test_the_form_of_an_expanded_configuration_is_checked() -> None:
     [
         ({"workers": 2}, "there are no workers"),
         ({"remote_workers": 1}, "there are no workers"),
-        ({"batch": 2}, "remove --processes or the batch"),
+        ({"batch": 2}, "remove --processes or the stack"),
         ({"devices": {"c1": {}}}, "device profiles work only within one process"),
     ],
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import re
 import subprocess
 import sys
 import venv
@@ -32,6 +33,32 @@ from roleml.library.workload.datasets.templates import XYDataset
 
 data: XYDataset | templates.XYDataset
 reveal_type(data)
+"""
+
+#: A comment has the error that mypy must report for its line.
+CALLS = """
+from pathlib import Path
+from typing import Any
+
+from roleml import federated
+from roleml.library.architectures import Architecture
+
+own: type[Architecture]
+options: dict[str, Any] = {"rounds": 2}
+columns = ["age", "bmi"]
+run = federated.train("mlp", "digits", rounds=5, per_round=0.5, lr=1, clock="virtual", quiet=True)
+federated.train("mlp", Path("a.csv"), start_from=run, checkpoint=Path("saved"), rounds=None)
+federated.train("mlp", "a.csv", columns=columns, ignore=("id",), classes=range(3), types={"zip": "category"})
+federated.train("mlp", "digits", architecture=own, algorithm={"type": "fedprox", "options": {"mu": 0.1}})
+federated.train("mlp", "digits", fit=lambda model, batches: None, devices={"up_mbps": 5})
+federated.train(script=Path("train.py"), script_args=["--epochs", 1], **options)
+federated.statistics("clinics", columns=columns, ranges={"age": (0, 100)}, quantiles=[0.5], each=False)
+federated.train("mlp", "digits", rouds=5)  # call-arg
+federated.train("mlp", "digits", rounds="ten")  # arg-type
+federated.train("mlp", "digits", rounds=2.5)  # arg-type
+federated.train("mlp", "digits", clock="virtal")  # arg-type
+federated.statistics("clinics", rounds=5)  # call-arg
+federated.statistics("clinics", epsilon="one")  # arg-type
 """
 
 
@@ -96,14 +123,29 @@ def mypy_cache(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return tmp_path_factory.mktemp("mypy")
 
 
-def test_a_type_checker_knows_old_and_current_paths(wheel: Path, tmp_path: Path, mypy_cache: Path) -> None:
+def check_types(program: str, wheel: Path, tmp_path: Path, mypy_cache: Path) -> tuple[int, str]:
+    """Run mypy on a program, in an environment that has only the wheel. Return its exit code and output."""
     venv.create(tmp_path / "environment", symlinks=True)
     (site_packages,) = tmp_path.glob("environment/lib/*/site-packages")
     with zipfile.ZipFile(wheel) as archive:
         archive.extractall(site_packages)
-    (tmp_path / "program.py").write_text(PROGRAM)
+    (tmp_path / "program.py").write_text(program)
 
     options = ["--strict", "--python-executable=environment/bin/python", f"--cache-dir={mypy_cache}"]
-    code, text = run_program(tmp_path, "mypy", *options, "program.py", PYTHONPATH="")
+    return run_program(tmp_path, "mypy", *options, "program.py", PYTHONPATH="")
+
+
+def test_a_type_checker_knows_old_and_current_paths(wheel: Path, tmp_path: Path, mypy_cache: Path) -> None:
+    code, text = check_types(PROGRAM, wheel, tmp_path, mypy_cache)
     assert code == 0, text
     assert "roleml.library.data.templates.XYDataset" in text
+
+
+@pytest.mark.parametrize("wheel", ["from the source package"], indirect=True, scope="module")
+def test_a_type_checker_rejects_only_the_wrong_calls_of_train(
+    wheel: Path, tmp_path: Path, mypy_cache: Path
+) -> None:
+    _, text = check_types(CALLS, wheel, tmp_path, mypy_cache)
+    lines = enumerate(CALLS.splitlines(), 1)
+    expected = [(f"program.py:{number}", line.partition("# ")[2]) for number, line in lines if "# " in line]
+    assert re.findall(r"(?m)^(\S+): error: .*\[([\w-]+)\]$", text) == expected, text

@@ -537,11 +537,11 @@ def _restrict(kind: Kind, option: Option) -> Kind:
             return replace(kind, minimum=option.minimum)
         if option.minimum is not None:
             return replace(kind, minimum=math.ceil(option.minimum))
-    return _Bounded(kind, option)
+    return BoundedNumber(kind, option)
 
 
 @dataclass(frozen=True, eq=False, repr=False)
-class _Bounded(_Simple):
+class BoundedNumber(_Simple):
     """A number in a range that `Integer` and `Number` cannot express, such as one with an upper bound."""
 
     number: Integer | Number

@@ -12,6 +12,7 @@ from roleml.core.builders.errors import Problems, UnknownKeyError
 from roleml.core.builders.keys import ACTOR
 from roleml.core.builders.value_types import Record, without_empty
 from roleml.experiments.device_profiles import ClockKey, SeededNoiseKey
+from roleml.experiments.keys import SECTION
 from roleml.experiments.short_form.devices import ClientDevices, devices_section
 from roleml.library.data.options import DataOptions
 from roleml.library.statistics.options import StatisticsOptions
@@ -410,11 +411,10 @@ def run_section(options: Mapping[str, Any], folder: Path = Path()) -> dict[str, 
     """
     given = without_empty(options)
     section: dict[str, Any] = {"commands": ["call coordinator run"]}
-    same = ("seed", "workers", "separate_actors", "track", "clock", "seeded_noise", "max_busy_s")
-    section |= {key: given[key] for key in same if key in given}
+    # an option with the name of a key of the section sets that key
+    section |= {key: given[key] for key in SECTION.fields if key in given and key in TRAINING.fields}
     if "devices" in given:
         section["devices"] = devices_section(given["devices"], folder, (FEDERATED, "devices"))
-    section |= {"batch": given["stack"]} if "stack" in given else {}
     if "checkpoint" not in given:
         return section
     actor = {"checkpoint": os.path.abspath(given["checkpoint"]), "resume": given.get("resume") or None}

@@ -11,6 +11,7 @@ from typing import Any
 
 from roleml.library.conductor.helpers import unescaped
 from roleml.library.data.options import STORED_DECISIONS
+from roleml.runs.option_facts import EXPERIMENT_ABSENT_IN_OLD_RUNS, EXPERIMENT_NOT_COMPARED
 from roleml.runs.settings import Setting
 from roleml.runs.values import plain
 
@@ -19,12 +20,9 @@ __all__ = ["MISSING", "differences", "differing", "identity", "labels", "relevan
 #: The value of a setting that a configuration does not have.
 MISSING: Any = object()
 
-#: Keys that do not change a result: those of an experiment, of an actor, and of any object.
-_OF_EXPERIMENT = "workers remote_workers batch separate_actors idle_models_mb track max_busy_s".split()
+#: Keys that do not change a result: those of an actor, and of any object.
 _OF_ACTOR = "broker src checkpoint resume debug tracing address contacts allow_pickle pickle_key_file".split()
 _OF_ANY = ("num_threads", "serializer_destination", STORED_DECISIONS)
-#: Defaults of an experiment that the settings of earlier versions lack.
-_ADDED = {"clock": "real", "seeded_noise": False}
 #: An argument `device` may also be a sensor or a phone, whose data change the result.
 _TORCH_DEVICE = re.compile(r"None|((auto|cpu|cuda|mps|xpu)(:\d+)?,? ?)+")
 
@@ -37,7 +35,10 @@ def relevant(config: Any, path: tuple[Any, ...] = ()) -> Any:
         return config
     left_out = set(_OF_ANY)
     if path == ("experiment",):
-        left_out |= {*_OF_EXPERIMENT, *(key for key, usual in _ADDED.items() if config.get(key) == usual)}
+        left_out |= {
+            *EXPERIMENT_NOT_COMPARED,
+            *(key for key, usual in EXPERIMENT_ABSENT_IN_OLD_RUNS.items() if config.get(key) == usual),
+        }
     if _TORCH_DEVICE.fullmatch(str(config.get("device"))):
         left_out.add("device")
     if config.get("baselines") is None:  # the settings of earlier versions lack this default

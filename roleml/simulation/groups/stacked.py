@@ -1,4 +1,4 @@
-"""The setting `batch`: a group trainer trains the models of many clients as one stack.
+"""The setting `stack`: a group trainer trains the models of many clients as one stack.
 
 The first task of a stack trains the epochs of all its clients ahead. Then each client's task runs as usual,
 and takes its finished epochs. A client trains by itself all that the stack has left, so it also raises its

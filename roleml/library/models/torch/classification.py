@@ -53,7 +53,7 @@ class SimpleTorchXYTrainableModel(SimpleTorchModel):
 
     @property
     def trains_in_stacks(self) -> bool:
-        """True if a simulation with `batch` may do the work of `default_xy_train`, and not call `train`."""
+        """True if a simulation with `stack` may do the work of `default_xy_train`, and not call `train`."""
         return True
 
     def train(self, data: Iterable[Batch], **options: Any) -> dict[str, float]:

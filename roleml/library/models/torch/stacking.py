@@ -1,4 +1,4 @@
-"""The training of many clients' models as one computation, in simulations with the setting `batch`.
+"""The training of many clients' models as one computation, in simulations with the setting `stack`.
 
 The clients' weights, batches and optimiser states are stacked: each tensor gets a row for each client. The
 result is that of `default_xy_train` for each client, except for rounding. `StackCheck` compares some steps of

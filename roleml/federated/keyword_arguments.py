@@ -1,0 +1,258 @@
+"""The keyword arguments of `train` and `statistics`, for editors and type checkers."""
+
+# written by docs/tools/option_files.py from the options' declarations: edit those, then `make schema`
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Literal, Protocol, SupportsFloat, SupportsIndex, TypeAlias, TypedDict
+
+from roleml.library.algorithms import Algorithm
+from roleml.library.architectures import Architecture
+
+FilePath: TypeAlias = str | os.PathLike[str]
+# the protocols admit NumPy's numbers
+Integer: TypeAlias = int | SupportsIndex
+Number: TypeAlias = float | SupportsFloat
+
+
+class Array(Protocol):
+    """A NumPy array, which a call may pass in place of a list."""
+
+    def tolist(self) -> Any:
+        """Return the items as a list of Python values."""
+
+
+class TrainKeywords(TypedDict, total=False):
+    """The options of `federated.train`. None selects the default."""
+
+    model_args: Mapping[str, Any] | None
+    """arguments of the model's class; for a pretrained model: rank, layers, max_tokens, dtype; for trees:
+    max_depth and others."""
+    start_from: FilePath | None
+    """the folder of an earlier run, whose model is trained further."""
+    rounds: Integer | None
+    """the number of rounds; for trees, 100 by default (default: 10)."""
+    per_round: Integer | Number | None
+    """the number of clients in a round, or a share such as 0.1; by default all."""
+    epochs: Integer | None
+    """the passes of a client over its data in a round (default: 1)."""
+    loss: Any
+    """cross-entropy, nll, binary, mse, mae, huber, or your own; by default that of the task."""
+    optimizer: Any
+    """sgd, adam, adamw, a class, or {type: sgd, options: {momentum: 0.9}}; by default sgd, and adamw for a
+    pretrained model."""
+    lr: Number | None
+    """the learning rate; by default 0.05 for sgd, and else the optimiser's."""
+    fit: str | Callable[..., Any] | None
+    """your function for one epoch: fit(model, batches), or with a third 'optimizer'."""
+    evaluate: str | Callable[..., Any] | None
+    """your function for a test: evaluate(model, batches) returns metrics by name, or (loss, accuracy)."""
+    script: FilePath | None
+    """a Python file with a loop over federated.rounds; each client runs it."""
+    script_args: Sequence[Any] | Array | None
+    """the command line of the script."""
+    algorithm: str | Mapping[str, Any] | type | Algorithm | None
+    """fedavg, fedprox, scaffold, fednova, fedbn, ditto, fedadam, fedyogi, fedadagrad, fedavgm, median,
+    trimmed-mean, a subclass of Algorithm, or {type: fedprox, options: {mu: 0.1}}; for trees: histograms or
+    bagging (default: fedavg)."""
+    updates: Any
+    """small, tiny, a step for updates such as int8, or a list of them."""
+    epsilon: Number | None
+    """the budget of differential privacy for the run."""
+    of: Literal["clients", "records"] | None
+    """whom 'epsilon' protects: whole clients, or single records such as patients (default: clients)."""
+    delta: Number | None
+    """the probability that 'epsilon' does not hold (default: 1e-05)."""
+    clip: Number | None
+    """the largest norm of an update, or of a record's gradient; with 'epsilon', 1 by default."""
+    metric: str | None
+    """the metric that chooses the model, such as f1; by default accuracy or loss."""
+    scores: Sequence[str] | Array | None
+    """further metrics to report, such as f1 and auc."""
+    patience: Integer | None
+    """stop after this many rounds without a better model."""
+    device: str | None
+    """the torch device, such as cuda or auto."""
+    workers: Integer | None
+    """the number of processes that share the clients (default: 1)."""
+    stack: Integer | None
+    """the number of clients whose small torch models train as one computation; the result differs by
+    rounding (default: 1)."""
+    separate_actors: bool | None
+    """make each simulated client an actor, which is slower (default: False)."""
+    track: str | None
+    """a tracker for the run: mlflow, tensorboard or wandb."""
+    checkpoint: FilePath | None
+    """a folder for the state after each round, to resume the run."""
+    resume: bool | None
+    """continue from 'checkpoint' (default: False)."""
+    scale_target: bool | None
+    """let a regression learn standardised numbers; default: unless the model is trained or scales
+    itself."""
+    architecture: str | Mapping[str, Any] | type[Architecture] | Architecture | None
+    """server, hierarchy, async, gossip, local, pooled, a subclass of Architecture, or {type: gossip,
+    options: {graph: torus}} (default: server)."""
+    baselines: bool | None
+    """also test, at each client, a model that it has trained alone, and one trained on all data (default:
+    False)."""
+    devices: FilePath | Mapping[str, Any] | None
+    """the simulated device of all clients, such as phone or {up_mbps: 5}; patterns of actors with their
+    devices; or a YAML file with such patterns."""
+    clock: Literal["real", "virtual"] | None
+    """with 'virtual', waiting takes no real time, and the same seed gives the same run (default: real)."""
+    seeded_noise: bool | None
+    """with the virtual clock: the noise for privacy follows the seed, and so protects nothing (default:
+    False)."""
+    max_busy_s: Number | None
+    """with the virtual clock: the most processor time for one training; by default 600 s."""
+    seed: Integer | None
+    """the seed of all random numbers of the run (default: 0)."""
+    target: Any
+    """the column or field to predict, or a list of them; false for none."""
+    task: Literal["classification", "regression", "multilabel", "text"] | None
+    """classification, regression, multilabel or text."""
+    classes: Sequence[Any] | Array | None
+    """the names of all classes, in the order of their numbers."""
+    by: Any
+    """the column that names the client of a row, or 'folder' or 'file'."""
+    test: Any
+    """the share of the samples that tests the chosen model, or a path (default: 0.2)."""
+    validation: Any
+    """the share of the samples that chooses the model, or a path (default: 0.1)."""
+    group: str | None
+    """a column such as the patient; rows with one value stay in one part."""
+    time_column: str | None
+    """a column of dates or numbers; the latest rows test the model."""
+    schema: Mapping[str, Any] | None
+    """the classes, columns and scales that all clients use."""
+    columns: Sequence[Any] | Array | None
+    """the columns or fields that the model gets; by default all others."""
+    ignore: Sequence[str] | Array | None
+    """columns to leave out."""
+    types: Mapping[str, Any] | None
+    """number, date, category or a list of categories, by column."""
+    rename: Mapping[Any, Any] | None
+    """new names of columns and values, as in {Gender: Sex, Sex: {female: F}}."""
+    text: str | None
+    """the column with texts, which the model gets as strings."""
+    files: str | None
+    """the column with the names of image files."""
+    header: Integer | None
+    """the line with the names of the columns, from 1; 0 for none."""
+    delimiter: str | None
+    """the character between the cells of a row."""
+    decimal: str | None
+    """the decimal sign: '.' or ','."""
+    dates: str | None
+    """day-first or month-first, for dates such as 01/02/2024."""
+    encoding: str | None
+    """the encoding of text files, such as cp1251."""
+    missing: Sequence[Any] | Array | None
+    """further values that mark a missing value, such as -999."""
+    sheet: str | None
+    """the sheet of an Excel workbook."""
+    size: Integer | None
+    """the width and height to which images are scaled, in pixels (default: 32)."""
+    grey: bool | None
+    """read images with one channel instead of three (default: False)."""
+    pixel_range: Sequence[Number] | Array | None
+    """the values of black and white, for images with over 8 bits."""
+    keep: bool | None
+    """keep up to 256 MB of scaled images in memory (default: True)."""
+    raw: bool | None
+    """pass on a dataset's batches as they are, without any preprocessing."""
+    ignore_index: Integer | None
+    """the label that is not a class; by default that of the loss."""
+    batch_size: Integer | None
+    """the number of samples in a batch (default: 32)."""
+    shuffle: bool | None
+    """train in a new order in each pass (default: True)."""
+    drop_last: bool | None
+    """leave out the last batch of a training pass if it is smaller (default: False)."""
+    prefetch: Integer | None
+    """the number of batches that a thread reads ahead (default: 0)."""
+    augment: Sequence[Any] | Array | None
+    """transforms of torchvision for the training part."""
+    transforms: Any
+    """transforms of torchvision: a list for all parts, or a list by part."""
+    clients: Integer | None
+    """the number of clients among which the samples are divided."""
+    alpha: Number | None
+    """the Dirichlet parameter for non-IID clients; with 0.1, each has few classes."""
+    classes_per_client: Integer | None
+    """the number of classes that each client has."""
+    sizes: Any
+    """unequal sizes: a weight for each client, or their spread, such as 1.0."""
+    division: Any
+    """your own way to divide the samples: a subclass of Division."""
+    normalize: bool | None
+    """scale inputs to mean 0 and deviation 1; default for tables."""
+
+
+class StatisticsKeywords(TypedDict, total=False):
+    """The options of `federated.statistics`. None selects the default."""
+
+    min_count: Integer | None
+    """groups with fewer rows are hidden (default: 5)."""
+    bins: Integer | None
+    """the approximate number of bins in a histogram (default: 12)."""
+    quantiles: Sequence[Number] | Array | None
+    """the quantiles of each column (default: (0.05, 0.25, 0.5, 0.75, 0.95))."""
+    ranges: Mapping[str, Sequence[Number] | Array] | None
+    """the ranges of histograms, such as {age: [0, 100]}; others are found from counts."""
+    epsilon: Number | None
+    """the privacy budget of a row, which adds noise to all figures."""
+    delta: Number | None
+    """the probability with which the guarantee of epsilon may fail (default: 1e-05)."""
+    each: bool | None
+    """show each simulated client's figures; the default, except in secure sums."""
+    extremes: bool | None
+    """show the minimum and maximum of each simulated client."""
+    updates: Any
+    """secure-sum, which hides each client's part of the sums."""
+    workers: Integer | None
+    """the number of processes that share the clients (default: 1)."""
+    seed: Integer | None
+    """the seed of all random numbers of the run (default: 0)."""
+    target: Any
+    """the column by which 'alpha' divides the rows."""
+    task: Literal["classification", "regression", "multilabel", "text"] | None
+    """classification, regression, multilabel or text."""
+    classes: Sequence[Any] | Array | None
+    """the names of all classes, in the order of their numbers."""
+    by: Any
+    """the column that names the client of a row, or 'folder' or 'file'."""
+    columns: Sequence[Any] | Array | None
+    """the columns to describe; by default all but texts and identifiers."""
+    ignore: Sequence[str] | Array | None
+    """columns to leave out."""
+    types: Mapping[str, Any] | None
+    """number, date, category or a list of categories, by column."""
+    rename: Mapping[Any, Any] | None
+    """new names of columns and values, as in {Gender: Sex, Sex: {female: F}}."""
+    header: Integer | None
+    """the line with the names of the columns, from 1; 0 for none."""
+    delimiter: str | None
+    """the character between the cells of a row."""
+    decimal: str | None
+    """the decimal sign: '.' or ','."""
+    dates: str | None
+    """day-first or month-first, for dates such as 01/02/2024."""
+    encoding: str | None
+    """the encoding of text files, such as cp1251."""
+    missing: Sequence[Any] | Array | None
+    """further values that mark a missing value, such as -999."""
+    sheet: str | None
+    """the sheet of an Excel workbook."""
+    clients: Integer | None
+    """the number of clients among which the samples are divided."""
+    alpha: Number | None
+    """the Dirichlet parameter for non-IID clients; with 0.1, each has few classes."""
+    classes_per_client: Integer | None
+    """the number of classes that each client has."""
+    sizes: Any
+    """unequal sizes: a weight for each client, or their spread, such as 1.0."""
+    division: Any
+    """your own way to divide the samples: a subclass of Division."""
