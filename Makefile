@@ -22,7 +22,7 @@ ARGS     ?=
 TESTS    := tests/shared tests/messaging tests/core tests/library --ignore=tests/library/secure --ignore=tests/library/analytics
 DIST     ?= dist
 # The tests of a file share their fixtures, so they run in one process. Many tests wait, so there are more processes
-# than cores. tests/conftest.py sorts the files, with long ones first.
+# than cores. tests/durations.py sorts the files, with long ones first.
 SIDE_BY_SIDE := --numprocesses 4 --dist loadfile --no-loadscope-reorder
 BIN      := $(VENV)/bin
 

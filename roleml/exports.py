@@ -47,8 +47,9 @@ EXPORTS: dict[str, dict[str, list[str]]] = {
     },
     "data": {
         ".bases": ["Dataset", "IterableDataset"],
+        ".batches": ["combine"],
         ".data": ["Data", "read"],
-        ".digits": ["DigitsDataset", "MNIST5kDataset", "combine"],
+        ".digits": ["DigitsDataset", "MNIST5kDataset"],
         ".reading": ["read_once"],
         ".templates": ["XYDataset"],
         ".views": ["DatasetView", "DatasetViewFactory"],

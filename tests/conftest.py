@@ -16,19 +16,6 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
-HERE = Path(__file__).parent
-#: Folders with quick tests.
-PARTS = {"core", "library", "messaging", "shared"}
-#: Files that take minutes. If one of them began late, its worker would go on long after the others.
-LONGEST = [
-    "test_docs.py",
-    "test_readme.py",
-    "broker/test_recovery.py",
-    "cli/test_new.py",
-    "test_release.py",
-    "faults/test_cluster.py",
-]
-
 #: Packages that the extra `unit` does not install. A test that needs one has the mark `extra`, or its file
 #: imports one at the top. Where these tests are left out, no other test can import the packages.
 EXTRA = "torch torchvision safetensors transformers peft PIL mlxtend mlflow tensorboardX nbclient".split()
@@ -38,7 +25,7 @@ IMPORTS_EXTRA = re.compile(rf"^(import|from) ({'|'.join(EXTRA)})\b", re.MULTILIN
 # Failed assertions in these modules also show their values.
 pytest.register_assert_rewrite("tests.messaging", "tests.broker", "tests.faults", "tests.core")
 
-pytest_plugins = ["tests.broker.fixtures", "tests.warm.fixtures"]
+pytest_plugins = ["tests.broker.fixtures", "tests.durations", "tests.warm.fixtures"]
 
 os.environ.setdefault("MPLBACKEND", "Agg")
 # Several tests run at the same time. With more threads, torch wastes most of the processor's time on waiting.
@@ -87,14 +74,6 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if not without_extra(config) or collection_path.suffix != ".py":
         return None
     return bool(IMPORTS_EXTRA.search(collection_path.read_text(encoding="utf-8"))) or None
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Begin with tests of complete programs, which take longest, so that all workers end at the same time."""
-    places = {HERE / name: place for place, name in enumerate(LONGEST)}
-    for path in {item.path for item in items} - places.keys():
-        places[path] = len(LONGEST) + (path.relative_to(HERE).parts[0] in PARTS)
-    items.sort(key=lambda item: places[item.path])
 
 
 @pytest.hookimpl(wrapper=True)

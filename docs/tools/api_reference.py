@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import inspect
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -132,6 +133,15 @@ def source_file(package: str, name: str) -> str:
     if not module.startswith("roleml."):
         module = package
     return Path(inspect.getfile(importlib.import_module(module))).relative_to(ROOT).as_posix()
+
+
+def with_public_names(text: str) -> str:
+    """Return a text in which the library's exported classes and functions have their public dotted names."""
+    for subject in EXPORTS:
+        package = f"roleml.library.{subject}"
+        for name, module in exports_of(package).items():
+            text = re.sub(rf"{re.escape(module)}\.{name}\b", f"{package}.{name}", text)
+    return text
 
 
 def source_with_exports(package: str, file: Path) -> str:

@@ -164,7 +164,10 @@ def described(record: Record, name: str) -> str:
     text = re.sub(r"[|<]", r"\\\g<0>", field.description)
     if field.required:
         return f"**required**: {text}"
-    return text if field.default in (None, "") else f"{text} (default: `{json.dumps(field.default)}`)"
+    if field.default in (None, ""):
+        return text
+    default = api_reference.with_public_names(json.dumps(field.default))
+    return f"{text} (default: `{default}`)"
 
 
 def run_schema() -> dict[str, Any]:
