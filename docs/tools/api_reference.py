@@ -59,6 +59,13 @@ PAGES: dict[str, tuple[str, str, list[str]]] = {
         ["roleml.simulation", "roleml.cli.main"],
     ),
 }
+#: package -> its classes that another package exports too. Sphinx accepts only one description of a class.
+DESCRIBED_ELSEWHERE = {
+    "roleml.federated": "Algorithm",
+    "roleml.kits.interfaces": "Runnable",
+    "roleml.kits.workload": "Dataset, DatasetView, TestableModel, TrainableModel, XYDataset",
+    "roleml.library.rounds": "Round",
+}
 
 WRITTEN = "<!-- written by `make schema` from the exports of the packages -->"
 BEGIN_OF_EXPORTS = "# `make schema` writes the rest of this file from the table in roleml/exports.py.\n"
@@ -90,7 +97,7 @@ PACKAGE = """
 .. automodule:: {package}
    :members:
    :show-inheritance:
-```
+{more_options}```
 """
 
 EXPORTING = """
@@ -120,7 +127,10 @@ def reference_page(title: str, introduction: str, packages: list[str]) -> str:
         # The `__all__` of a package in the library is out of date until this program has ended.
         names = exports_of(package) or importlib.import_module(package).__all__
         links = [f"[`{name}`](../../../{source_file(package, name)})" for name in sorted(names)]
-        text += PACKAGE.format(package=package, names=",\n".join(links))
+        more_options = ""
+        if package in DESCRIBED_ELSEWHERE:
+            more_options = f"   :exclude-members: {DESCRIBED_ELSEWHERE[package]}\n"
+        text += PACKAGE.format(package=package, names=",\n".join(links), more_options=more_options)
     return text
 
 
