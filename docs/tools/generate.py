@@ -9,13 +9,13 @@ import ast
 import inspect
 import json
 import re
-import runpy
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import api_reference
+import option_files
 
 from roleml.cli.explain.pages import codes, file_name, title
 from roleml.core.builders.actor import CONVERTED_KEYS, BaseActorBuilder
@@ -282,7 +282,7 @@ def files() -> dict[Path, str]:
         **api_reference.files(),
         DOCS / "actor.schema.json": json.dumps(json_schema(), indent=2) + "\n",
         DOCS / "run.schema.json": json.dumps(run_schema(), indent=2) + "\n",
-        **runpy.run_path(str(DOCS / "tools/option_files.py"))["files"](),
+        **option_files.files(),
         **with_block("role/elements.py", element_overloads()),
         **with_block("builders/element.py", element_dictionaries()),
         **with_block("builders/actor.py", builder_attributes()),

@@ -49,7 +49,7 @@ and type checkers find wrong names and types. Both functions also take `output`,
 """
 
 TRAINING_EXAMPLES = {
-    HelpGroup.USUAL: 'federated.train("mlp", "digits", clients=4, rounds=2, algorithm="fedprox", seed=1)',
+    HelpGroup.USUAL: 'federated.train("mlp", "digits", clients=4, rounds=2, algorithm="fedadam", seed=1)',
     HelpGroup.MODEL: """
         from torch import nn
 

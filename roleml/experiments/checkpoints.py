@@ -18,13 +18,13 @@ from roleml.experiments.short_form.decisions import DECISIONS, Decisions
 from roleml.experiments.short_form.options import form_of
 from roleml.library.data.options import STORED_DECISIONS
 from roleml.runs.folder import IN_RUN, RUN, holds_run
-from roleml.runs.inputs import DATA_CHECKSUM, data_checksum
+from roleml.runs.input_files import DATA_CHECKSUM, data_checksum
+from roleml.runs.json_values import plain
 from roleml.runs.lock import LOCK, locked
 from roleml.runs.resuming import NOTE, Saved, cannot_continue, commands_of
 from roleml.runs.run import Run, set_aside
 from roleml.runs.saved_progress import HOW_TO_SAVE, SavedProgress, saved_progress
 from roleml.runs.settings import replaced
-from roleml.runs.values import plain
 
 __all__ = ["Start", "is_in_run", "move_back", "with_checkpoint_warnings"]
 

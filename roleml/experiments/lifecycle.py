@@ -32,15 +32,15 @@ from roleml.experiments.saved_model import describe_model, save_predictor, with_
 from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.recorded_options import short_options
 from roleml.experiments.validation import require_valid
-from roleml.runs.code import own_code
 from roleml.runs.compat import LossUnit
-from roleml.runs.earlier import destinations
+from roleml.runs.earlier_files import destinations
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, PREDICTOR, RUN, holds_run
 from roleml.runs.options import OPTIONS
 from roleml.runs.privacy import record_guarantee
 from roleml.runs.run import RESUME_WARNING, Run
 from roleml.runs.settings import replaced, settings
 from roleml.runs.tracking import require_trackers, tracked
+from roleml.runs.user_code import own_code
 from roleml.shared.importing import importing_from
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError, reading

@@ -11,7 +11,7 @@ from typing import Any
 
 from roleml.library.recorder.progress import MOST_METRICS, OnProgress, Progress, clock
 from roleml.runs.compare.comparison import main_curves
-from roleml.runs.compare.runs import read_run
+from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.folder import holds_run
 from roleml.shared.printable import printable
 

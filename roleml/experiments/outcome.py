@@ -10,10 +10,10 @@ from typing import Any
 from roleml.experiments.notebook import run_as_html
 from roleml.library.recorder.entries import RECORD, TOTAL_BYTES, RecordReader
 from roleml.messaging.stats import Sent
+from roleml.runs.json_values import plain
 from roleml.runs.report.data import Reader
 from roleml.runs.report.result import result_of
 from roleml.runs.run import Run
-from roleml.runs.values import plain
 from roleml.shared.intervals import ENDS
 from roleml.shared.printable import printable
 from roleml.shared.units import duration, size

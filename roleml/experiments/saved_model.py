@@ -16,8 +16,8 @@ from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.description import WRITE_NPZ
 from roleml.library.conductor.helpers import unescaped
 from roleml.runs.folder import PREDICTOR
+from roleml.runs.json_values import plain
 from roleml.runs.settings import replaced, settings
-from roleml.runs.values import plain
 from roleml.shared.importing import importing_from
 from roleml.shared.replacing import replace_text
 

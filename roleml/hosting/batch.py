@@ -23,7 +23,7 @@ from roleml.hosting.processes import (
 )
 from roleml.hosting.restarts import RestartPolicy
 from roleml.monitoring.backlog import RunTasks
-from roleml.runs.earlier import destinations
+from roleml.runs.earlier_files import destinations
 from roleml.runs.run import RESUME_WARNING, Run
 from roleml.shared.importing import importing_from
 from roleml.shared.interruptions import Interruption, StopSignals

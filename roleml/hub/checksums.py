@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from roleml.runs.inputs import data_checksum
+from roleml.runs.input_files import data_checksum
 from roleml.shared.replacing import replace_text
 
 __all__ = ["PartChecksum", "changed_data_warning", "machine_secret", "site_checksum"]

@@ -21,9 +21,9 @@ from roleml.hub.use import class_of
 from roleml.library.conductor.fleet import FLEET, FleetOptions
 from roleml.library.conductor.helpers import match_actors
 from roleml.names import with_released_names
-from roleml.runs.code import own_code
+from roleml.runs.json_values import plain
 from roleml.runs.settings import settings as values_in
-from roleml.runs.values import plain
+from roleml.runs.user_code import own_code
 from roleml.shared.importing import as_class, importing_from
 from roleml.shared.module_files import imports_of, installed_at
 from roleml.shared.usage import CommandError, reading

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from roleml.runs.compare.comparison import Group, as_written, comparable
 from roleml.runs.compare.differences import MISSING, differences
-from roleml.runs.compare.runs import read_run
+from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.compare.table import aligned
 from roleml.runs.finding import shown_path
 from roleml.runs.place import with_places

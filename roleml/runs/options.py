@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from roleml.runs.inputs import DATA_CHECKSUM
+from roleml.runs.input_files import DATA_CHECKSUM
 from roleml.runs.option_facts import TRAINING_ABSENT_IN_OLD_RUNS, TRAINING_NOT_COMPARED
 from roleml.runs.place import with_places
 from roleml.runs.run import Run

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from roleml.runs.inputs import DATA_CHECKSUM
+from roleml.runs.input_files import DATA_CHECKSUM
 from roleml.runs.run import Run
 
 __all__ = ["AT_HUB", "SITE_CHECKSUMS", "place_of", "sites_with_other_data", "with_places"]

@@ -11,7 +11,7 @@ from typing import Any
 
 from roleml.runs.compare.differences import MISSING, differing, labels, relevant
 from roleml.runs.finding import runs_in, shown_path
-from roleml.runs.inputs import with_moved_paths
+from roleml.runs.input_files import with_moved_paths
 from roleml.runs.run import Run
 from roleml.runs.settings import Setting
 from roleml.shared.replacing import replace_text

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Literal, get_args
 
 from roleml.runs import origin
-from roleml.runs.earlier import EarlierFiles
+from roleml.runs.earlier_files import EarlierFiles
 from roleml.runs.folder import (
     CODE,
     CONFIG,
@@ -27,8 +27,8 @@ from roleml.runs.folder import (
     move_run,
     new_run_folder,
 )
+from roleml.runs.json_values import plain
 from roleml.runs.lock import is_abandoned, locked
-from roleml.runs.values import plain
 from roleml.shared.collections.nested import value_at
 from roleml.shared.replacing import replace_text
 from roleml.shared.tracebacks import with_frames

@@ -17,7 +17,7 @@ from roleml.library.recorder.mlflow import MLflowWriter, open_store
 from roleml.library.recorder.tensorboard import TensorBoardWriter
 from roleml.library.recorder.wandb import WandbWriter
 from roleml.runs.compare.differences import shown
-from roleml.runs.compare.runs import Curves
+from roleml.runs.compare.recorded_run import Curves
 from roleml.runs.folder import RUN, RUNS
 from roleml.runs.run import Run
 from roleml.runs.settings import settings

@@ -63,8 +63,8 @@ def test_a_new_option_needs_only_its_declaration_and_generated_files(tmp_path: P
     declarations.write_text(source.replace("    rounds: ", f"{NEW_OPTIONS}    rounds: ", 1), encoding="utf-8")
     (tmp_path / "program.py").write_text(USE_NEW_OPTIONS, encoding="utf-8")
 
-    for program in ("docs.tools.generate", "program"):
-        code, output = run_program(tmp_path, program, PYTHONPATH=str(tmp_path))
+    for program in ("generate", "program"):
+        code, output = run_program(tmp_path, program, PYTHONPATH=str(tmp_path / "docs/tools"))
         assert code == 0, output
 
     assert "expected a number of at least 1 and below 99, not 99" in output

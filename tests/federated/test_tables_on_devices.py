@@ -17,7 +17,7 @@ from roleml.hub.policy import refusal
 from roleml.hub.settings import DeviceSettings
 from roleml.library.trees.forest import Forest
 from roleml.runs.compare.comparison import compare
-from roleml.runs.compare.runs import read_run
+from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.run import Run
 from tests.broker.broker import Broker
 from tests.hub.world import world_on, write

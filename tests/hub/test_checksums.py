@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from roleml.hub.checksums import PartChecksum, machine_secret, site_checksum
-from roleml.runs.inputs import data_checksum
+from roleml.runs.input_files import data_checksum
 
 
 def test_a_checksum_follows_the_data_and_cannot_be_computed_without_the_secret(tmp_path):

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from roleml import federated
-from roleml.runs.compare.runs import read_run
+from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.finding import runs_in
 from roleml.runs.report.data import Reader
 from tests.programs import run_program

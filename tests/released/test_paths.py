@@ -19,7 +19,7 @@ from roleml.library.algorithms import FedProx
 from roleml.library.mergers.robust import CoordinateMedian
 from roleml.library.peers.meeting import Arrival
 from roleml.messaging.codec import Codec, classes
-from roleml.runs.values import plain
+from roleml.runs.json_values import plain
 from roleml.shared.importing import load_definition
 from roleml.shared.named import as_named
 from tests.programs import run_program

@@ -8,7 +8,7 @@ from pathlib import Path
 from roleml.exports import EXPORTS, exports_of
 from roleml.messaging.codec.classes import wire_name
 from roleml.names import with_released_names
-from roleml.runs.values import plain
+from roleml.runs.json_values import plain
 from roleml.shared.named import as_named
 
 #: What a1609ed9 wrote for its roles, architectures, algorithms, steps, mergers, models, datasets, short names

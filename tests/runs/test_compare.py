@@ -16,7 +16,7 @@ from roleml.cli.main import main
 from roleml.library.recorder.entries import Entry
 from roleml.runs.compare.comparison import Comparison, Group, Value, compare
 from roleml.runs.compare.differences import differences
-from roleml.runs.compare.runs import Curves, find_runs, read_run
+from roleml.runs.compare.recorded_run import Curves, find_runs, read_run
 from roleml.runs.compare.table import ComparisonTable, to_latex, to_text
 from roleml.runs.run import Run
 from roleml.shared.yaml_files import save_yaml

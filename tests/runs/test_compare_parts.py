@@ -13,7 +13,7 @@ from matplotlib.figure import Figure
 from roleml.runs.compare.comparison import compare
 from roleml.runs.compare.differences import MISSING, differences, labels, relevant, shown, without_seeds
 from roleml.runs.compare.plot import plot
-from roleml.runs.compare.runs import RecordedRun, read_run
+from roleml.runs.compare.recorded_run import RecordedRun, read_run
 from roleml.runs.compare.table import ComparisonTable, to_text
 from roleml.runs.run import Run
 

@@ -11,7 +11,7 @@ import pytest
 from roleml.core.context import RoleInstanceID
 from roleml.library.recorder.entries import Entry
 from roleml.runs.compare.comparison import Group, Value, compare
-from roleml.runs.compare.runs import Curves, RecordedRun
+from roleml.runs.compare.recorded_run import Curves, RecordedRun
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 from roleml.simulation.sweep.ranking import best_of

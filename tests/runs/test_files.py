@@ -13,14 +13,14 @@ from typing import Any
 import numpy as np
 import pytest
 
-from roleml.runs import inputs
+from roleml.runs import input_files
 from roleml.runs.finding import find_folder, runs_in, shown_path
 from roleml.runs.folder import CONFIG, OUTCOME, RUN, file_name, move_run
-from roleml.runs.inputs import data_checksum
+from roleml.runs.input_files import data_checksum
+from roleml.runs.json_values import plain
 from roleml.runs.lock import is_abandoned, locked
 from roleml.runs.origin import command_line, save_code
 from roleml.runs.resuming import NOTE, Saved
-from roleml.runs.values import plain
 from roleml.shared.usage import CommandError
 
 
@@ -113,7 +113,7 @@ def test_only_existing_files_of_datasets_have_a_checksum() -> None:
 def test_visible_data_count_with_their_first_bytes_and_all_names_and_sizes(
     name: str, text: str, counts: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(inputs, "_MOST_BYTES", 3)
+    monkeypatch.setattr(input_files, "_MOST_BYTES", 3)
     write("data/a", "12")
     write("data/b/a", "12")
     before = checksum("data")

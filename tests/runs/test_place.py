@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from roleml.runs.compare.comparison import compare
-from roleml.runs.compare.runs import RecordedRun
+from roleml.runs.compare.recorded_run import RecordedRun
 from roleml.runs.run import Run
 
 LOCAL, HUB = {"data_checksum": "aa", "lr": 1}, {"fleet": {"at_least": 2}, "lr": 1}

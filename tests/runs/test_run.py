@@ -17,7 +17,7 @@ from roleml import runs
 from roleml.cli.main import main
 from roleml.library.recorder.entries import read_record
 from roleml.runs.compare.comparison import compare
-from roleml.runs.compare.runs import RecordedRun
+from roleml.runs.compare.recorded_run import RecordedRun
 from roleml.runs.compare.table import to_text
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.report.data import Reader

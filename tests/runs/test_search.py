@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from roleml.cli.main import main
 from roleml.runs.compare.comparison import compare
-from roleml.runs.compare.runs import RecordedRun
+from roleml.runs.compare.recorded_run import RecordedRun
 from roleml.runs.compare.table import to_text
 from roleml.runs.finding import runs_in
 from roleml.simulation import Experiment

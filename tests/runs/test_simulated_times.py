@@ -12,7 +12,7 @@ import pytest
 from roleml import runs
 from roleml.cli.main import main
 from roleml.library.recorder.logs import LogFile, LogLine
-from roleml.runs.clock import log_time
+from roleml.runs.log_times import log_time
 from roleml.runs.report.data import Reader
 from roleml.runs.report.page import html
 from roleml.runs.run import Run

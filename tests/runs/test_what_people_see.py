@@ -13,9 +13,9 @@ from roleml.cli.main import main
 from roleml.core.context import RoleInstanceID
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.progress import Tracker
-from roleml.runs.compare.runs import read_run
+from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.finding import runs_in
-from roleml.runs.inputs import with_moved_paths
+from roleml.runs.input_files import with_moved_paths
 from roleml.runs.listing import table
 from roleml.runs.run import Run
 from tests.runs.application import simulate

@@ -106,7 +106,7 @@ def check_output(arguments: argparse.Namespace) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Compare the runs, and return the exit code."""
     require_plots()
-    from roleml.runs.compare.runs import find_runs
+    from roleml.runs.compare.recorded_run import find_runs
 
     show(find_runs(arguments.folders), arguments)
     return 0
@@ -121,7 +121,7 @@ def show(
 ) -> Comparison:
     """Print the table of these runs, and write the files. The plot is among them if `draws` is true."""
     from roleml.runs.compare.comparison import compare
-    from roleml.runs.compare.runs import read_run
+    from roleml.runs.compare.recorded_run import read_run
     from roleml.runs.compare.table import ComparisonTable, to_csv, to_latex, to_markdown
     from roleml.runs.finding import shown_path
 

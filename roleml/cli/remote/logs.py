@@ -15,7 +15,7 @@ from roleml.cli.command import at_least, positive
 from roleml.cli.launch import add_management, add_observing
 from roleml.cli.surveying import expected_actors, surveyor_of
 from roleml.hosting.foreground import telling
-from roleml.runs.clock import log_time
+from roleml.runs.log_times import log_time
 from roleml.shared.interruptions import Interruption
 from roleml.shared.printable import printable
 from roleml.shared.units import counted

@@ -184,7 +184,7 @@ def compare_runs(
     is_search: bool,
 ) -> None:
     """Show the table and the best combination. A search for faults needs no metrics."""
-    from roleml.runs.compare.runs import read_run
+    from roleml.runs.compare.recorded_run import read_run
     from roleml.runs.statistics.result import Statistics
     from roleml.simulation.sweep.plan import columns_of
     from roleml.simulation.sweep.ranking import best_of
@@ -225,8 +225,8 @@ def list_faults(runs: list[PlannedRun], failed: list[PlannedRun]) -> None:
 
 def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRun]:
     """Return all runs of the sweep. Raises CommandError if one is not possible."""
-    from roleml.runs.code import changed_modules
     from roleml.runs.tracking import prepare_trackers
+    from roleml.runs.user_code import changed_modules
     from roleml.simulation.launching import read_experiment
     from roleml.simulation.sweep.earlier import experiment_of_run
     from roleml.simulation.sweep.plan import continuing, number_of_runs, planned

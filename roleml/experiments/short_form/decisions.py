@@ -19,8 +19,8 @@ from roleml.experiments.short_form.description import Description
 from roleml.experiments.short_form.options import DATA_KEYS, form_of
 from roleml.library.data.options import STORED_DECISIONS
 from roleml.runs.compat import has_first_guesses
+from roleml.runs.json_values import plain
 from roleml.runs.resuming import Saved
-from roleml.runs.values import plain
 from roleml.shared.named import Named, with_objects
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError

@@ -9,7 +9,7 @@ from typing import Any
 from roleml.core.builders.value_types import without_empty
 from roleml.library.conductor.helpers import unescaped, varies
 from roleml.runs.defaults import with_run_seed
-from roleml.runs.values import plain
+from roleml.runs.json_values import plain
 from roleml.shared.collections.nested import value_at
 
 __all__ = ["WRITE_NPZ", "Description", "MethodDescription", "ModelDescription", "coordinating_actor"]

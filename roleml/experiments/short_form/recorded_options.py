@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from roleml.experiments.short_form.options import form_of
-from roleml.runs.values import plain
+from roleml.runs.json_values import plain
 
 __all__ = ["short_options"]
 

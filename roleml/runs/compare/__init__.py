@@ -28,7 +28,7 @@ def compare(
     """
     # `roleml --help` imports this package, and must not load the library
     from roleml.runs.compare.comparison import compare as grouped
-    from roleml.runs.compare.runs import find_runs, read_run
+    from roleml.runs.compare.recorded_run import find_runs, read_run
     from roleml.runs.compare.table import ComparisonTable
 
     folders = find_runs(_paths(runs or "runs"))

@@ -14,15 +14,15 @@ from typing import Any, NamedTuple, cast
 from roleml.library.recorder.entries import TOTAL_SECONDS
 from roleml.library.rounds.metrics import CLIENTS, MODES, Mode, mode_of, plain_name
 from roleml.library.rounds.metrics import lower_is_better as is_lower_better
-from roleml.runs.code import module_names
 from roleml.runs.compare.costs import ROUNDS, SECONDS, Target, against, aligned, spent
 from roleml.runs.compare.differences import differences, identity, relevant, without_seeds
-from roleml.runs.compare.runs import RecordedRun, is_test, is_validation
+from roleml.runs.compare.recorded_run import RecordedRun, is_test, is_validation
 from roleml.runs.folder import CODE, CONFIG, RUN
 from roleml.runs.options import IN_SWEEP, compared_options
 from roleml.runs.place import AT_HUB, place_of, sites_with_other_data, with_places
 from roleml.runs.privacy import MODEL_EPSILON
 from roleml.runs.run import Run
+from roleml.runs.user_code import module_names
 from roleml.shared.intervals import ENDS, SHARES, Interval, over_seeds
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.units import SECOND, TimeUnit, some_of, unit_for

@@ -9,7 +9,7 @@ from itertools import accumulate
 from typing import NamedTuple
 
 from roleml.library.rounds.metrics import Mode
-from roleml.runs.compare.runs import Curve, RecordedRun
+from roleml.runs.compare.recorded_run import Curve, RecordedRun
 
 __all__ = ["AXES", "BYTES", "ROUNDS", "SECONDS", "Needed", "Target", "against", "aligned", "needed", "spent"]
 

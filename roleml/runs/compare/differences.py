@@ -11,9 +11,9 @@ from typing import Any
 
 from roleml.library.conductor.helpers import unescaped
 from roleml.library.data.options import STORED_DECISIONS
+from roleml.runs.json_values import plain
 from roleml.runs.option_facts import EXPERIMENT_ABSENT_IN_OLD_RUNS, EXPERIMENT_NOT_COMPARED
 from roleml.runs.settings import Setting
-from roleml.runs.values import plain
 
 __all__ = ["MISSING", "differences", "differing", "identity", "labels", "relevant", "shown", "without_seeds"]
 

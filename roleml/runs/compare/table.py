@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from roleml.library.rounds.metrics import CLIENTS
 from roleml.runs.compare.comparison import Comparison, Group, Value
 from roleml.runs.compare.costs import AXES, BYTES, ROUNDS, SECONDS, Target, needed
-from roleml.runs.compare.runs import is_test
+from roleml.runs.compare.recorded_run import is_test
 from roleml.shared.intervals import ENDS
 from roleml.shared.printable import printable, write_rows
 

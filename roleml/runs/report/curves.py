@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from roleml.runs.order import in_order, natural
+from roleml.runs.natural_order import in_order, natural
 from roleml.shared.intervals import ENDS
 
 __all__ = [

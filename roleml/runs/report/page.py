@@ -15,8 +15,8 @@ from typing import Any
 from roleml.library.recorder.entries import OF_THE_WORK, TOTAL_SECONDS
 from roleml.library.recorder.logs import LOGS, LogLine
 from roleml.runs.baselines import baselines_in
-from roleml.runs.clock import log_time
 from roleml.runs.folder import PAGE
+from roleml.runs.log_times import log_time
 from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, curve, log_button, number, table, text, timeline
 from roleml.runs.report.data import Curve, Reader, Run, in_order
 from roleml.runs.report.result import result_of

@@ -8,9 +8,9 @@ from typing import Any
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.options import TRAINING
 from roleml.runs.folder import CONFIG, holds_run
+from roleml.runs.json_values import plain
 from roleml.runs.options import OPTIONS
 from roleml.runs.run import Run
-from roleml.runs.values import plain
 from roleml.shared.named import UNSAVED
 from roleml.shared.usage import CommandError
 from roleml.simulation.launching import read_experiment

@@ -18,7 +18,7 @@ from roleml.experiments.validation import require_valid
 from roleml.runs.compare.differences import differences, identity, labels, relevant, shown
 from roleml.runs.compat import LossUnit, has_first_guesses
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, file_name, holds_run
-from roleml.runs.inputs import DATA_CHECKSUM, data_checksum, with_moved_paths
+from roleml.runs.input_files import DATA_CHECKSUM, data_checksum, with_moved_paths
 from roleml.runs.lock import locked
 from roleml.runs.options import IN_SWEEP, OPTIONS
 from roleml.runs.run import Run, set_aside

@@ -9,7 +9,7 @@ from pathlib import Path
 from roleml.library.recorder.entries import RECORD, RecordReader
 from roleml.library.rounds.metrics import Mode
 from roleml.runs.compare.comparison import Comparison, Value, with_mode
-from roleml.runs.compare.runs import Curves, RecordedRun, is_test, is_validation, read_run
+from roleml.runs.compare.recorded_run import Curves, RecordedRun, is_test, is_validation, read_run
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.usage import CommandError
 from roleml.simulation.sweep.plan import PlannedRun

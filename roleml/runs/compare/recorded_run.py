@@ -23,7 +23,7 @@ from roleml.library.rounds.stopping import Goal
 from roleml.runs.compat import LossUnit
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, OUTCOME
-from roleml.runs.order import in_order
+from roleml.runs.natural_order import in_order
 from roleml.runs.privacy import MODEL_EPSILON
 from roleml.runs.run import Run
 from roleml.runs.settings import settings

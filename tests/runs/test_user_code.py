@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from roleml import runs
-from roleml.runs.code import DEFINITIONS, changed_modules, own_code
+from roleml.runs.user_code import DEFINITIONS, changed_modules, own_code
 from roleml.shared.named import as_named
 from tests.runs.application import TOY, simulate
 
