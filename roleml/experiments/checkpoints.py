@@ -111,7 +111,7 @@ class Start:
         if short is None:
             return ()
         section = short[form_of(short).name]
-        if not self._decisions.rest_on(section):
+        if not self._decisions.were_made_for(section):
             return ()
         written = {name for name, value in section.items() if value is not None}
         written.update(section.get("model_args") or ())

@@ -16,9 +16,9 @@ from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.description import ModelDescription
 from roleml.experiments.short_form.methods import takes_optimizer
-from roleml.experiments.short_form.models import trial_in
-from roleml.experiments.short_form.scaling import own_training
+from roleml.experiments.short_form.models import trial_findings
 from roleml.experiments.short_form.stack import suggested_stack
+from roleml.experiments.short_form.target_scaling import custom_training_option
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
 from roleml.library.conductor.clients import ClientNames
@@ -122,7 +122,7 @@ class Overview:
                 "the model learns standardised numbers, and its outputs are converted back; if it is trained "
                 "already, or scales its own outputs, write 'scale_target: false'",
             )
-        elif "scale" not in arguments and self.plan.earlier is None and not own_training(self.plan):
+        elif "scale" not in arguments and self.plan.earlier is None and not custom_training_option(self.plan):
             yield (
                 "note",
                 "the model predicts the target already, or scales its own outputs, so RoleML does not scale "
@@ -190,7 +190,7 @@ class Overview:
 
     def _of_outputs(self) -> Iterator[Line]:
         """Yield the guesses about the outputs of a torch module, unless they are the usual ones."""
-        trial, options = trial_in(self._model.element), self.plan.options
+        trial, options = trial_findings(self._model.element), self.plan.options
         if trial.get("one_class"):
             yield "note", "the labels are one-hot or soft, so the model predicts one class; else set 'task'"
             return
@@ -246,7 +246,7 @@ class Overview:
             yield f"{type(optimizer).__name__} with lr {optimizer.defaults.get('lr')}"
         yield f"batches of {self.plan.assumed.get('batch_size', options.batch_size)}"
         loss = getattr(self.model, "criterion", None)
-        if loss is not None and "failure" not in trial_in(self._model.element):
+        if loss is not None and "failure" not in trial_findings(self._model.element):
             yield getattr(loss, "__name__", type(loss).__name__)
 
     def summary(self, outcome: Outcome, command: str | None = None) -> str:

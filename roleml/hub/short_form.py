@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.expansion import compile_plan, planning
-from roleml.experiments.short_form.fitting import with_labels
+from roleml.experiments.short_form.label_options import with_label_options
 from roleml.experiments.short_form.options import form_of
 from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.experiments.validation import validate_for_devices
@@ -45,7 +45,7 @@ def for_devices(
         needs_schema = options.data is not None and not uses_columns(document)
         try:
             if needs_schema and not options.schema:
-                plan = with_labels(plan)
+                plan = with_label_options(plan)
                 section, sample = section | plan.assumed, plan.data
             schema = options.schema or (plan.schema.to_dict() if needs_schema else {})
         except FileNotFoundError as error:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.experiments.short_form.description import Description, MethodDescription
-from roleml.experiments.short_form.models import trial_in
+from roleml.experiments.short_form.models import trial_findings
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.data.data import Data, not_warning
@@ -85,7 +85,7 @@ def loss_warnings(plan: Plan, described: Description, model: Any) -> Iterator[st
     from roleml.library.models.torch.rehearsal import weights_of_loss  # needs torch
 
     data = plan.data
-    classes_last = trial_in(described.model.element).get("match") == "classes-last"
+    classes_last = trial_findings(described.model.element).get("match") == "classes-last"
     with not_warning(data.warnings if data else ()):
         batch = None if data is None else data.sample(min(data.options.batch_size, 5))
     untrained = weights_of_loss(model, batch, as_definition(plan.options.model), classes_last=classes_last)

@@ -1,4 +1,8 @@
-"""The option `architecture`: what it is given, what it refuses, and the actors that it returns."""
+"""The option `architecture` of a training: its validation, and the actors that it lays out.
+
+A *layout* is the result of `Architecture.build`: a dict with `profiles`, `roles` and relationships, as in a
+run configuration.
+"""
 
 from __future__ import annotations
 
@@ -32,48 +36,64 @@ __all__ = [
     "architecture_of",
     "clients_of",
     "layout_of",
-    "refuse_other_trainers",
+    "refuse_unequal_baselines",
     "used_features",
     "with_baselines",
 ]
 
 Config = dict[str, Any]
 
-_OF_STAGES = {
+_FEATURE_BY_STAGE = {
     Stage.CLIP: "clip",
     Stage.NOISE: "noise",
     Stage.SELECT: "selection",
     Stage.SUM: "secure-sum",
 }
-_KEYS = ("profiles", "roles", "relationship_rules", "relationships", "fleet")
+_LAYOUT_KEYS = ("profiles", "roles", "relationship_rules", "relationships", "fleet")
 
 
 def architecture_of(plan: Plan) -> Architecture:
-    """Return the architecture. Raises ValueError or TypeError if it is invalid, or refuses an option."""
+    """Create the `Architecture` that the training's option `architecture` names, such as "gossip".
+
+    Raises:
+        ValueError, TypeError: the option is invalid, or the architecture does not support another option.
+    """
     try:
-        found = make_architecture(plan.options.architecture)
+        architecture = make_architecture(plan.options.architecture)
     except (ValueError, TypeError) as error:
         raise option_error("architecture", f"is wrong: {error}", type(error)) from error
     for feature, option in used_features(plan):
-        if feature not in found.supports:
-            value = plan.given[option]
-            shown = value if isinstance(value, str) else json.dumps(value)
-            reason = found.reasons.get(feature, f"its class does not list {feature!r} in 'supports'")
-            others = [name for name, each in ARCHITECTURES.items() if feature in each.supports]
-            instead = "Remove it"
-            if (feature, option) == ("noise", "epsilon") and "records" in found.supports:
-                instead = "Add 'of: records' to protect single records"
-            raise option_error(
-                option,
-                f"is {shown}, which does not work in {_name(found)}: {reason}. {instead}, or use "
-                + " or ".join(filter(None, [", ".join(others[:-1]), others[-1]])),
-            )
-    return found
+        if feature not in architecture.supports:
+            raise _unsupported_feature_error(architecture, feature, option, plan.given[option])
+    return architecture
+
+
+def _unsupported_feature_error(
+    architecture: Architecture, feature: str, option: str, value: Any
+) -> Exception:
+    """Build the error for an option that needs a feature which the architecture does not support."""
+    if not isinstance(value, str):
+        value = json.dumps(value)
+    reason = architecture.reasons.get(feature, f"its class does not list {feature!r} in 'supports'")
+    remedy = "Remove it"
+    if (feature, option) == ("noise", "epsilon") and "records" in architecture.supports:
+        remedy = "Add 'of: records' to protect single records"
+    supporting = [name for name, cls in ARCHITECTURES.items() if feature in cls.supports]
+    alternatives = " or ".join(filter(None, [", ".join(supporting[:-1]), supporting[-1]]))
+    name = _architecture_name(architecture)
+    return option_error(
+        option, f"is {value}, which does not work in {name}: {reason}. {remedy}, or use {alternatives}"
+    )
 
 
 def used_features(plan: Plan) -> Iterator[tuple[str, str]]:
-    """Yield the `FEATURES` of a training, each with the option that asks for it. The gravest come first."""
-    options, method = plan.options, method_of(plan)
+    """Yield `(feature, option)` for each feature that the architecture must support for this training.
+
+    For example, the option `epsilon` yields `("noise", "epsilon")`. The features are those of `FEATURES`. The
+    most restrictive ones come first, since only the first unsupported one is reported.
+    """
+    options = plan.options
+    method = method_of(plan)
     if options.script:
         yield "script", "script"
     if options.epsilon:
@@ -81,8 +101,12 @@ def used_features(plan: Plan) -> Iterator[tuple[str, str]]:
     if options.clip and options.of == "clients":
         yield "clip", "clip"
     for spec in read_steps(steps_of(plan, of_changes=False))[::-1]:
-        if "updates" in plan.given:
-            yield "noise" if spec.cls.private else _OF_STAGES.get(spec.cls.stage, "rounding"), "updates"
+        if "updates" not in plan.given:
+            continue
+        if spec.cls.private:
+            yield "noise", "updates"
+        else:
+            yield _FEATURE_BY_STAGE.get(spec.cls.stage, "rounding"), "updates"
     algorithm = make_algorithm(method.algorithm)
     if declared(algorithm, "acts_at_server") or algorithm.reports is True or algorithm.partial is True:
         yield "server-algorithm", "algorithm"
@@ -94,6 +118,10 @@ def used_features(plan: Plan) -> Iterator[tuple[str, str]]:
 
 
 def clients_of(plan: Plan) -> ClientNames:
+    """Return the names of the clients: those that the data give them, or else client1, client2 and so on.
+
+    For a run on real devices, the names are not known yet, and the result has none.
+    """
     if not plan.share:
         return ClientNames(None)
     if plan.data is not None and plan.data.parts.natural and plan.data.clients[0] != "0":
@@ -102,51 +130,69 @@ def clients_of(plan: Plan) -> ClientNames:
 
 
 def layout_of(architecture: Architecture, setup: Setup) -> Config:
-    """Return the actors, roles and relationships of an architecture. Raises ValueError if it has none."""
-    name = _name(architecture)
+    """Call `architecture.build(setup)`, and return its actors, roles and relationships after checking them.
+
+    Raises:
+        ValueError: `build` fails or returns unknown keys, or its result lacks a coordinator with clients.
+    """
+    name = _architecture_name(architecture)
     try:
         layout: object = architecture.build(setup)
     except ValueError as error:
         raise option_error("architecture", f"is {name}: {error}") from error
-    if not isinstance(layout, Mapping) or layout.keys() - set(_KEYS) or "roles" not in layout:
+    if not isinstance(layout, Mapping) or layout.keys() - set(_LAYOUT_KEYS) or "roles" not in layout:
         raise option_error(
-            "architecture", f"is {name}, whose 'build' must return a dict of {', '.join(_KEYS)}"
+            "architecture", f"is {name}, whose 'build' must return a dict of {', '.join(_LAYOUT_KEYS)}"
         )
-    if not (actor := coordinating_actor(layout["roles"])):
+    actor = coordinating_actor(layout["roles"])
+    if not actor:
         raise option_error(
             "architecture", f"is {name}, whose 'build' must give one actor the role 'coordinator'"
         )
-    if _lacks_clients(layout, actor):
+    if _coordinator_lacks_clients(layout, actor):
         rule = {actor: {"client": f"{ClientNames.ALL}/trainer"}}
         raise option_error(
             "architecture", f"is {name}, whose coordinator has no clients; add 'relationship_rules': {rule}"
         )
-    # only standing devices may be too few
+    # `fleet` sets a minimum number of real devices, so a simulation does not need it
     return {
-        key: each for key, each in layout.items() if each and (key != "fleet" or setup.clients.names is None)
+        key: value
+        for key, value in layout.items()
+        if value and (key != "fleet" or setup.clients.names is None)
     }
 
 
-def _lacks_clients(layout: Mapping[str, Any], actor: str) -> bool:
-    """Tell whether a `Coordinator` would wait forever, since it lacks the relationship `client`."""
+def _coordinator_lacks_clients(layout: Mapping[str, Any], actor: str) -> bool:
+    """Return True if the `Coordinator` on `actor` has no relationship `client`, and so would wait forever.
+
+    `layout` has the `roles` and relationships that an architecture has built.
+    """
     rules = layout.get("relationship_rules") or {}
     if value_at(layout, "relationships", actor, "client") or any(
-        each.get("client") and match_actors([actor], pattern) for pattern, each in rules.items()
+        rule.get("client") and match_actors([actor], pattern) for pattern, rule in rules.items()
     ):
         return False
     name = value_at(layout["roles"], actor, "coordinator", "class")
-    cls = as_definition(name) if "." in str(name) else name
+    if "." in str(name):
+        cls = as_definition(name)
+    else:
+        cls = name
     return isinstance(cls, type) and issubclass(cls, Coordinator)
 
 
 def with_baselines(layout: Config, setup: Setup) -> Config:
-    """Return a layout with the trainers of the baselines: one beside each client's, and one with all data."""
+    """Return an architecture's actors and roles (`layout`), plus the trainers for the option `baselines`.
+
+    Each client gets a second trainer that trains only locally. If the pooled data of all clients are
+    available, a further actor trains on them centrally.
+    """
     actor = coordinating_actor(layout["roles"])
     roles = {**layout["roles"]}
 
-    def alone(trainer: Mapping[str, Any]) -> Config:
+    def baseline_role(trainer: Mapping[str, Any]) -> Config:
+        """Configure a `LoneTrainer` with the datasets of `trainer`, and a model of its own."""
         model = {
-            key: each for key, each in setup.elements["model"].items() if not key.startswith("serializer")
+            key: value for key, value in setup.elements["model"].items() if not key.startswith("serializer")
         }
         return {
             "class": Setup.role(LoneTrainer)["class"],
@@ -154,32 +200,44 @@ def with_baselines(layout: Config, setup: Setup) -> Config:
             "impl": {**trainer["impl"], "model": model},
         }
 
-    roles[ClientNames.ALL] = {**roles[ClientNames.ALL], ALONE: alone(setup.client_role)}
+    roles[ClientNames.ALL] = {**roles[ClientNames.ALL], ALONE: baseline_role(setup.client_role)}
     if setup.pooled_role is None:
         return {**layout, "roles": roles}
     rules = layout.get("relationship_rules", {})
     return {
         **layout,
         "profiles": [*layout["profiles"], {"name": POOLED}],
-        "roles": {**roles, POOLED: {ALONE: alone(setup.pooled_role)}},
+        "roles": {**roles, POOLED: {ALONE: baseline_role(setup.pooled_role)}},
         "relationship_rules": {**rules, actor: {**rules.get(actor, {}), POOLED: f"{POOLED}/{ALONE}"}},
     }
 
 
-def refuse_other_trainers(layout: Config, changes: Any) -> None:
-    """Raise ValueError if the key `roles` changes the clients' trainers, and not those of the baselines."""
-    roles, changes = layout["roles"], changes if isinstance(changes, Mapping) else {}
-    copies = [(actor, role) for actor in roles for role in (ALONE, "trainer") if role in roles[actor]]
-    left = [
-        each for each in copies if each != (ClientNames.ALL, "trainer") and value_at(changes, *each) is None
-    ]
-    if left and any(value_at(each, "trainer") is not None for each in changes.values()):
-        names = " and ".join("/".join(each) for each in left)
+def refuse_unequal_baselines(layout: Config, changes: Any) -> None:
+    """Raise ValueError if the user overrides the clients' trainer, but not the trainers of the baselines.
+
+    The comparison with the baselines would be unfair then.
+
+    Args:
+        layout: the generated actors and roles.
+        changes: the key `roles` that the user has written beside the `federated` section, or None.
+    """
+    if not isinstance(changes, Mapping):
+        return
+    unchanged = []
+    for actor, roles in layout["roles"].items():
+        for role in (ALONE, "trainer"):
+            is_baseline = role in roles and (actor, role) != (ClientNames.ALL, "trainer")
+            if is_baseline and value_at(changes, actor, role) is None:
+                unchanged.append(f"{actor}/{role}")
+    changes_trainer = any(value_at(change, "trainer") is not None for change in changes.values())
+    if unchanged and changes_trainer:
+        names = " and ".join(unchanged)
         raise ValueError(
             f"the key 'roles' changes a trainer, so a baseline would train otherwise; change {names} too"
         )
 
 
-def _name(architecture: Architecture) -> str:
+def _architecture_name(architecture: Architecture) -> str:
+    """Return the registered name of an architecture, such as "gossip", or else the name of its class."""
     cls = type(architecture)
-    return next((name for name, each in ARCHITECTURES.items() if each is cls), cls.__name__)
+    return next((name for name, registered in ARCHITECTURES.items() if registered is cls), cls.__name__)

@@ -15,17 +15,31 @@ __all__ = ["described", "fingerprint_of", "table_roles"]
 
 
 def described(config: Any, *, read: bool = True) -> dict[str, Any] | None:
-    """Return the content of `predictor.json` for a complete configuration: see `predictor_description`."""
-    found = Description.of_handwritten(config)
-    if found.model is None or found.model.file is None or found.data is None:
+    """Return the content of `predictor.json` for a run configuration whose roles are written out.
+
+    Return None if the configuration saves no model, or does not read its data with RoleML's reader. `read` is
+    passed to `predictor_description`.
+    """
+    training = Description.of_handwritten(config)
+    if training.model is None or training.model.file is None or training.data is None:
         return None
-    return predictor_description(found.model.element, found.data, found.method.algorithm, read=read)
+    return predictor_description(training.model.element, training.data, training.method.algorithm, read=read)
 
 
 def fingerprint_of(config: Any, description: Mapping[str, Any], folder: Path) -> list[float] | None:
+    """Return the fingerprint of a run's saved model: numbers that show later if it was rebuilt correctly.
+
+    Args:
+        config: the run configuration, with its roles written out. If it has no model, the result is None.
+        description: the content of `predictor.json`.
+        folder: the folder of the run.
+    """
     model = Description.of_handwritten(config).model
-    return None if model is None else model_fingerprint(model.element, description, folder)
+    if model is None:
+        return None
+    return model_fingerprint(model.element, description, folder)
 
 
 def table_roles(plan: Plan) -> dict[str, Any]:
+    """Return the key `roles` of the run configuration for federated statistics or boosted trees."""
     return compile_tables(plan)[0]

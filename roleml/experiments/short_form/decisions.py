@@ -46,7 +46,10 @@ _MAY_BE_PATHS = ("data", "test", "validation", "start_from")
 
 @dataclass(frozen=True, kw_only=True)
 class Decisions:
-    """The decisions of a run. Whatever is None or absent is guessed as in a new run."""
+    """The guesses that a run has made about its data and model, stored so that resuming repeats them.
+
+    Whatever is None or absent is guessed as in a new run.
+    """
 
     #: the `_deciding_options` that the user has written; None if they are unknown
     options: Mapping[str, Any] | None = None
@@ -65,18 +68,28 @@ class Decisions:
 
     @staticmethod
     def of_run(description: Description, short: Mapping[str, Any] | None) -> Decisions:
-        """Return the decisions of a run that is about to begin or continue. This reads its data."""
-        options = None if short is None else _deciding_options(short[form_of(short).name])
+        """Collect the guesses about the data and the model of a run that is about to begin or resume.
+
+        This reads the run's data.
+
+        Args:
+            description: the run's model and data options.
+            short: the user's configuration with its `federated` or `statistics` section, or None if the user
+                has written the roles by hand.
+        """
+        options = None
+        if short is not None:
+            options = _deciding_options(short[form_of(short).name])
         return Decisions(
             options=options,
             assumed=plain(description.assumed),
-            model_arguments=_guessed_arguments(description),
+            model_arguments=_guessed_model_arguments(description),
             **_decisions_about_data(description.data),
         )
 
     @staticmethod
     def read(folder: Path) -> Decisions:
-        """Return the decisions of the run whose checkpoints are in a folder.
+        """Load the guesses about data and model that a run has stored in its folder of checkpoints.
 
         Earlier versions stored only their settings, which have some of the decisions.
 
@@ -88,43 +101,51 @@ class Decisions:
             return Decisions()
         if has_first_guesses(saved.settings):
             seed = saved.seed if saved.seeds_objects else 0
-            arguments = _guessed_arguments(Description.of_handwritten(saved.given))
+            arguments = _guessed_model_arguments(Description.of_handwritten(saved.given))
             return Decisions(assumed={}, model_arguments=arguments, seed=seed, has_first_guesses=True)
         if not (folder / DECISIONS).exists():
-            return Decisions(model_arguments=_guessed_arguments(Description.of_handwritten(saved.given)))
+            return Decisions(
+                model_arguments=_guessed_model_arguments(Description.of_handwritten(saved.given))
+            )
         return _read_file(folder / DECISIONS)
 
     @staticmethod
     def of_first_sweep() -> Decisions:
-        """Return the decisions for further runs of a sweep that version 5c1518a has begun."""
+        """Return decisions that make new runs of a sweep guess as release 5c1518a did, which began it."""
         return Decisions(assumed={}, model_arguments={"trial": None}, has_first_guesses=True)
 
     @property
     def may_examine_model(self) -> bool:
-        """False if the outputs of the model must not decide whether a regression's target is scaled."""
+        """True if RoleML may run the model to guess whether a regression's target should be standardised.
+
+        It is False for a resumed run, which keeps the choice with which it began.
+        """
         return "scale" not in self.model_arguments and not self.has_first_guesses
 
     def write(self, folder: Path) -> None:
-        """Replace the decisions in a folder of checkpoints."""
+        """Write `decisions.json` into a folder of checkpoints, replacing any earlier file."""
         folder.mkdir(parents=True, exist_ok=True)
         content = {"format": FORMAT, **asdict(self)}
         replace_text(folder / DECISIONS, json.dumps(content, indent=2) + "\n")
 
-    def rest_on(self, section: Mapping[str, Any]) -> bool:
-        """Tell whether a section `federated` has the options for which the decisions were made."""
+    def were_made_for(self, section: Mapping[str, Any]) -> bool:
+        """Return True if a `federated` section has the data and model options that led to these guesses.
+
+        The result is also True if those options were not stored.
+        """
         return self.options is None or self.options == _deciding_options(section)
 
     def applied_to(
         self, reading: Mapping[str, Any], *, passes_before: int | None = None, is_of_script: bool = False
     ) -> dict[str, Any]:
-        """Return the arguments that read some data as the run has read them.
+        """Return the options with which a resumed run gets its original schema and train/test split.
 
-        They stay as they are if today's guesses give the same schema and parts.
+        The stored schema and split are only added if guessing again would give different ones.
 
         Args:
-            reading: the `source` of the data, and the options to read them.
+            reading: the arguments of `roleml.library.data.read`: the `source` of the data, and its options.
             passes_before: see `decisions_of_first_guesses`.
-            is_of_script: True if a script trains with the data.
+            is_of_script: True if the clients train with a script of the user's.
 
         Raises:
             ValueError: the data cannot be read in that way. The text gives the reason.
@@ -132,31 +153,44 @@ class Decisions:
         if STORED_DECISIONS in reading:  # a compiled short form has them already
             return dict(reading)
         if self.has_first_guesses:
-            needed = self._first_guesses(reading, passes_before, is_of_script=is_of_script)
+            needed = self._reconstruct_old_guesses(reading, passes_before, is_of_script=is_of_script)
         else:
-            needed = self._needed_for(reading)
+            needed = self._stored_guesses_if_different(reading)
         return _with_decisions(reading, needed)
 
-    def _first_guesses(
-        self, reading: Mapping[str, Any], passes_before: int | None, *, is_of_script: bool
+    def _reconstruct_old_guesses(
+        self, read_options: Mapping[str, Any], passes_before: int | None, *, is_of_script: bool
     ) -> Mapping[str, Any]:
+        """Work out the schema and train/test split that release 5c1518a chose, since it did not store them.
+
+        The arguments are those of `applied_to`.
+        """
         from roleml.library.data.compat import decisions_of_first_guesses  # needs NumPy
         from roleml.library.data.data import read_configured
 
         is_sweep = self.seed is None
-        seeded = {**reading, "seed": 0 if is_of_script else self.seed or 0}  # scripts always had the seed 0
-        found = decisions_of_first_guesses(seeded, passes_before=passes_before, divides=not is_sweep)
+        seed = self.seed or 0
+        if is_of_script:
+            seed = 0  # scripts always had this seed
+        seeded = {**read_options, "seed": seed}
+        guesses = decisions_of_first_guesses(seeded, passes_before=passes_before, divides=not is_sweep)
         if is_of_script and self.seed:
-            return {"parts": read_configured(seeded).parts.to_dict(), **found}
-        return found
+            return {"parts": read_configured(seeded).parts.to_dict(), **guesses}
+        return guesses
 
-    def _needed_for(self, reading: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Return the stored decisions about some data, or none if today's guesses give the same."""
+    def _stored_guesses_if_different(self, read_options: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Read the data, and return the stored schema and train/test split if new guesses differ from them.
+
+        Return an empty mapping if nothing is stored, the guesses agree, or only the samples have changed.
+
+        Raises:
+            ValueError: the samples have changed, so that training samples could leak into the test split.
+        """
         if self.data is None:
             return {}
         from roleml.library.data.data import read_configured  # needs NumPy
 
-        seeded = {**reading, "seed": self.seed}
+        seeded = {**read_options, "seed": self.seed}
         try:
             guessed = read_configured(seeded)
         except ValueError:  # such as a column whose type is no longer clear
@@ -164,26 +198,34 @@ class Decisions:
         if guessed is not None:
             if guessed.checksum == self.checksum:
                 is_same = json.dumps(guessed.decisions) == json.dumps(self.data)
-                return {} if is_same else self.data
-            if _inputs_in(guessed.schema.to_dict()) == _inputs_in(self.data["schema"]):
-                _admit_other_samples(guessed, reading["source"])
+                if is_same:
+                    return {}
+                return self.data
+            if _input_columns(guessed.schema.to_dict()) == _input_columns(self.data["schema"]):
+                _report_changed_samples(guessed, read_options["source"])
                 return {}
         # The checksum of a table covers its inputs, so it can only be compared with the stored schema.
         decided = read_configured(_with_decisions(seeded, self.data))
         if decided.checksum != self.checksum:
-            _admit_other_samples(decided, reading["source"])
+            _report_changed_samples(decided, read_options["source"])
         return self.data
 
 
 def decisions_to_continue(folder: Path | None, actor: Mapping[str, Any]) -> Decisions | None:
-    """Return the decisions in a folder of checkpoints, if actors with these keys resume from it."""
+    """Load the stored guesses about data and model for a run that resumes from the checkpoints in `folder`.
+
+    Return None if there are no checkpoints, or if `actor`, the settings of all actors, lacks `resume`.
+    """
     if folder is None or not actor.get("resume") or not any(folder.glob(f"*{SUFFIX}")):
         return None
     return Decisions.read(folder)
 
 
 def _deciding_options(section: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the options of a section `federated` on which guesses rest, in the types of JSON."""
+    """Return the options of a `federated` section that influence guesses, such as `target` and `loss`.
+
+    The values are converted to the types of JSON. Paths are left out, since files may move.
+    """
     options = {}
     for name in _DECIDING_OPTIONS:
         value = section.get(name)
@@ -193,44 +235,50 @@ def _deciding_options(section: Mapping[str, Any]) -> dict[str, Any]:
     return options
 
 
-def _guessed_arguments(description: Description) -> dict[str, Any]:
+def _guessed_model_arguments(description: Description) -> dict[str, Any]:
+    """Return the model's constructor arguments that were guessed, such as the `scale` of its outputs."""
     if description.model is None:
         return {}
     arguments = description.model.element.get("constructor_args") or {}
     return {name: plain(arguments.get(name)) for name in _GUESSED_ARGUMENTS}
 
 
-def _decisions_about_data(reading: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Return the fields of `Decisions` that describe the data, or none if they cannot be read here."""
-    if reading is None:
+def _decisions_about_data(read_options: Mapping[str, Any] | None) -> dict[str, Any]:
+    """Read the data, and return the fields `data` (schema and split), `checksum` and `seed` of `Decisions`.
+
+    Return an empty dict if there are no data, or if they cannot be read on this machine.
+    """
+    if read_options is None:
         return {}
     try:
         from roleml.library.data.data import read_configured  # needs NumPy
 
-        data = read_configured(reading)
+        data = read_configured(read_options)
     except (OSError, ValueError, TypeError, ImportError):  # the actors may be elsewhere, or report it
         return {}
     return {"data": data.decisions, "checksum": data.checksum, "seed": data.options.seed}
 
 
-def _with_decisions(reading: Mapping[str, Any], decisions: Mapping[str, Any]) -> dict[str, Any]:
+def _with_decisions(read_options: Mapping[str, Any], decisions: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options for reading data, plus a stored schema and split (`decisions`) if there are any."""
     if not decisions:
-        return dict(reading)
+        return dict(read_options)
     from roleml.library.data.decisions import decisions_as_text  # needs NumPy
 
-    return {**reading, STORED_DECISIONS: decisions_as_text(decisions)}
+    return {**read_options, STORED_DECISIONS: decisions_as_text(decisions)}
 
 
-def _inputs_in(schema: Mapping[str, Any]) -> list[tuple[str, str]]:
-    return [(each["name"], each["kind"]) for each in schema["inputs"]]
+def _input_columns(schema: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """Return the name and type of each input column of a data schema."""
+    return [(column["name"], column["kind"]) for column in schema["inputs"]]
 
 
-def _admit_other_samples(data: Data, source: Any) -> None:
-    """Warn that a run continues with other samples, or with the same ones in another order.
+def _report_changed_samples(data: Data, source: Any) -> None:
+    """Warn that a run resumes with other samples than it began with, or with another order of them.
 
     Raises:
-        ValueError: its test part could have samples that it has trained on. A function gets only a warning,
-            since it may make new samples in each call.
+        ValueError: the test split could have samples that the run has trained on. If `source`, the option
+            `data`, is a function, this is only a warning, since it may generate new samples in each call.
     """
     changed = "the samples or their order differ from those with which the run began"
     leak = "its test part may have samples that it has trained on"
@@ -244,11 +292,13 @@ def _admit_other_samples(data: Data, source: Any) -> None:
 
 
 def _is_function(source: Any) -> bool:
-    given = with_objects(source)
-    return callable(given) and not hasattr(given, "__getitem__")  # a dataset may be callable too
+    """Return True if the option `data` (`source`) is a function, and not a dataset, an array or a path."""
+    resolved = with_objects(source)
+    return callable(resolved) and not hasattr(resolved, "__getitem__")  # a dataset may be callable too
 
 
 def _read_file(file: Path) -> Decisions:
+    """Parse a `decisions.json`. Raises CommandError if it is damaged, or has a later format."""
     try:
         content = dict(json.loads(file.read_text(encoding="utf-8")))
         if content.pop("format") == FORMAT:

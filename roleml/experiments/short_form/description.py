@@ -19,9 +19,15 @@ WRITE_NPZ = "roleml.library.recorder.model_file.write_npz"
 
 
 def coordinating_actor(roles: Any) -> str:
-    """Return the actor with the role `coordinator`, given the key `roles` of a configuration, or ""."""
-    actors = ("server", *roles) if isinstance(roles, Mapping) else ()
-    return next((actor for actor in actors if value_at(roles, actor, "coordinator") is not None), "")
+    """Return the name of the actor that has the role `coordinator`, or "" if there is none.
+
+    `roles` is that key of a run configuration. If several actors have the role, "server" is preferred.
+    """
+    if isinstance(roles, Mapping):
+        for actor in ("server", *roles):
+            if value_at(roles, actor, "coordinator") is not None:
+                return str(actor)
+    return ""
 
 
 @dataclass(frozen=True)
@@ -55,16 +61,20 @@ class MethodDescription:
 
     @staticmethod
     def of(options: Mapping[str, Any]) -> MethodDescription:
-        """Return the method for the options of a server. Its other options are left out."""
+        """Create an instance from the options of a coordinator role, ignoring those that are not fields."""
         return MethodDescription(**{each.name: options.get(each.name) for each in fields(MethodDescription)})
 
     def options(self) -> dict[str, Any]:
+        """Return the fields that are not None, as options for the coordinator role."""
         return without_empty(vars(self))
 
 
 @dataclass(frozen=True)
 class Description:
-    """A training or a study. A study has no model, and scripts may have no data."""
+    """The main facts of a run, independent of its roles: its model, its data, and the options of its rounds.
+
+    A run of statistics has no model. A run whose clients are scripts may have no data.
+    """
 
     model: ModelDescription | None
     #: the `source` of all clients' data, and the options to read them
@@ -81,41 +91,44 @@ class Description:
 
     @staticmethod
     def of_handwritten(config: Any) -> Description:
-        """Read a configuration that a user has written or changed, and that has the short form's role names.
+        """Extract the model, the data options and the rounds' options from a configuration with `roles`.
 
-        Only such a configuration is the source of these facts. For all others, the compiler returns them.
+        This looks for roles named `coordinator` and `trainer`. Use it only if the user has written or changed
+        the roles: for generated roles, `compile_plan` returns these facts.
         """
         server = value_at(config, "roles", coordinating_actor(value_at(config, "roles")), "coordinator")
-        element, options = value_at(server, "impl", "model"), value_at(server, "options")
-        groups = (value_at(config, "roles") or {}).values()  # on devices, the clients have their names
-        roles = (*(value_at(each, "trainer") for each in groups), server)
-        datasets = (value_at(each, "impl", "dataset") for each in roles)
-        dataset: Mapping[str, Any] = next(
-            (each for each in datasets if value_at(each, "constructor") in ("data", "columns")), {}
-        )
-        reading = {
-            name: each
-            for name, each in (dataset.get("constructor_args") or {}).items()
-            if name not in ("part", "client")
-        }
-        if reading.get("schema") or dataset.get("constructor") == "columns" or not varies(reading):
-            reading = unescaped(reading)
+        element = value_at(server, "impl", "model")
+        options = value_at(server, "options")
+        actors = (value_at(config, "roles") or {}).values()  # on devices, the clients have their names
+        trainers = [value_at(roles, "trainer") for roles in actors]
+        dataset: Mapping[str, Any] = {}
+        for role in (*trainers, server):
+            if value_at(role, "impl", "dataset", "constructor") in ("data", "columns"):
+                dataset = value_at(role, "impl", "dataset")
+                break
+        arguments = dataset.get("constructor_args") or {}
+        read_options = {name: value for name, value in arguments.items() if name not in ("part", "client")}
+        if read_options.get("schema") or dataset.get("constructor") == "columns" or not varies(read_options):
+            read_options = unescaped(read_options)
         else:  # each client has other data, and they have no common schema
-            reading = {}
+            read_options = {}
         model = None
         if isinstance(element, Mapping):
             model = ModelDescription(unescaped(element), unescaped(element.get("serializer_destination")))
-        return Description(model, reading or None, MethodDescription.of(unescaped(options or {})))
+        return Description(model, read_options or None, MethodDescription.of(unescaped(options or {})))
 
     def reads_with(self, arguments: Any) -> bool:
-        """Tell whether a dataset with these arguments has a part of the described data."""
+        """Return True if a dataset's constructor `arguments` read the same data as `self.data` does.
+
+        The dataset may select any split and any client of those data.
+        """
         if self.data is None or not isinstance(arguments, Mapping):
             return False
-        reading = {name: each for name, each in arguments.items() if name not in ("part", "client")}
-        return bool(plain({"seed": 0, **unescaped(reading)}) == plain({"seed": 0, **self.data}))
+        read_options = {name: value for name, value in arguments.items() if name not in ("part", "client")}
+        return bool(plain({"seed": 0, **unescaped(read_options)}) == plain({"seed": 0, **self.data}))
 
     def with_seed(self, seed: int) -> Description:
-        """Return the model and the data as a run with this seed has them: see `with_run_seed`."""
+        """Return a copy whose model and data options have the run's seed, unless they set their own."""
         model = self.model
         if model is not None:
             model = replace(

@@ -18,33 +18,50 @@ __all__ = ["ClientDevices", "devices_section"]
 
 
 class ClientDevices:
-    """The type of the option."""
+    """The validator for the option `devices`, which describes the simulated hardware of the clients."""
 
     def accepts(self, value: Any) -> bool:
+        """Return True if the value is a string or a mapping. `check` validates its content."""
         return isinstance(value, str | Mapping)
 
     def expected(self) -> str:
+        """Describe the valid values, for error messages."""
         return f"one of {', '.join(PROFILES)}, the keys of a device, patterns with devices, or a YAML file"
 
     def check(self, value: Any, path: KeyPath, problems: Problems) -> None:
+        """Validate the option `devices`, and add its mistakes to `problems` under the key path `path`.
+
+        A file that it names is not read.
+        """
         if not self.accepts(value):
             problems.add(path, f"expected {self.expected()}", at_value=True)
-        elif not _is_file(value):
-            (DEVICES.value if _is_one_device(value) else DEVICES).check(value, path, problems)
+        elif not _is_yaml_path(value):
+            if _is_one_device(value):
+                DEVICES.value.check(value, path, problems)
+            else:
+                DEVICES.check(value, path, problems)
 
     def schema(self) -> dict[str, Any]:
+        """Return the JSON Schema of the option `devices`."""
         file = {"type": "string", "pattern": r"\.ya?ml$"}
         return {"anyOf": [DEVICES.value.schema(), DEVICES.schema(), file]}
 
 
 def devices_section(value: Any, folder: Path, path: KeyPath) -> dict[str, Any]:
-    """Return the section `devices` for a valid option at `path`. Relative paths start at `folder`.
+    """Convert the training option `devices` to a mapping from actor patterns to simulated devices.
+
+    Args:
+        value: one device for all clients, such a mapping, or the path of a YAML file with one.
+        folder: the folder at which relative paths start.
+        path: the keys that lead to the option, for error messages.
 
     Raises:
         ConfigError: the option names a file that cannot be read, or that has errors.
     """
-    if not _is_file(value):
-        return dict(absolute_traces({ClientNames.ALL: value} if _is_one_device(value) else value, folder))
+    if not _is_yaml_path(value):
+        if _is_one_device(value):
+            value = {ClientNames.ALL: value}
+        return dict(absolute_traces(value, folder))
     from roleml.shared.yaml_files import load_yaml_with_marks
 
     file = folder / Path(value).expanduser()
@@ -57,12 +74,15 @@ def devices_section(value: Any, folder: Path, path: KeyPath) -> dict[str, Any]:
     return dict(absolute_traces(devices or {}, file.parent, marks))
 
 
-def _is_file(value: Any) -> bool:
+def _is_yaml_path(value: Any) -> bool:
     return isinstance(value, str) and value.endswith((".yaml", ".yml"))
 
 
 def _is_one_device(value: str | Mapping[str, Any]) -> bool:
-    """Tell a device from patterns. A device with misspelt keys still has numbers or lists as its values."""
+    """Return True if the option `devices` describes one device, and False if it maps actors to devices.
+
+    A device with misspelt keys is still recognised, since it has numbers or lists as its values.
+    """
     return isinstance(value, str) or any(
-        key in DEVICE.fields or isinstance(each, int | float | list) for key, each in value.items()
+        key in DEVICE.fields or isinstance(setting, int | float | list) for key, setting in value.items()
     )

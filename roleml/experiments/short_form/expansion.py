@@ -1,4 +1,4 @@
-"""The compiler of the short form. It returns a complete configuration and its description."""
+"""The compiler that expands a `federated` or `statistics` section into actors, roles and relationships."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ from roleml.experiments.short_form.architecture import (
     architecture_of,
     clients_of,
     layout_of,
-    refuse_other_trainers,
+    refuse_unequal_baselines,
     used_features,
     with_baselines,
 )
+from roleml.experiments.short_form.batch_format import adapt_data_to_model
 from roleml.experiments.short_form.changes import changed
 from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.description import (
@@ -29,7 +30,7 @@ from roleml.experiments.short_form.description import (
     ModelDescription,
     coordinating_actor,
 )
-from roleml.experiments.short_form.fitting import fitted
+from roleml.experiments.short_form.evaluation import evaluation_options
 from roleml.experiments.short_form.methods import (
     Method,
     merging_of,
@@ -38,20 +39,15 @@ from roleml.experiments.short_form.methods import (
     steps_of,
     takes_optimizer,
 )
-from roleml.experiments.short_form.models import model_of, trial_in
+from roleml.experiments.short_form.models import model_of
 from roleml.experiments.short_form.options import STUDY, check_options, form_of, is_short, run_section
 from roleml.experiments.short_form.plan import Plan
 from roleml.experiments.short_form.trees_and_statistics import compile_tables, uses_columns
-from roleml.library.algorithms import make_algorithm
 from roleml.library.architectures import ClientNames, Setup
 from roleml.library.conductor.helpers import Template, escaped
 from roleml.library.data.data import not_warning
-from roleml.library.data.options import listed
-from roleml.library.data.sources import some
 from roleml.library.models.elements import with_restoring
 from roleml.library.models.files import model_file
-from roleml.library.rounds.metrics import CLIENTS, plain_name
-from roleml.library.rounds.scores import OF_NUMBERS, SCORES
 from roleml.library.rounds.stopping import Goal
 from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
 from roleml.runs.folder import IN_RUN
@@ -75,7 +71,7 @@ _WEIGHTS = "roleml.library.scripts.roles.Weights"
 
 @dataclass(frozen=True)
 class Compiled:
-    """A configuration in the short form, after its compilation."""
+    """The result of compiling a `federated` or `statistics` section."""
 
     #: the complete configuration, a template for the Conductor
     config: Config
@@ -83,53 +79,76 @@ class Compiled:
 
 
 def compile_plan(plan: Plan, config: Mapping[str, Any]) -> Compiled:
-    """Compile a short form within its `planning`. Its other keys change single parts of the result."""
+    """Generate the full run configuration, with all roles, for a `federated` or `statistics` section.
+
+    Call this inside `with planning(config, ...) as plan`, which turns errors into a ConfigError.
+
+    Args:
+        plan: the section's options and data.
+        config: the user's whole configuration. Its other keys, such as `roles`, override the result.
+    """
     if plan.data is not None:
         plan.data.require_division()
     with not_warning(plan.data.warnings if plan.data else ()):  # the run has them
-        layout, description = _compile_tables(plan) if uses_columns(config) else _compile_training(plan)
+        if uses_columns(config):
+            layout, description = _compile_trees_or_statistics(plan)
+        else:
+            layout, description = _compile_training(plan)
         actor = coordinating_actor(layout["roles"])
         template = {
             **layout,
             "profiles": [{"name": "client", "count": plan.clients}, *layout.get("profiles", ())],
-            "roles": _verbatim(layout["roles"]),
+            "roles": _escape_placeholders(layout["roles"]),
             "relationship_rules": {
                 **layout.get("relationship_rules", {}),
                 "conductor": {"coordinator": actor},
             },
             "experiment": run_section(plan.given, plan.folder),
         }
-        changes = {key: each for key, each in config.items() if key != form_of(config).name}
-        refuse_other_trainers(layout, changes.get("roles"))
+        changes = {key: value for key, value in config.items() if key != form_of(config).name}
+        refuse_unequal_baselines(layout, changes.get("roles"))
         result = changed(template, changes)
-        if (least := value_at(layout, "fleet", "at_least")) is not None:
-            wished = value_at(result, "fleet", "at_least") or 1
-            result["fleet"] = {**result["fleet"], "at_least": max(least, wished)}
+        required = value_at(layout, "fleet", "at_least")
+        if required is not None:
+            requested = value_at(result, "fleet", "at_least") or 1
+            result["fleet"] = {**result["fleet"], "at_least": max(required, requested)}
         if "roles" in changes:
-            kept: Config = {"architecture": description.architecture, "samples": description.samples}
-            description = replace(Description.of_handwritten(result), **kept)
+            description = replace(
+                Description.of_handwritten(result),
+                architecture=description.architecture,
+                samples=description.samples,
+            )
         metric = description.method.metric
         if value_at(changes, "roles", actor, "coordinator", "options", "mode") is None:
-            Goal(metric if isinstance(metric, str) else None)  # refuses to guess
+            Goal(metric if isinstance(metric, str) else None)  # raises unless it knows if higher is better
         return Compiled(result, replace(description, assumed=plan.assumed))
 
 
-def _verbatim(roles: Config) -> Config:
-    """Escape all that looks like a template, and the names in the data that look like paths in the run."""
-    roles, has_scripts = escaped(roles), value_at(roles, ClientNames.ALL, "trainer", "class") == "script"
-    for each in list(settings(roles)):
-        if isinstance(each.value, str) and each.value.startswith(IN_RUN):
-            inner = each.names[3:]  # after the actor, the role and `impl`
+def _escape_placeholders(roles: Config) -> Config:
+    """Return the generated `roles` with the user's strings escaped, so that deployment leaves them unchanged.
+
+    Otherwise, a column named "$c[0-9]" would be expanded as a template, and one named "$run/x" as a path.
+    """
+    has_scripts = value_at(roles, ClientNames.ALL, "trainer", "class") == "script"
+    roles = escaped(roles)
+    for setting in list(settings(roles)):
+        if isinstance(setting.value, str) and setting.value.startswith(IN_RUN):
+            inner = setting.names[3:]  # after the actor, the role and `impl`
             is_of_script = has_scripts and inner[2:3] == ("data",)
             if inner[0].startswith("dataset") or is_of_script:
-                roles = replaced(roles, each.path, f"$t[$]{each.value[1:]}")
+                roles = replaced(roles, setting.path, f"$t[$]{setting.value[1:]}")
     return roles
 
 
 def complete(config: Any, folder: Path, marks: Marks | None = None, *, schema: Config | None = None) -> Any:
-    """Return the template that a configuration with `federated` stands for, or any other as it is.
+    """Expand a configuration's `federated` or `statistics` section into actors, roles and relationships.
 
-    `folder` and `schema` are those of `Plan`.
+    A configuration without such a section is returned unchanged.
+
+    Args:
+        folder: the folder at which relative paths and imports start.
+        marks: the positions of the keys in the YAML file, for error messages.
+        schema: the schema of the data, if they are on real devices and cannot be read here.
 
     Raises:
         ConfigError: an option is invalid, or does not fit the data or the model.
@@ -150,134 +169,229 @@ def planning(
     tries: bool = True,
     decisions: Decisions | None = None,
 ) -> Iterator[Plan]:
-    """Provide the plan of a short form. Its errors become a ConfigError, at the option that they name.
+    """Validate a configuration's `federated` or `statistics` section, and yield its options as a `Plan`.
 
-    With `tries`, the data are read, and the model is tried on them: see `fitted`. With the `decisions` of a
-    run that is continued, the plan uses those instead.
+    Inside the block, the user's modules in `folder` can be imported, and errors become a ConfigError that
+    points at the option which caused them.
+
+    Args:
+        marks: the positions of the keys in the YAML file, for error messages.
+        schema: the schema of the data, if they are on real devices and cannot be read here.
+        tries: if True, run the model on a few samples to choose the format of the batches.
+        decisions: the stored guesses of a run that is resumed. They replace new guesses.
     """
     check_options(config, marks)
-    problems, form = Problems(marks), form_of(config)
+    problems = Problems(marks)
+    form = form_of(config)
     try:
         with importing_from([folder]):
             plan = Plan(config[form.name], folder, schema, is_study=form is STUDY)
-            yield _decided(plan, decisions or Decisions(), tries=tries and not uses_columns(config))
+            yield _restore_or_guess_data_options(
+                plan, decisions or Decisions(), tries=tries and not uses_columns(config)
+            )
     except ConfigError:
         raise
     except (ValueError, TypeError, OSError, ImportError, AttributeError, NameError, SyntaxError) as error:
         if is_disk_full(error):  # no option is wrong
             raise
-        option, text = option_of(error), str(error)
-        own = [place for place, _ in places_in_code(error) if "site-packages" not in place]
-        if isinstance(error, ModuleNotFoundError) and error.name in ("peft", "transformers"):
-            text = "a pretrained model needs peft and transformers; install RoleML with the extra 'lora'"
-        elif extra := missing_extra(error):
-            text = text if "install" in text else extra  # another package may have better advice
-        elif isinstance(error, ModuleNotFoundError) and not own and (error.name or "").isidentifier():
-            text += f" (RoleML looks for {error.name}.py in {folder}, and for an installed package)"
-        path = (form.name, option) if option in config[form.name] else (form.name,)
-        problems.add(path, f"{text} (at {own[-1]})" if own else text, cause=error)
+        option = option_of(error)
+        path: tuple[Any, ...] = (form.name,)
+        if option in config[form.name]:
+            path = (form.name, option)
+        problems.add(path, _explain_error(error, folder), cause=error)
         problems.raise_if_any()
 
 
-def _decided(plan: Plan, decisions: Decisions, *, tries: bool) -> Plan:
-    """Return a plan with the decisions of its run. The options of the data are guessed if those lack them."""
+def _explain_error(error: Exception, folder: Path) -> str:
+    """Return an error's message, with advice on missing modules and the line of the user's code, if any.
+
+    `folder` is where RoleML has looked for the user's modules.
+    """
+    text = str(error)
+    user_lines = [place for place, _ in places_in_code(error) if "site-packages" not in place]
+    install_advice = missing_extra(error)
+    if isinstance(error, ModuleNotFoundError) and error.name in ("peft", "transformers"):
+        text = "a pretrained model needs peft and transformers; install RoleML with the extra 'lora'"
+    elif install_advice:
+        if "install" not in text:  # another package may have better advice
+            text = install_advice
+    elif isinstance(error, ModuleNotFoundError) and not user_lines and (error.name or "").isidentifier():
+        text += f" (RoleML looks for {error.name}.py in {folder}, and for an installed package)"
+    if user_lines:
+        text += f" (at {user_lines[-1]})"
+    return text
+
+
+def _restore_or_guess_data_options(plan: Plan, decisions: Decisions, *, tries: bool) -> Plan:
+    """Return `plan` with the data options that depend on the model, such as the format of the batches.
+
+    They come from `decisions`, the stored guesses of a resumed run, if those have them and still apply.
+    Otherwise, if `tries` is True, they are guessed by running the model on a few samples.
+    """
     if decisions.assumed is not None:
         continued = plan.continuing(decisions)
         if continued is not plan:
             return continued
-    guessed = fitted(plan) if tries else plan
-    return guessed.continuing(decisions) if decisions.assumed is None else guessed
+    guessed = adapt_data_to_model(plan) if tries else plan
+    if decisions.assumed is None:
+        return guessed.continuing(decisions)
+    return guessed
 
 
-def _compile_tables(plan: Plan) -> tuple[Config, Description]:
+def _compile_trees_or_statistics(plan: Plan) -> tuple[Config, Description]:
+    """Return the actors, roles and relationships for trees or statistics, and the run's main facts."""
     roles, description = compile_tables(plan)
     rules = {"server": {"client": f"{ClientNames.ALL}/trainer"}}
     return {"profiles": [{"name": "server"}], "roles": roles, "relationship_rules": rules}, description
 
 
 def _compile_training(plan: Plan) -> tuple[Config, Description]:
-    """Return the actors that train a model or scripts, as their architecture lays them out."""
-    options, method, architecture = plan.options, method_of(plan), architecture_of(plan)
-    if options.script:
-        plan.refuse({"epochs", "lr", "optimizer", "fit"}, "with 'script', which trains in its own way")
-    else:
-        plan.refuse({"script_args"}, "without 'script'")
-    if options.fit and not takes_optimizer(plan):
-        plan.refuse({"lr", "optimizer"}, "unless 'fit' has the parameter 'optimizer'")
-    model = None if options.script and options.model is None else model_of(plan)
-    trainer = _script(plan) if options.script else _trainer(plan, copy.deepcopy(model))
-    if options.of == "records":
-        trainer |= {"class": "record-trainer", "options": record_options(plan, method, model)}
-    if method.own:
-        trainer["options"] = {**trainer.get("options", {}), "algorithms": [method.own]}
+    """Return the actors, roles and relationships that train a model, and the run's main facts.
+
+    Raises:
+        ValueError, TypeError: the options do not fit each other, the data or the model.
+    """
+    options = plan.options
+    method = method_of(plan)
+    architecture = architecture_of(plan)
+    _refuse_unused_training_options(plan)
+
+    # the clients
+    model = None
+    if not options.script or options.model is not None:
+        model = model_of(plan)
+    trainer = _trainer_role(plan, method, model)
     steps = steps_of(plan, of_changes=architecture.sends_changes)
-    own_steps = [step for step, spec in zip(steps, read_steps(steps), strict=True) if spec.name not in STEPS]
-    if own_steps and architecture.sends_changes:  # a server cannot make a trainer import a class
-        trainer["options"] = {**trainer.get("options", {}), "updates": own_steps}
-    rounds = _rounds(plan, method, model, steps)
-    saved, clients = _server_model(plan, model or {"class": _WEIGHTS}), clients_of(plan)
-    whole = _datasets(plan, of_clients=False) if model is not None and plan.data is not None else {}
-    tests = {"dataset_validation": whole.get("dataset_validation"), "dataset": whole.get("dataset_test")}
-    own = {"clients": None, "epochs": options.epochs, "baselines": _baselines(plan, clients)}
+    user_steps = [step for step, spec in zip(steps, read_steps(steps), strict=True) if spec.name not in STEPS]
+    if user_steps and architecture.sends_changes:  # a server cannot make a trainer import a class
+        trainer["options"] = {**trainer.get("options", {}), "updates": user_steps}
+
+    # the coordinator
+    rounds = _round_options(plan, method, model, steps)
+    server_model = _server_model(plan, model or {"class": _WEIGHTS})
+    clients = clients_of(plan)
+    pooled_data = {}
+    pooled_role = None
+    if model is not None and plan.data is not None:
+        pooled_data = _dataset_configs(plan, of_clients=False)
+        pooled_role = {**trainer, "impl": {"model": copy.deepcopy(model), **pooled_data}}
+    server_data = {
+        "dataset_validation": pooled_data.get("dataset_validation"),
+        "dataset": pooled_data.get("dataset_test"),
+    }
+    other_options = {"clients": None, "epochs": options.epochs, "baselines": _baseline_options(plan, clients)}
+
+    # the architecture places them on actors
     setup = Setup(
         clients=clients,
         seed=max(options.seed, 0),
         uses=frozenset(feature for feature, _ in used_features(plan)),
-        options=without_empty({**rounds.options(), **merging_of(plan), **own}),
+        options=without_empty({**rounds.options(), **merging_of(plan), **other_options}),
         per_round=options.per_round,
-        elements={"model": saved.element, **without_empty(tests)},
+        elements={"model": server_model.element, **without_empty(server_data)},
         client_role=trainer,
-        pooled_role={**trainer, "impl": {"model": copy.deepcopy(model), **whole}} if whole else None,
+        pooled_role=pooled_role,
     )
     layout = layout_of(architecture, setup)
-    data, line = None if model is None else plan.reading, architecture.describe(setup)
-    description = Description(saved, data, rounds, architecture=line, samples=_samples(plan, clients))
-    return with_baselines(layout, setup) if options.baselines else layout, description
+    read_options = None
+    if model is not None:
+        read_options = plan.reading
+    description = Description(
+        server_model,
+        read_options,
+        rounds,
+        architecture=architecture.describe(setup),
+        samples=_sample_counts(plan, clients),
+    )
+    if options.baselines:
+        layout = with_baselines(layout, setup)
+    return layout, description
 
 
-def _samples(plan: Plan, clients: ClientNames) -> dict[str, int]:
-    """Return the number of training samples of each client's actor, if they are known."""
-    if plan.data is None or len(plan.data.parts.clients) != len(actors := clients.actors or ()):
+def _refuse_unused_training_options(plan: Plan) -> None:
+    """Raise ValueError for an option that the training loop would ignore, such as `lr` with a `script`."""
+    if plan.options.script:
+        plan.refuse({"epochs", "lr", "optimizer", "fit"}, "with 'script', which trains in its own way")
+    else:
+        plan.refuse({"script_args"}, "without 'script'")
+    if plan.options.fit and not takes_optimizer(plan):
+        plan.refuse({"lr", "optimizer"}, "unless 'fit' has the parameter 'optimizer'")
+
+
+def _sample_counts(plan: Plan, clients: ClientNames) -> dict[str, int]:
+    """Return the number of training samples of each client, by actor name.
+
+    It is empty if they are unknown.
+    """
+    actors = clients.actors or ()
+    if plan.data is None or len(plan.data.parts.clients) != len(actors):
         return {}
-    return {actor: len(plan.data.parts.indices("train", at)) for at, actor in enumerate(actors)}
+    return {actor: len(plan.data.parts.indices("train", index)) for index, actor in enumerate(actors)}
 
 
-def _trainer(plan: Plan, model: Config | None) -> Config:
-    return {"class": "epoch", "callers": [], "impl": {"model": model, **_datasets(plan, of_clients=True)}}
+def _trainer_role(plan: Plan, method: Method, model: Config | None) -> Config:
+    """Return the configuration of the clients' role `trainer`, which trains `model` or runs a script."""
+    if plan.options.script:
+        trainer = _script_role(plan)
+    else:
+        elements = {"model": copy.deepcopy(model), **_dataset_configs(plan, of_clients=True)}
+        trainer = {"class": "epoch", "callers": [], "impl": elements}
+    if plan.options.of == "records":
+        trainer |= {"class": "record-trainer", "options": record_options(plan, method, model)}
+    if method.own:
+        trainer["options"] = {**trainer.get("options", {}), "algorithms": [method.own]}
+    return trainer
 
 
-def _datasets(plan: Plan, *, of_clients: bool) -> Config:
-    """Return the elements of a trainer that have its data."""
-    parts = {
-        "dataset": "train",
-        **{f"dataset_{part}": part for part in ("validation", "test") if plan.has(part)},
-    }
-    return {name: plan.dataset(part, of_clients=of_clients) for name, part in parts.items()}
+def _dataset_configs(plan: Plan, *, of_clients: bool) -> Config:
+    """Return the configurations of a trainer's `dataset`, and of its validation and test datasets, if any.
+
+    With `of_clients`, each client gets its own samples. Otherwise, the datasets have those of all clients.
+    """
+    datasets = {"dataset": plan.dataset("train", of_clients=of_clients)}
+    for split in ("validation", "test"):
+        if plan.has(split):
+            datasets[f"dataset_{split}"] = plan.dataset(split, of_clients=of_clients)
+    return datasets
 
 
-def _baselines(plan: Plan, clients: ClientNames) -> Config | None:
-    """Return the coordinator's option `baselines`. Raises ValueError if the run cannot have any."""
+def _baseline_options(plan: Plan, clients: ClientNames) -> Config | None:
+    """Return the coordinator's options for the local-only and pooled baselines, or None if they are off.
+
+    Raises:
+        ValueError: the run uses noise, secure aggregation or a script, or has no test split.
+    """
     if not plan.options.baselines:
         return None
-    if hiding := {"noise", "records", "secure-sum"} & dict(used_features(plan)).keys():
-        what = "secure sums hide" if hiding == {"secure-sum"} else "noise hides"
+    protections = {"noise", "records", "secure-sum"} & dict(used_features(plan)).keys()
+    if protections:
+        if protections == {"secure-sum"}:
+            what = "secure sums hide"
+        else:
+            what = "noise hides"
         raise option_error(
             "baselines", f"would reveal each client's scores, which the {what}; remove one of them"
         )
     if plan.options.script or not plan.has("test"):
         raise option_error("baselines", "needs a 'model' without 'script', and a test part at the clients")
     names = dict(zip(clients.actors or (), clients.names or (), strict=True))
-    return without_empty(
-        {"epochs": plan.options.epochs, "names": None if [*names] == [*names.values()] else names}
-    )
+    baselines: Config = {"epochs": plan.options.epochs}
+    if any(actor != name for actor, name in names.items()):
+        baselines["names"] = names
+    return without_empty(baselines)
 
 
-def _script(plan: Plan) -> Config:
+def _script_role(plan: Plan) -> Config:
+    """Return the configuration of the client role that runs the user's training script.
+
+    Raises:
+        FileNotFoundError: the run is simulated, and the script does not exist.
+    """
     options = plan.options
     arguments = {"script": plan.located(options.script), "arguments": options.script_args}
     if options.script_args:  # a template gives each client another argument
         arguments["arguments"] = [
-            Template(each) if type(each) is str else each for each in options.script_args
+            Template(argument) if type(argument) is str else argument for argument in options.script_args
         ]
     if plan.share:  # real devices have their own file
         if not os.path.isfile(arguments["script"]):
@@ -292,95 +406,47 @@ def _script(plan: Plan) -> Config:
     }
 
 
-def _rounds(plan: Plan, method: Method, model: Config | None, steps: list[Any]) -> MethodDescription:
+def _round_options(plan: Plan, method: Method, model: Config | None, steps: list[Any]) -> MethodDescription:
+    """Return the coordinator's options for its rounds: their number, cohort size, algorithm and evaluation.
+
+    Args:
+        model: the configuration of the model, or None if only the clients' scripts have one.
+        steps: the steps that process each update, such as clipping and compression.
+    """
     options = plan.options
-    if (options.per_round or 1) > (1 if isinstance(options.per_round, float) else plan.clients):
+    is_fraction = isinstance(options.per_round, float)
+    maximum = 1 if is_fraction else plan.clients
+    if (options.per_round or 1) > maximum:
         raise option_error(
             "per_round",
             f"is {options.per_round}; write a number up to the {plan.clients} clients, or a "
             "share such as 0.1",
         )
-    own = {"rounds": options.rounds, "clients": options.per_round or 1.0, "algorithm": method.algorithm}
+    round_options = {
+        "rounds": options.rounds,
+        "clients": options.per_round or 1.0,
+        "algorithm": method.algorithm,
+    }
     if model is None:
         plan.refuse({"scores", "loss", "evaluate", "model_args", "device", "scale_target"}, "without 'model'")
         plan.refuse({"metric", "patience"}, "without 'model' and 'data', with which the server tests")
     else:
-        own |= _choice(plan, method, Pipeline(steps), model)
-    return MethodDescription(**own, updates=steps or None)
-
-
-def _choice(plan: Plan, method: Method, updates: Pipeline, model: Config) -> Config:
-    """Return the coordinator's options that say who tests the model, and which round is the best."""
-    options, algorithm = plan.options, make_algorithm(method.algorithm)
-    may_ask = not (updates.private or options.epsilon or options.script) and (
-        plan.has("validation") or plan.has("test")
-    )
-    # only the clients have a personal model
-    at_clients = plan.data is None or algorithm.partial is True or algorithm.spec["type"] == "ditto"
-    if at_clients and plan.data is not None and plan.data.parts.held_out:
-        raise option_error(
-            "algorithm",
-            "tests the personal model of each client, and the clients that are held out have "
-            f"none ({some(plan.data.parts.held_out, 5)}); use fedavg, or change 'group' or 'time_column'",
-        )
-    trial = trial_in(model)
-    has_accuracy = plan.schema.task == "classification" and (options.evaluate or trial.get("accuracy", True))
-    metric: str | None = options.metric or ("accuracy" if has_accuracy else "loss")
-    if "failure" in trial and not options.evaluate and (plan.has("validation") or plan.has("test")):
-        raise ValueError(
-            f"RoleML cannot test the model with these batches ({trial['failure']}); add 'evaluate', or train "
-            "on all samples with 'test: 0' and 'validation: 0', or test in a 'script'"
-        )
-    if not plan.has("validation") or (plan.data is None and not may_ask):
-        plan.refuse({"metric", "patience"}, "without a validation part to choose the model")
-        metric = None
-    elif at_clients and may_ask:
-        metric = f"{CLIENTS}{str(metric).removeprefix(CLIENTS)}"
-    may_add = (
-        hasattr(as_definition(model["class"]), "scores") and not options.evaluate
-    )  # a score would replace its result
-    if trial.get("match", "each") is None:
-        for name in ("scores", "metric"):
-            if set(map(plain_name, listed(getattr(options, name)))) & set(SCORES) and (
-                may_add or name == "scores"
-            ):
-                raise option_error(
-                    name,
-                    "needs one output for each label or class, and the model has other outputs; "
-                    "compute your scores in 'evaluate'",
-                )
-        may_add = False
-    usual = {"regression": ["mae", "rmse", "r2"], "multilabel": ["f1"]} if may_add else {}
-    scores = list(usual.get(plan.schema.task, []) if options.scores is None else options.scores)
-    if metric and plain_name(metric) in set(SCORES) - set(scores) and may_add:
-        scores.append(plain_name(metric))
-    _refuse_unfit_scores(plan, model, scores)
-    return {
-        "metric": metric,
-        "patience": options.patience,
-        "scores": scores or None,
-        "evaluate_every": 1 if str(metric).startswith(CLIENTS) else None,
-        "test_at_clients": (may_ask and plan.has("test")) or None,
-    }
-
-
-def _refuse_unfit_scores(plan: Plan, model: Config, scores: list[str]) -> None:
-    """Raise ValueError for a score of another task. One output of a user's model may serve both tasks."""
-    task = plan.schema.task
-    is_clear = model["class"] in ("mlp", "estimator", "pretrained") or len(plan.schema.classes) > 2
-    if task not in ("classification", "regression") or not is_clear:
-        return
-    possible = [name for name in SCORES if (name in OF_NUMBERS) == (task == "regression")]
-    for name in scores:
-        if name in SCORES and name not in possible:
-            option, verb = ("scores", "has") if name in listed(plan.options.scores) else ("metric", "is")
-            raise option_error(option, f"{verb} {name!r}; for a {task}, choose from {', '.join(possible)}")
+        round_options |= evaluation_options(plan, method, Pipeline(steps), model)
+    return MethodDescription(**round_options, updates=steps or None)
 
 
 def _server_model(plan: Plan, model: Config) -> ModelDescription:
-    """Return the server's model, which is saved in the folder of the run."""
+    """Return the configuration of the server's global model, and the file to which the run saves it.
+
+    It is the clients' `model` with a serializer, and with the initial weights of `start_from`, if set.
+    """
     is_torch = hasattr(as_definition(model["class"]), "build_model")
-    writer, suffix = ("safetensors", "safetensors") if is_torch else (WRITE_NPZ, "npz")
+    if is_torch:
+        writer = "safetensors"
+        suffix = "safetensors"
+    else:
+        writer = WRITE_NPZ
+        suffix = "npz"
     if plan.options.start_from is not None:
         model = with_restoring(model, file=str(model_file(plan.located(plan.options.start_from))))
     file = f"$run/model.{suffix}"

@@ -1,4 +1,4 @@
-"""Algorithms, privacy and smaller updates by name."""
+"""The translation of the options `algorithm`, `updates`, `clip` and `epsilon` to options of roles."""
 
 from __future__ import annotations
 
@@ -40,13 +40,19 @@ class Method(NamedTuple):
 
 
 def method_of(plan: Plan) -> Method:
-    """Return the meaning of the option `algorithm`. Raises ValueError or TypeError if it has none."""
-    name, spec = _algorithm(plan)
-    if merging := merging_of(plan):
+    """Translate the training option `algorithm`, such as "fedprox", to the settings of the roles.
+
+    Raises:
+        ValueError, TypeError: the algorithm is unknown, or does not work with the user's `script` or `fit`.
+    """
+    name, spec = _parse_algorithm(plan)
+    merging = merging_of(plan)
+    if merging:
         return Method(aggregator_role(**merging))
     if name not in ALGORITHMS and "." not in name:
         hint = did_you_mean(name, [*ALGORITHMS, *OPTIMIZERS, *ROBUST], list_all_up_to=20)
-        if (architecture := OTHER_NAMES.get(name, name)) in ARCHITECTURES:
+        architecture = OTHER_NAMES.get(name, name)
+        if architecture in ARCHITECTURES:
             hint = f"; write 'architecture: {architecture}' instead"
         raise option_error("algorithm", f"is {name!r}, which is unknown{hint}")
     if name not in ALGORITHMS and not isinstance(as_definition(name), type):
@@ -65,36 +71,59 @@ def method_of(plan: Plan) -> Method:
 
 
 def merging_of(plan: Plan) -> dict[str, Any]:
-    """Return the `optimizer` or the `merger` that the option `algorithm` names, if any."""
-    name, spec = _algorithm(plan)
+    """Return the aggregator's options if the training option `algorithm` only changes the aggregation.
+
+    For example, "fedadam" gives `{"optimizer": "fedadam"}`, and "median" gives `{"merger": "median"}`. Other
+    algorithms give an empty dict.
+    """
+    name, spec = _parse_algorithm(plan)
     if name in OPTIMIZERS:
-        make_optimizer(spec)
+        make_optimizer(spec)  # validates its options
         return {"optimizer": spec}
-    return {"merger": spec} if name in ROBUST else {}
+    if name not in ROBUST:
+        return {}
+    return {"merger": spec}
 
 
-def _algorithm(plan: Plan) -> tuple[str, Any]:
-    """Return the name in the option `algorithm`, and the option in its shortest form."""
+def _parse_algorithm(plan: Plan) -> tuple[str, Any]:
+    """Return the name in the training option `algorithm`, and the normalised option.
+
+    The latter is `{"type": name, "options": ...}`, or only the name if there are no options.
+
+    Raises:
+        TypeError: the option has neither of these forms.
+    """
     spec = plan.options.algorithm
-    name, options = (spec.get("type"), spec.get("options")) if isinstance(spec, Mapping) else (spec, None)
+    if isinstance(spec, Mapping):
+        name = spec.get("type")
+        options = spec.get("options")
+    else:
+        name = spec
+        options = None
     if not isinstance(name, str) or (isinstance(spec, Mapping) and spec.keys() - {"type", "options"}):
         raise option_error(
             "algorithm", f"is {spec!r}; write a name, or {{type: fedprox, options: {{mu: 0.1}}}}", TypeError
         )
-    name = name if "." in name else name.lower()
-    return name, {"type": name, "options": options} if options else name
+    if "." not in name:
+        name = name.lower()
+    if options:
+        return name, {"type": name, "options": options}
+    return name, name
 
 
 def takes_optimizer(plan: Plan) -> bool:
-    """Tell whether the user's function `fit` trains with the optimiser of the options.
+    """Return True if the user's training function, the option `fit`, has a parameter `optimizer`.
 
     Raises:
         TypeError: the function needs other arguments.
     """
     signature = inspect.signature(as_definition(plan.options.fit))
-    more = {"optimizer": None} if "optimizer" in signature.parameters else {}
+    has_optimizer = "optimizer" in signature.parameters
     try:
-        signature.bind(None, None, **more)
+        if has_optimizer:
+            signature.bind(None, None, optimizer=None)
+        else:
+            signature.bind(None, None)
     except TypeError as error:
         raise option_error(
             "fit",
@@ -102,26 +131,37 @@ def takes_optimizer(plan: Plan) -> bool:
             "arguments with functools.partial",
             TypeError,
         ) from None
-    return bool(more)
+    return has_optimizer
 
 
 def steps_of(plan: Plan, *, of_changes: bool = True) -> list[Any]:
-    """Return the steps for `updates`, `clip` and `epsilon`, in their order. `of_changes` adds `delta`."""
-    options, steps = plan.options, []
-    for step in options.updates if isinstance(options.updates, list) else [options.updates]:
-        if isinstance(step, str) and step not in {*UPDATES, *STEPS} and "." not in step:
-            hint = did_you_mean(step, [*UPDATES, *STEPS], list_all_up_to=20)
-            raise option_error("updates", f"has {step!r}, which is unknown{hint}")
-        if step is not None:
-            steps += UPDATES.get(step, [step]) if isinstance(step, str) else [step]
+    """Return the steps that process a client's update, such as clipping, noise and compression, in order.
+
+    They follow from the training options `updates`, `clip` and `epsilon`. With `of_changes`, the step `delta`
+    is added before any others, so that they work on the change of the weights.
+    """
+    options = plan.options
+    if isinstance(options.updates, list):
+        requested = options.updates
+    else:
+        requested = [options.updates]
+    steps = []
+    for step in requested:
+        if isinstance(step, str):
+            if step not in {*UPDATES, *STEPS} and "." not in step:
+                hint = did_you_mean(step, [*UPDATES, *STEPS], list_all_up_to=20)
+                raise option_error("updates", f"has {step!r}, which is unknown{hint}")
+            steps += UPDATES.get(step, [step])
+        elif step is not None:
+            steps.append(step)
     if options.of not in ("clients", "records"):
         raise option_error("of", f"is {options.of!r}; write clients or records")
-    of_clients = options.of == "clients"  # else the trainers clip and add the noise
-    if of_clients and (options.clip or (options.epsilon and Stage.CLIP not in map(_stage, steps))):
+    protects_clients = options.of == "clients"  # else the trainers clip and add the noise
+    if protects_clients and (options.clip or (options.epsilon and Stage.CLIP not in map(_stage, steps))):
         steps.append({"clip": {"norm": options.clip or 1.0}})
-    if options.epsilon and of_clients:
+    if options.epsilon and protects_clients:
         steps.append({"noise": {"epsilon": options.epsilon, "delta": options.delta}})
-    elif not options.epsilon and of_clients:  # else `record_options` asks for a budget
+    elif not options.epsilon and protects_clients:  # else `record_options` asks for a budget
         plan.refuse({"delta", "of"}, "without 'epsilon'")
     if of_changes and steps and Stage.CHANGE not in map(_stage, steps):
         steps.append("delta")
@@ -129,8 +169,13 @@ def steps_of(plan: Plan, *, of_changes: bool = True) -> list[Any]:
 
 
 def record_options(plan: Plan, method: Method, model: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Return the options of trainers that protect single records. Raises ValueError if they cannot."""
-    options, algorithm = plan.options, make_algorithm(method.algorithm)
+    """Return the trainers' options for record-level differential privacy (DP-SGD), as in `of: records`.
+
+    Raises:
+        ValueError: `epsilon` is missing, or the model, the algorithm or another option rules out DP-SGD.
+    """
+    options = plan.options
+    algorithm = make_algorithm(method.algorithm)
     if options.epsilon is None:
         raise option_error("of", "needs a budget; add 'epsilon: 8'")
     if options.script or options.fit or model is None or model["class"] in ("pretrained", "estimator", "mlp"):
@@ -145,7 +190,8 @@ def record_options(plan: Plan, method: Method, model: Mapping[str, Any] | None) 
     from roleml.library.trainers.dp_sgd import check_model  # needs torch
     from roleml.library.trainers.independence import check_independence
 
-    check_model(example := build_model(model))
+    example = build_model(model)
+    check_model(example)
     if plan.data is not None:  # else each device tests it with its own records
         check_independence(example, plan.data.batches("train").dataset)
     epochs = options.rounds * options.epochs
@@ -153,4 +199,5 @@ def record_options(plan: Plan, method: Method, model: Mapping[str, Any] | None) 
 
 
 def _stage(step: Any) -> Stage:
+    """Return the stage of the update pipeline to which a configured step, such as "int8", belongs."""
     return read_steps([step])[0].cls.stage

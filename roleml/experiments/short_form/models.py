@@ -1,4 +1,8 @@
-"""The element for the model that a user names, with the arguments that follow from the data."""
+"""The translation of the training option `model` to a class and its constructor arguments.
+
+Arguments such as the number of classes follow from the data. A torch module is also run on a few samples,
+which is called its *trial*, so that mistakes show before any actor starts.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,8 @@ import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.experiments.short_form.plan import Plan
-from roleml.experiments.short_form.scaling import predicts_target, scale_of, scales_own_outputs
+from roleml.experiments.short_form.target_scaling import choose_output_scale, may_guess_from_outputs
+from roleml.experiments.short_form.unit_guesses import predicts_unscaled_target, scales_own_outputs
 from roleml.library.data.data import Data
 from roleml.library.data.schema import moments
 from roleml.library.data.sources import blocks
@@ -28,21 +33,28 @@ from roleml.shared.extras import missing_extra
 from roleml.shared.importing import as_definition
 from roleml.shared.named import Named, with_objects
 
-__all__ = ["model_of", "module_of", "trial_in"]
+__all__ = ["model_of", "module_of", "trial_findings"]
 
 Config = dict[str, Any]
 
 #: options that are passed to a torch model under their own names
-_OF_TORCH = ("loss", "optimizer", "lr", "fit", "evaluate", "device")
+_TORCH_OPTIONS = ("loss", "optimizer", "lr", "fit", "evaluate", "device")
 #: the number of samples in a trial
-_FEW = 5
+_TRIAL_SAMPLES = 5
 #: the usual names of parameters that get the sizes of the data
-_OUTPUTS = "classes num_classes n_classes outputs out_features output_dim output_size".split()
-_INPUTS = "inputs in_features n_features num_features input_dim".split()
+_OUTPUT_PARAMETERS = "classes num_classes n_classes outputs out_features output_dim output_size".split()
+_INPUT_PARAMETERS = "inputs in_features n_features num_features input_dim".split()
 
 
 def model_of(plan: Plan) -> Config:
-    """Return the configuration of the element `model`. Raises ValueError or TypeError if nothing fits."""
+    """Return the configuration (`class`, `constructor_args`) that builds the model of a training.
+
+    The option `model` may name a built-in model, a torch module, a scikit-learn estimator, a pretrained model
+    of Hugging Face, or a class with RoleML's model methods.
+
+    Raises:
+        ValueError, TypeError: the model is unknown, or does not fit the data or the other options.
+    """
     name = plan.options.model
     if name is None:
         raise option_error("model", "is missing; name a class such as my_app.CNN, or try 'mlp'")
@@ -55,9 +67,9 @@ def model_of(plan: Plan) -> Config:
             raise option_error("model", f"is the file {name}; name a class in it, or pass it as 'script'")
         # older names at Hugging Face, such as gpt2, have no owner
         if plan.names_pretrained or (_has_texts(plan) and "." not in name):
-            return _pretrained(plan, name=plan.located(name))
+            return _pretrained_config(plan, name=plan.located(name))
         if "." not in name or ":" in name:
-            raise _unknown(plan)
+            raise _unknown_model_error(plan)
     if plan.is_raw and module_of(plan) is None:
         raise option_error(
             "model",
@@ -67,27 +79,29 @@ def model_of(plan: Plan) -> Config:
     if plan.schema.task == "none":
         raise option_error("data", "have no labels; name their column as 'target', or pass (x, y), or (x, x)")
     try:
-        given = as_definition(name)
+        definition = as_definition(name)
     except (AttributeError, ModuleNotFoundError) as error:
         if name.startswith(("sklearn.", "torchvision.")) and not missing_extra(error):
-            raise _unknown(plan) from error
+            raise _unknown_model_error(plan) from error
         raise
-    if isinstance(given, type) and issubclass(given, TrainableModel):
-        return _own(plan, given)
-    if _has_texts(plan) and not hasattr(given, "get_params"):
-        return _pretrained(plan, module=name)
+    if isinstance(definition, type) and issubclass(definition, TrainableModel):
+        return _trainable_model_config(plan, definition)
+    if _has_texts(plan) and not hasattr(definition, "get_params"):
+        return _pretrained_config(plan, module=name)
     arguments: Config = {}
-    if callable(given) and not is_a(given, "torch.nn", "Module"):
-        arguments = _arguments(plan, given)
-        example = build_model({"class": given, "constructor_args": with_objects(arguments)})
+    if callable(definition) and not is_a(definition, "torch.nn", "Module"):
+        arguments = _factory_arguments(plan, definition)
+        example = build_model({"class": definition, "constructor_args": with_objects(arguments)})
     else:
         plan.refuse({"model_args"}, "on a model that is already made")
-        example = given
-    more = {"arguments": arguments} if arguments else {}
+        example = definition
+    wrapper_args = {}
+    if arguments:
+        wrapper_args = {"arguments": arguments}
     if is_a(example, "torch.nn", "Module"):
-        return _module(plan, example, more)
+        return _torch_module_config(plan, example, wrapper_args)
     if is_a(example, "sklearn.base", "BaseEstimator"):
-        return _estimator(plan, example, more)
+        return _estimator_config(plan, example, wrapper_args)
     raise option_error(
         "model",
         f"is a {type(example).__qualname__}; use a torch module, an estimator, or a class "
@@ -97,91 +111,137 @@ def model_of(plan: Plan) -> Config:
 
 
 def module_of(plan: Plan) -> Any:
-    """Return the plain torch module that `model` stands for, or None for any other model."""
+    """Return the `torch.nn.Module` that the training option `model` names, building it if necessary.
+
+    Return None for any other type of model, and if the name cannot be imported.
+    """
     name = plan.options.model
     if not isinstance(name, Named) and (type(name) is not str or "." not in name or plan.names_pretrained):
         return None
     try:
-        given = as_definition(name)
+        model = as_definition(name)
     except (AttributeError, ImportError, ValueError):  # `model_of` explains it
         return None
-    if (isinstance(given, type) and issubclass(given, TrainableModel)) or _has_texts(plan):
+    if (isinstance(model, type) and issubclass(model, TrainableModel)) or _has_texts(plan):
         return None
-    if callable(given) and not is_a(given, "torch.nn", "Module"):
-        given = build_model({"class": given, "constructor_args": with_objects(_arguments(plan, given))})
-    return given if is_a(given, "torch.nn", "Module") else None
+    if callable(model) and not is_a(model, "torch.nn", "Module"):
+        model = build_model(
+            {"class": model, "constructor_args": with_objects(_factory_arguments(plan, model))}
+        )
+    if not is_a(model, "torch.nn", "Module"):
+        return None
+    return model
 
 
-def trial_in(model: Mapping[str, Any] | None) -> Config:
-    """Return what the trial of a torch module has found, if that is unusual: see `findings_of`."""
-    is_module = model is not None and model["class"] == "torch-module"
-    return dict((is_module and value_at(model, "constructor_args", "trial")) or {})
+def trial_findings(model: Mapping[str, Any] | None) -> Config:
+    """Return what RoleML found when it ran a torch module on a few samples, given the model's configuration.
+
+    For example, `{"accuracy": False}` means that no accuracy can be computed; `findings_of` has all keys. The
+    result is empty if nothing was unusual, or if the model is not a torch module.
+    """
+    if model is None or model["class"] != "torch-module":
+        return {}
+    return dict(value_at(model, "constructor_args", "trial") or {})
 
 
-def _unknown(plan: Plan) -> Exception:
+def _unknown_model_error(plan: Plan) -> Exception:
+    """Build the error for an unknown name in the option `model`, with a suggestion of what to write."""
     name = plan.options.model
     return option_error("model", f"is {name!r}, which is unknown; {instead_of(name, plan.folder)}")
 
 
-def _module(plan: Plan, example: Any, more: Config) -> Config:
-    arguments = {"module": plan.options.model, **more, "shape": list(plan.schema.shape), **_task(plan)}
-    if plan.data is not None and not plan.is_raw and plan.data.sample(1)[0].dtype.kind in "iu":
-        arguments["dtype"] = "int64"
-    if (ignored := plan.reading.get("ignore_index")) is not None:
-        arguments["ignore_index"] = ignored
-    decided = plan.decisions.model_arguments
-    if plan.data is not None:
-        if "trial" in decided:
-            trial, tried = decided["trial"], None
-        else:
-            trial, tried = _trial(plan, plan.data, arguments | _passed(plan))
-        if trial:
-            arguments["trial"] = trial
-        if _reuses_layers(plan, example, tried, more.get("arguments", {})):
-            arguments["copies"] = True
-    if not all(each.requires_grad for each in example.parameters()):
-        arguments |= {"skip_frozen": True, "seed": max(plan.options.seed, 0)}  # equal frozen weights
-    raw = {"class": "torch-module", "constructor_args": arguments | _passed(plan)}
-    is_converted = is_a(example, "roleml.library.models.torch.wrapped", "Rescaled")  # the result of a run
-    scale = _scale(
-        plan, lambda: not is_converted and predicts_target(plan, lambda: build_model(raw)), wraps=True
-    )
-    found: Config = {**raw, "constructor_args": arguments | scale | _passed(plan)}
-    changing = _rehearse(plan, found, example)
-    changing = decided.get("changing", changing)
+def _torch_module_config(plan: Plan, example: Any, wrapper_args: Config) -> Config:
+    """Return the configuration of the model that wraps a user's torch module, after trying the module.
+
+    Args:
+        example: an instance of the module.
+        wrapper_args: `{"arguments": ...}` with the arguments that build the module, or an empty dict.
+    """
+    arguments = _module_arguments(plan, example, wrapper_args)
+    unscaled = {"class": "torch-module", "constructor_args": arguments | _training_arguments(plan)}
+    is_result_of_run = is_a(example, "roleml.library.models.torch.wrapped", "Rescaled")
+
+    # 1. A regression gets a scale for its outputs, unless the module already predicts the target.
+    scale = _scale_argument(plan, is_torch_module=True)
+    may_drop_scale = bool(scale) and may_guess_from_outputs(plan) and not is_result_of_run
+    if may_drop_scale and predicts_unscaled_target(plan, unscaled):
+        scale = {}
+    config: Config = {**unscaled, "constructor_args": arguments | scale | _training_arguments(plan)}
+
+    # 2. Frozen weights that change in training must be sent too.
+    changing = _rehearse_training(plan, config, example)
+    changing = plan.decisions.model_arguments.get("changing", changing)
     if changing:
-        found["constructor_args"]["changing"] = changing
-    if plan.options.scale_target and not build_model(found).scales_target:
+        config["constructor_args"]["changing"] = changing
+
+    # 3. The scale must have an effect, and must not repeat a conversion inside the module.
+    if plan.options.scale_target and not build_model(config).scales_target:
         raise option_error(
             "scale_target",
             "has no effect on a model that predicts images, or ends with a function of "
             "limited range such as ReLU; remove it",
         )
-    is_guess = plan.options.scale_target is None and plan.earlier is None and not is_converted
-    is_guess = is_guess and plan.decisions.may_examine_model
-    if scale and is_guess and scales_own_outputs(plan, build_model(raw)) and build_model(found).scales_target:
-        return raw
-    return found
+    if scale and may_drop_scale and plan.earlier is None:
+        converts_itself = scales_own_outputs(plan, build_model(unscaled))
+        if converts_itself and build_model(config).scales_target:
+            return unscaled
+    return config
 
 
-def _reuses_layers(plan: Plan, example: Any, tried: Any, arguments: Config) -> bool:
-    """Tell whether the user's class or function returns the same layers in each call, as `lambda: net` does.
+def _module_arguments(plan: Plan, example: Any, wrapper_args: Config) -> Config:
+    """Return the arguments for the wrapper of a torch module that follow from the data and a trial run.
 
-    `example` is the result of one call, and `tried` that of another one, or None.
+    They include the input shape, the task, and whether to skip frozen weights. `example` is an instance of
+    the module, and `wrapper_args` are included in the result.
+    """
+    arguments = {
+        "module": plan.options.model,
+        **wrapper_args,
+        "shape": list(plan.schema.shape),
+        **_task_arguments(plan),
+    }
+    if plan.data is not None and not plan.is_raw and plan.data.sample(1)[0].dtype.kind in "iu":
+        arguments["dtype"] = "int64"
+    ignore_index = plan.reading.get("ignore_index")
+    if ignore_index is not None:
+        arguments["ignore_index"] = ignore_index
+    stored = plan.decisions.model_arguments
+    if plan.data is not None:
+        if "trial" in stored:
+            findings = stored["trial"]
+            tried_module = None
+        else:
+            findings, tried_module = _try_module(plan, plan.data, arguments | _training_arguments(plan))
+        if findings:
+            arguments["trial"] = findings
+        if _reuses_layers(plan, example, tried_module, wrapper_args.get("arguments", {})):
+            arguments["copies"] = True
+    if not all(parameter.requires_grad for parameter in example.parameters()):
+        arguments |= {"skip_frozen": True, "seed": max(plan.options.seed, 0)}  # equal frozen weights
+    return arguments
+
+
+def _reuses_layers(plan: Plan, first: Any, second: Any, arguments: Config) -> bool:
+    """Return True if the user's model factory returns the same layers in each call, as `lambda: net` does.
+
+    `first` and `second` are the modules from two calls. If `second` is None, it is built with `arguments`.
     """
     from roleml.library.models.torch.copies import have_common_state  # needs torch
 
-    make = as_definition(plan.options.model)
-    if make is example or plan.options.script:
+    factory = as_definition(plan.options.model)
+    if factory is first or plan.options.script:
         return False
-    if tried is None:
+    if second is None:
         with rng_state.preserved():
-            tried = make(**with_objects(arguments))
-    return have_common_state(example, tried)
+            second = factory(**with_objects(arguments))
+    return have_common_state(first, second)
 
 
-def _rehearse(plan: Plan, element: Config, example: Any) -> list[str]:
-    """Train a copy of the module for a moment. Return the frozen weights that this changes.
+def _rehearse_training(plan: Plan, config: Config, example: Any) -> list[str]:
+    """Train a copy of a torch module on one batch, and return the names of frozen weights that change.
+
+    This also checks that copies are equal to the user's module, `example`, and independent of it. `config` is
+    the configuration of the model that wraps it.
 
     A function `fit` is not tried, since it may count its calls. The rounds notice what it changes.
 
@@ -190,7 +250,7 @@ def _rehearse(plan: Plan, element: Config, example: Any) -> list[str]:
     """
     from roleml.library.models.torch import rehearsal  # needs torch
 
-    arguments = element["constructor_args"]
+    arguments = config["constructor_args"]
     is_copied = example is as_definition(plan.options.model) or "copies" in arguments
     if plan.options.script or not (is_copied or "skip_frozen" in arguments):
         return []
@@ -198,11 +258,11 @@ def _rehearse(plan: Plan, element: Config, example: Any) -> list[str]:
         rehearsal.require_equal_copy(example)
     if plan.data is None:
         return []
-    without_fit = {**element, "constructor_args": {**arguments, "fit": None}}
-    batch = plan.data.sample(min(plan.data.options.batch_size, _FEW))
+    without_fit = {**config, "constructor_args": {**arguments, "fit": None}}
+    batch = plan.data.sample(min(plan.data.options.batch_size, _TRIAL_SAMPLES))
     if is_copied:
         rehearsal.require_independent_copy(build_model(without_fit), example, batch)
-    if "skip_frozen" not in arguments or "failure" in trial_in(element):
+    if "skip_frozen" not in arguments or "failure" in trial_findings(config):
         return []
     # a new model, since some weights change only in the first call
     changing = rehearsal.changing_frozen_weights(build_model(without_fit), batch)
@@ -211,18 +271,30 @@ def _rehearse(plan: Plan, element: Config, example: Any) -> list[str]:
     return changing
 
 
-def _trial(plan: Plan, data: Data, arguments: Config) -> tuple[Config, Any]:
-    """Try a module and its loss with a few real samples, or with a whole batch if they need one.
+def _try_module(plan: Plan, data: Data, arguments: Config) -> tuple[Config, Any]:
+    """Run a torch module and its loss on a few samples, and if that fails, on a full batch.
 
-    Return the findings, and the module if it has passed the trial.
+    `arguments` are those of the model that wraps the module.
+
+    Returns:
+        The findings, such as `{"accuracy": False}`, and the module. The module is None if it was not tried,
+            or has failed.
+
+    Raises:
+        TypeError, ValueError: both attempts fail. With the user's own `fit` or `script`, this only becomes
+            the finding `failure`.
     """
     from roleml.library.models.torch.trial import SwappedDimensionsError  # needs torch
 
-    is_raw, whole = data.source.raw, data.options.batch_size
+    is_raw = data.source.raw
+    batch_size = data.options.batch_size
     if plan.options.script and not is_raw:
         return {}, None
     failure = None
-    for size in dict.fromkeys((_distinct_size(data, min(whole, _FEW) if is_raw else _FEW), whole)):
+    sample_count = _TRIAL_SAMPLES
+    if is_raw:
+        sample_count = min(batch_size, _TRIAL_SAMPLES)
+    for size in dict.fromkeys((_unambiguous_batch_size(data, sample_count), batch_size)):
         try:
             model = build_model(
                 {"class": "torch-module", "constructor_args": {**arguments, "sample": data.sample(size)}}
@@ -232,7 +304,7 @@ def _trial(plan: Plan, data: Data, arguments: Config) -> tuple[Config, Any]:
             if isinstance(error, SwappedDimensionsError):
                 break
         else:
-            return _for_all_labels(data, dict(model.findings or {})), model.module
+            return _verify_one_class_finding(data, dict(model.findings or {})), model.module
     assert failure is not None
     if not (plan.options.fit or plan.options.script):
         raise failure
@@ -240,17 +312,25 @@ def _trial(plan: Plan, data: Data, arguments: Config) -> tuple[Config, Any]:
     return {"raw": is_raw, "match": None, "accuracy": False, "unusual": True, "failure": reason}, None
 
 
-def _distinct_size(data: Data, least: int) -> int:
-    """Return a batch size that differs from the samples' own sizes, so that a trial tells them apart."""
+def _unambiguous_batch_size(data: Data, minimum: int) -> int:
+    """Return the smallest batch size from `minimum` that equals no dimension of the inputs or labels.
+
+    The batch axis of a model's output can then be recognised by its length. With scalar labels, the result is
+    `minimum`.
+    """
     labels = data.targets.y
     if labels.ndim < 2:
-        return least
+        return minimum
     taken = {data.schema.outputs, *data.schema.shape, *labels.shape[1:]}
-    return next(size for size in itertools.count(least) if size not in taken)
+    return next(size for size in itertools.count(minimum) if size not in taken)
 
 
-def _for_all_labels(data: Data, findings: Config) -> Config:
-    """Withdraw the finding `one_class` if the user has named the task, or other labels contradict it."""
+def _verify_one_class_finding(data: Data, findings: Config) -> Config:
+    """Check against all training labels the guess, made on a few, that labels are one-hot or soft classes.
+
+    Return `findings`, from which the key `one_class` is deleted if the guess is wrong, or if the user has set
+    `task`.
+    """
     if "one_class" not in findings:
         return findings
     labels = data.targets.y[data.indices("train")]
@@ -260,42 +340,61 @@ def _for_all_labels(data: Data, findings: Config) -> Config:
     return findings
 
 
-def _estimator(plan: Plan, example: Any, more: Config) -> Config:
-    passed, make = _passed(plan), as_definition(plan.options.model)
-    if "lr" in passed and callable(make) and "lr" in inspect.signature(make).parameters:
-        more = {"arguments": {**more.get("arguments", {}), "lr": passed.pop("lr")}}
-    unused = (plan.given.keys() & {"loss", "optimizer", "device"}) | (passed.keys() & {"lr"})
+def _estimator_config(plan: Plan, example: Any, wrapper_args: Config) -> Config:
+    """Return the configuration of the model that wraps a scikit-learn estimator or pipeline.
+
+    Args:
+        example: an instance of the estimator.
+        wrapper_args: `{"arguments": ...}` with the arguments that build the estimator, or an empty dict.
+    """
+    training_args = _training_arguments(plan)
+    factory = as_definition(plan.options.model)
+    if "lr" in training_args and callable(factory) and "lr" in inspect.signature(factory).parameters:
+        wrapper_args = {"arguments": {**wrapper_args.get("arguments", {}), "lr": training_args.pop("lr")}}
+    unused = (plan.given.keys() & {"loss", "optimizer", "device"}) | (training_args.keys() & {"lr"})
     plan.refuse(unused, "on an estimator, which has its own arguments")
     _refuse_texts(plan)
-    arguments = {"estimator": plan.options.model, **more, "features": math.prod(plan.schema.shape)}
+    arguments = {"estimator": plan.options.model, **wrapper_args, "features": math.prod(plan.schema.shape)}
     if plan.schema.task == "classification":
         arguments["classes"] = list(plan.schema.classes)
     if is_a(example, "sklearn.pipeline", "Pipeline"):
-        arguments |= _of_pipeline(plan, example)
-    last = example[-1] if hasattr(example, "steps") else example
-    if hasattr(last, "n_features_in_") and plan.options.scale_target:
+        arguments |= _pipeline_arguments(plan, example)
+    if hasattr(example, "steps"):
+        final_step = example[-1]
+    else:
+        final_step = example
+    if hasattr(final_step, "n_features_in_") and plan.options.scale_target:
         raise option_error(
             "scale_target", "does not fit an estimator that has learnt the real numbers; remove it"
         )
-    scale = _scale(plan, lambda: False, wraps=False)  # a fitted estimator keeps its own outputs
-    return {"class": "estimator", "constructor_args": arguments | _task(plan) | scale | passed}
+    scale = _scale_argument(plan, is_torch_module=False)  # a fitted estimator keeps its own outputs
+    return {
+        "class": "estimator",
+        "constructor_args": arguments | _task_arguments(plan) | scale | training_args,
+    }
 
 
-def _of_pipeline(plan: Plan, pipeline: Any) -> Config:
-    """Measure the scales of a pipeline's steps, as those of a table are: on the training part of all."""
+def _pipeline_arguments(plan: Plan, pipeline: Any) -> Config:
+    """Return the model arguments that give all clients the same preprocessing in a scikit-learn pipeline.
+
+    These are a `seed`, and as `standard` the means and deviations for its scalers. Like those of a table,
+    they are measured on the training samples of all clients.
+    """
     from roleml.library.models.pipelines import Steps  # needs scikit-learn
 
-    scales, data = [], plan.data
+    scales = []
+    data = plan.data
 
-    def measure(before: Callable[[Any], Any]) -> Any:
+    def measure(earlier_steps: Callable[[Any], Any]) -> Any:
+        """Record and return the means and deviations of the training inputs after `earlier_steps`."""
         if data is None:
             raise option_error(
                 "model",
                 "has a step that needs the means of all devices; remove it, and add 'normalize: true'",
             )
-        share = data.share("train")
-        inputs = (share.finish(share.read(each)[0]) for each in blocks(np.arange(len(share))))
-        scales.append(list(moments(map(before, inputs))[1:]))
+        samples = data.share("train")
+        inputs = (samples.finish(samples.read(indices)[0]) for indices in blocks(np.arange(len(samples))))
+        scales.append(list(moments(map(earlier_steps, inputs))[1:]))
         return scales[-1]
 
     if (
@@ -312,7 +411,14 @@ def _of_pipeline(plan: Plan, pipeline: Any) -> Config:
     return {"standard": scales, "seed": seed}
 
 
-def _pretrained(plan: Plan, **source: Any) -> Config:
+def _pretrained_config(plan: Plan, **source: Any) -> Config:
+    """Return the configuration of a pretrained model of Hugging Face that is fine-tuned with adapters.
+
+    `source` is either `name=` with its name or folder, or `module=` with the user's own object.
+
+    Raises:
+        ValueError: the data are neither images nor texts, or an option has no effect on such a model.
+    """
     if len(plan.schema.shape) == 3:
         plan.refuse({"normalize"}, "on a pretrained model, which scales images as in its own training")
         source["images"] = True
@@ -323,15 +429,27 @@ def _pretrained(plan: Plan, **source: Any) -> Config:
             "column as 'files' or 'text'",
         )
     plan.refuse({"loss", "fit", "evaluate", "scale_target"}, "on a pretrained model with adapters")
-    arguments = {**source, **_task(plan), **_passed(plan), **(plan.options.model_args or {})}
+    arguments = {
+        **source,
+        **_task_arguments(plan),
+        **_training_arguments(plan),
+        **(plan.options.model_args or {}),
+    }
     return {"class": "pretrained", "constructor_args": arguments}
 
 
-def _own(plan: Plan, cls: type) -> Config:
-    """Configure a class that has the methods of RoleML's models."""
-    name, parameters = plan.options.model, inspect.signature(cls).parameters
-    has_tasks = getattr(cls, "takes_task", False) is True and {"task", "scale"} <= parameters.keys()
-    unused = {*(_OF_TORCH - parameters.keys()), *([] if has_tasks else ["scale_target"])}
+def _trainable_model_config(plan: Plan, cls: type) -> Config:
+    """Return the configuration of a model whose class implements `TrainableModel`, such as "mlp".
+
+    Raises:
+        ValueError: the class does not fit the data, or has no parameter for an option that is set.
+    """
+    name = plan.options.model
+    parameters = inspect.signature(cls).parameters
+    takes_task = getattr(cls, "takes_task", False) is True and {"task", "scale"} <= parameters.keys()
+    unused = _TORCH_OPTIONS - parameters.keys()
+    if not takes_task:
+        unused.add("scale_target")
     plan.refuse(unused, f"on {name}, which has no such argument")
     if name in SHORT_NAMES:
         _refuse_texts(plan)
@@ -339,86 +457,101 @@ def _own(plan: Plan, cls: type) -> Config:
             raise option_error(
                 "model", "is lenet5, which needs images, such as 'mnist'; for these data, try 'mlp'"
             )
-        if plan.schema.task != "classification" and not has_tasks:
+        if plan.schema.task != "classification" and not takes_task:
             raise option_error(
                 "model", f"is {name}, which predicts one class, and the task is {plan.schema.task}; try 'mlp'"
             )
-    arguments = _arguments(plan, cls) | _passed(plan)
-    if has_tasks:
+    arguments = _factory_arguments(plan, cls) | _training_arguments(plan)
+    if takes_task:
         if plan.data is not None and plan.data.targets.y.ndim > 2:
             raise option_error(
                 "model", f"is {name}, which cannot predict masks or images; use a torch module"
             )
-        own = {} if plan.schema.task == "classification" else {"task": plan.schema.task}
-        arguments = own | _scale(plan, lambda: False, wraps=False) | arguments
-    element = {"class": name, "constructor_args": arguments}
-    return element if with_objects(arguments) is arguments else with_restoring(element, objects=True)
+        task = {}
+        if plan.schema.task != "classification":
+            task = {"task": plan.schema.task}
+        arguments = task | _scale_argument(plan, is_torch_module=False) | arguments
+    config = {"class": name, "constructor_args": arguments}
+    if with_objects(arguments) is arguments:
+        return config
+    return with_restoring(config, objects=True)
 
 
-def _arguments(plan: Plan, make: Any) -> Config:
-    """Return `model_args`, and the sizes of the data for parameters with the usual names."""
+def _factory_arguments(plan: Plan, factory: Any) -> Config:
+    """Return the keyword arguments for the class or function that builds the user's model.
+
+    Parameters with common names, such as `num_classes` and `in_features`, get the sizes of the data. The
+    option `model_args` is added, and wins. Raises TypeError if the result does not fit the signature.
+    """
     shape = plan.schema.shape
-    sizes = dict.fromkeys(_OUTPUTS, plan.schema.outputs)
+    sizes = dict.fromkeys(_OUTPUT_PARAMETERS, plan.schema.outputs)
     if len(shape) == 3:
         sizes |= dict.fromkeys(("channels", "in_channels", "num_channels"), shape[0])
-    sizes |= dict.fromkeys(_INPUTS, math.prod(shape))
+    sizes |= dict.fromkeys(_INPUT_PARAMETERS, math.prod(shape))
     if plan.is_raw:  # a sequence need not have all tags, or the same length as others
-        is_known = plan.data is not None and plan.data.targets.y.ndim == 1 and plan.schema.outputs
-        sizes = {name: size for name, size in sizes.items() if (is_known if name in _OUTPUTS else shape)}
-        sizes |= {name: plan.schema.outputs for name in _OUTPUTS if _is_required(make, name)}
-    signature = inspect.signature(make)
-    found = {
+        knows_outputs = plan.data is not None and plan.data.targets.y.ndim == 1 and plan.schema.outputs
+        if not knows_outputs:
+            sizes = {name: size for name, size in sizes.items() if name not in _OUTPUT_PARAMETERS}
+        if not shape:
+            sizes = {name: size for name, size in sizes.items() if name in _OUTPUT_PARAMETERS}
+        sizes |= {name: plan.schema.outputs for name in _OUTPUT_PARAMETERS if _is_required(factory, name)}
+    signature = inspect.signature(factory)
+    arguments = {
         name: size
         for name, size in sizes.items()
         if name in signature.parameters and (size or not plan.is_raw)
     }
     if (
-        getattr(make, "__module__", "").startswith("torchvision.models")
-        and inspect.isfunction(make)
+        getattr(factory, "__module__", "").startswith("torchvision.models")
+        and inspect.isfunction(factory)
         and (plan.schema.outputs or not plan.is_raw)
     ):
-        found["num_classes"] = plan.schema.outputs  # these functions pass it on as one of their **kwargs
-    found |= plan.options.model_args or {}
+        arguments["num_classes"] = plan.schema.outputs  # these functions pass it on as one of their **kwargs
+    arguments |= plan.options.model_args or {}
     try:
-        signature.bind(**found)
+        signature.bind(**arguments)
     except TypeError as error:
         raise option_error("model_args", f"do not fit the model: {error}", TypeError) from None
-    return found
+    return arguments
 
 
-def _is_required(make: Any, name: str) -> bool:
-    parameter = inspect.signature(make).parameters.get(name)
+def _is_required(factory: Any, name: str) -> bool:
+    """Return True if a class or function has a parameter `name` without a default."""
+    parameter = inspect.signature(factory).parameters.get(name)
     return parameter is not None and parameter.default is parameter.empty
 
 
-def _task(plan: Plan) -> Config:
+def _task_arguments(plan: Plan) -> Config:
+    """Return the model arguments `task`, such as "regression", and `outputs`, the number of outputs."""
     return {"task": plan.schema.task, "outputs": plan.schema.outputs}
 
 
-def _scale(plan: Plan, is_trained: Callable[[], bool], *, wraps: bool) -> Config:
-    options, decided = plan.options, plan.decisions.model_arguments
-    is_guess = plan.schema.task == "regression" and options.scale_target is None and not options.script
-    if is_guess and "scale" in decided:
-        scale = decided["scale"]
-    else:
-        scale = scale_of(plan, lambda: plan.decisions.may_examine_model and is_trained(), wraps=wraps)
-    return {} if scale is None else {"scale": scale}
+def _scale_argument(plan: Plan, *, is_torch_module: bool) -> Config:
+    """Return `{"scale": [means, deviations]}` if the model learns a standardised target, or else `{}`."""
+    scale = choose_output_scale(plan, is_torch_module=is_torch_module)
+    if scale is None:
+        return {}
+    return {"scale": scale}
 
 
-def _passed(plan: Plan) -> Config:
-    found = {name: plan.given[name] for name in _OF_TORCH if name in plan.given}
-    if isinstance(spec := plan.options.optimizer, Mapping):
+def _training_arguments(plan: Plan) -> Config:
+    """Return the user's options that go to the model's constructor, such as `loss`, `optimizer` and `lr`."""
+    arguments = {name: plan.given[name] for name in _TORCH_OPTIONS if name in plan.given}
+    spec = plan.options.optimizer
+    if isinstance(spec, Mapping):
         if spec.keys() != {"type", "options"}:
             raise option_error("optimizer", "has other keys than in {type: sgd, options: {momentum: 0.9}}")
-        found |= {"optimizer": spec["type"], "optimizer_args": spec["options"]}
-    return found
+        arguments |= {"optimizer": spec["type"], "optimizer_args": spec["options"]}
+    return arguments
 
 
 def _has_texts(plan: Plan) -> bool:
+    """Return True if the inputs of the training data are strings, and not numeric arrays."""
     return not plan.schema.shape and not plan.is_raw
 
 
 def _refuse_texts(plan: Plan) -> None:
+    """Raise ValueError if the inputs of the training data are strings, for a model that needs numbers."""
     if _has_texts(plan):
         raise option_error(
             "model", "needs numbers, and the data are texts; use a pretrained model of Hugging Face"

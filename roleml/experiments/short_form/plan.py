@@ -1,4 +1,4 @@
-"""The options of a training, together with the facts of its data."""
+"""The options of a training together with its data: the input of the compiler."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from typing import Any
 
 from roleml.core.builders.value_types import without_empty
 from roleml.experiments.short_form.decisions import Decisions
-from roleml.experiments.short_form.earlier import EarlierModel
 from roleml.experiments.short_form.options import DATA_KEYS, TRAINING, Training
+from roleml.experiments.short_form.start_from import EarlierModel
 from roleml.library.conductor.helpers import Template
 from roleml.library.data.data import Data, read
 from roleml.library.data.options import DIVISION
@@ -35,7 +35,7 @@ PRETRAINED_SIZE = 224
 
 
 class Plan:
-    """A section `federated`, with its data read.
+    """The options in a configuration's `federated` section, and their data, which are read on first use.
 
     Args:
         folder: the folder of the configuration. Relative paths start there, or else at the current folder.
@@ -52,9 +52,14 @@ class Plan:
         *,
         is_study: bool = False,
     ) -> None:
+        """Keep the options of a `federated` or `statistics` section, without reading the data yet.
+
+        Raises:
+            ValueError: `data` is missing, or whole clients are to be held out on real devices.
+        """
         self.given = without_empty(section)
         """The options that the user has written."""
-        self.options = Training(**{key: each for key, each in self.given.items() if key in TRAINING.fields})
+        self.options = Training(**{key: value for key, value in self.given.items() if key in TRAINING.fields})
         self.is_study = is_study
         self.folder = folder
         self._schema = schema
@@ -74,7 +79,10 @@ class Plan:
             )
 
     def assuming(self, **options: Any) -> Plan:
-        """Return this plan with further options for the data. Those that the user has written win."""
+        """Return a copy with further defaults for reading the data, such as `raw=True`.
+
+        Options that the user has set still win. The copy reads its data again.
+        """
         other = copy.copy(self)
         for name, member in vars(Plan).items():
             if isinstance(member, cached_property):
@@ -83,12 +91,12 @@ class Plan:
         return other
 
     def continuing(self, decisions: Decisions) -> Plan:
-        """Return this plan with the decisions of a run in place of new guesses.
+        """Return a copy that uses a resumed run's stored guesses about data and model, instead of new ones.
 
         The plan stays as it is if the decisions do not fit its options or its data. The run cannot continue
         then, and the comparison with its checkpoints tells the user why.
         """
-        if decisions == self.decisions or not decisions.rest_on(self.given):
+        if decisions == self.decisions or not decisions.were_made_for(self.given):
             return self
         continued = self.assuming(**(decisions.assumed or {}))
         continued.decisions = decisions
@@ -99,86 +107,111 @@ class Plan:
         return continued
 
     def refuse(self, names: Any, reason: str) -> None:
-        """Raise ValueError if one of these options is given."""
+        """Raise ValueError if the user has set one of the options in `names`.
+
+        `reason` continues the message "... has no effect", as in "without 'data'".
+        """
         for name in sorted(self.given.keys() & names):
             raise option_error(name, f"has no effect {reason}; remove it")
 
     def located(self, value: Any) -> Any:
-        """Return the absolute path of a file or folder that exists, or else the value as it is."""
+        """Make `value` an absolute path if it names an existing file or folder, or else return it unchanged.
+
+        The configuration's folder is searched first, then the current one. Lists and dicts are converted item
+        by item.
+        """
         if type(value) is list:
-            return [self.located(each) for each in value]
+            return [self.located(item) for item in value]
         if type(value) is dict:
-            return {key: self.located(each) for key, each in value.items()}
-        places = (
-            [base / os.path.expanduser(value) for base in (self.folder, Path())] if type(value) is str else []
-        )
-        return next((os.path.abspath(place) for place in places if os.path.exists(place)), value)
+            return {key: self.located(item) for key, item in value.items()}
+        if type(value) is str:
+            for base in (self.folder, Path()):
+                path = base / os.path.expanduser(value)
+                if os.path.exists(path):
+                    return os.path.abspath(path)
+        return value
 
     @property
     def is_raw(self) -> bool:
-        """True if the model gets the batches of a dataset as they are."""
+        """True if the batches of the user's dataset reach the model without RoleML's preprocessing."""
         return self.data is not None and self.data.source.raw
 
     @cached_property
     def reading(self) -> dict[str, Any]:
-        """The `source` of the data, and the options to read them."""
-        found = self._own_reading()
+        """The keyword arguments for `roleml.library.data.read`: the `source` of the data, and its options.
+
+        They include the preprocessing of the model of `start_from`, and the stored split of a resumed run.
+        """
+        options = self._base_read_options()
         if self.options.data is None or self._schema is not None:
-            return found
+            return options
         if self.earlier is not None and not self.decisions.has_first_guesses:
-            found = self.earlier.reading(found, self._read, has_loss=self.options.loss is not None)
+            options = self.earlier.read_options(options, self._read, has_loss=self.options.loss is not None)
         # to find out whether the data name their clients, 5c1518a read them an additional time
-        has_default_clients = "clients" in found and not self.given.keys() & {"clients", "sizes"}
+        has_default_clients = "clients" in options and not self.given.keys() & {"clients", "sizes"}
         return self.decisions.applied_to(
-            found, passes_before=int(has_default_clients), is_of_script=bool(self.options.script)
+            options, passes_before=int(has_default_clients), is_of_script=bool(self.options.script)
         )
 
-    def _own_reading(self) -> dict[str, Any]:
-        found = {
+    def _base_read_options(self) -> dict[str, Any]:
+        """Return the user's options for reading the data, with defaults and absolute paths filled in.
+
+        This may read the data, to see whether they define their own clients, and whether they are images.
+        """
+        options = {
             "source": self.options.data,
             **{key: self.given[key] for key in DATA_KEYS if key in self.given},
         }
         if not isinstance(with_objects(self.options.data), Data):
             if self.is_study:
-                found = {**found, "target": found.get("target", False), "test": 0, "validation": 0}
-            found = self._for_model() | self.assumed | found
+                options = {**options, "target": options.get("target", False), "test": 0, "validation": 0}
+            options = self._data_defaults_for_model() | self.assumed | options
         if self._schema is not None:
             return {
-                **{key: each for key, each in found.items() if key not in DIVISION},
+                **{key: value for key, value in options.items() if key not in DIVISION},
                 "schema": dict(self._schema),
             }
-        found |= {key: self.located(found[key]) for key in ("source", "test", "validation") if key in found}
-        if isinstance(ready := with_objects(found["source"]), Data):  # the result of `read`
-            if not ready.clients:
+        options |= {
+            key: self.located(options[key]) for key in ("source", "test", "validation") if key in options
+        }
+        source = with_objects(options["source"])
+        if isinstance(source, Data):  # the result of `read`
+            if not source.clients:
                 raise option_error("data", "are not divided; pass 'clients' or 'by' to 'read'")
-            return {**found, "seed": ready.options.seed}
-        if "clients" not in found and isinstance(self.options.sizes, list):
-            found["clients"] = len(self.options.sizes)
-        undivided = {key: each for key, each in found.items() if key not in DIVISION[1:]}
-        if "clients" not in found and not self._read(undivided).clients:
-            found["clients"] = CLIENTS
-        if "size" in found.keys() - self.given.keys() and self._read(found).source.noun != "images":
-            del found["size"]
-        return found
+            return {**options, "seed": source.options.seed}
+        if "clients" not in options and isinstance(self.options.sizes, list):
+            options["clients"] = len(self.options.sizes)
+        undivided = {key: value for key, value in options.items() if key not in DIVISION[1:]}
+        if "clients" not in options and not self._read(undivided).clients:
+            options["clients"] = CLIENTS
+        if "size" in options.keys() - self.given.keys() and self._read(options).source.noun != "images":
+            del options["size"]
+        return options
 
     @cached_property
     def earlier(self) -> EarlierModel | None:
-        """The model of `start_from`, if its run has described it."""
+        """The schema and preprocessing of the saved model in the option `start_from`.
+
+        It is None without that option, or if the option names a file with only weights.
+        """
         start = self.options.start_from
-        return None if start is None else EarlierModel.beside(model_file(self.located(start)))
+        if start is None:
+            return None
+        return EarlierModel.beside(model_file(self.located(start)))
 
     @property
     def warnings(self) -> list[str]:
-        """The ways in which the data differ from those of the model of `start_from`."""
+        """The warnings about the saved model in `start_from`, such as columns that differ in the new data."""
         if self.options.start_from is None or self.data is None:
             return []
         if self.earlier is not None:
-            doubt = (
-                "these data or their parts differ from those of 'start_from', so its model may have been "
-                "trained on the test part; for an honest score, use a 'test' that no run has trained on"
-            )
-            differences = [*self.earlier.warnings, *self.earlier.other_units(self.data)]
-            return [*differences, *[doubt] * (self.has("test") and self.changes_test)]
+            warnings = [*self.earlier.warnings, *self.earlier.unit_warnings(self.data)]
+            if self.has("test") and self.changes_test:
+                warnings.append(
+                    "these data or their parts differ from those of 'start_from', so its model may have been "
+                    "trained on the test part; for an honest score, use a 'test' that no run has trained on"
+                )
+            return warnings
         unchecked = "its columns, classes and scales are not checked"
         with suppress(CommandError):  # there is no run
             state = Run.read(model_file(self.located(self.options.start_from)).parent).state
@@ -190,26 +223,30 @@ class Plan:
 
     @cached_property
     def changes_test(self) -> bool:
-        """True if an earlier run of the model of `start_from` has had another test part."""
-        if self.data is None or (earlier := self.earlier) is None:
+        """True if the saved model in `start_from` had another test split, so it may have trained on ours."""
+        if self.data is None or self.earlier is None:
             return False
+        earlier = self.earlier
         if earlier.test_checksum is not None:
             return earlier.test_checksum != self.data.test_checksum
         # earlier versions saved no checksum
         has_same_scales = self.reading.get("schema") == self.given.get("schema")
         return not has_same_scales or earlier.schema.samples != self.data.size("train")
 
-    def _for_model(self) -> dict[str, Any]:
-        """Return the defaults for the data that depend on the model."""
+    def _data_defaults_for_model(self) -> dict[str, Any]:
+        """Return an image `size` for a pretrained model, or `normalize=False` for a scikit-learn pipeline."""
         if self.names_pretrained and (self._schema is None or len(self.schema.shape) == 3):
             return {"size": PRETRAINED_SIZE}
         pipelines = sys.modules.get("sklearn.pipeline")
         is_pipeline = pipelines and isinstance(with_objects(self.options.model), pipelines.Pipeline)
-        return {"normalize": False} if is_pipeline else {}  # its own steps scale the numbers
+        # its own steps scale the numbers
+        if not is_pipeline:
+            return {}
+        return {"normalize": False}
 
     @property
     def names_pretrained(self) -> bool:
-        """True if the model is `owner/name` of Hugging Face, or a folder."""
+        """True if the option `model` names a pretrained model: `owner/name` at Hugging Face, or a folder."""
         name = self.options.model
         if type(name) is not str or name in (*SHORT_NAMES, "trees") or name.endswith(".py"):
             return False
@@ -217,14 +254,18 @@ class Plan:
 
     @cached_property
     def data(self) -> Data | None:
-        """The data, unless only the clients have them."""
-        return None if self.options.data is None or self._schema is not None else self._read(self.reading)
+        """The data of all clients, or None if they are on real devices, or only scripts read them."""
+        if self.options.data is None or self._schema is not None:
+            return None
+        return self._read(self.reading)
 
-    def _read(self, reading: Mapping[str, Any]) -> Data:
-        return read(**{"seed": max(self.options.seed, 0), **reading})
+    def _read(self, options: Mapping[str, Any]) -> Data:
+        """Read the data with these options. Their seed defaults to that of the training."""
+        return read(**{"seed": max(self.options.seed, 0), **options})
 
     @cached_property
     def schema(self) -> Schema:
+        """The columns, input shape, classes and task of the data. Raises ValueError if there are no data."""
         if self._schema is not None:
             return Schema.of(self._schema)
         if self.data is None:
@@ -235,20 +276,33 @@ class Plan:
 
     @property
     def clients(self) -> int:
-        return len(self.data.clients) if self.data is not None else self.options.clients or 2
+        """The number of clients: that of the data if they are read here, else the option `clients`, or 2."""
+        if self.data is not None:
+            return len(self.data.clients)
+        return self.options.clients or 2
 
     @property
     def share(self) -> dict[str, Any]:
-        """The argument that tells each simulated client its number."""
-        return {} if self._schema is not None else {"client": Template(f"$c[0-{self.clients - 1}]")}
+        """The constructor argument `client`, as a template that expands to each simulated client's index.
+
+        The dict is empty for real devices, each of which has only its own data.
+        """
+        if self._schema is not None:
+            return {}
+        return {"client": Template(f"$c[0-{self.clients - 1}]")}
 
     def has(self, part: str) -> bool:
-        """Tell whether the data have a `validation` or `test` part."""
+        """Return True if the data have the split `part`, which is "validation" or "test"."""
         if self.data is None:
             return self._schema is not None and getattr(self.options, part) != 0
         return self.data.size(part) > 0
 
     def dataset(self, part: str, *, of_clients: bool) -> dict[str, Any]:
-        """Return the configuration of an element with a part of the data: all of it, or a client's share."""
-        arguments = {**self.reading, "part": part, **(self.share if of_clients else {})}
+        """Return the configuration of a role's dataset for the split `part`: "train", "validation" or "test".
+
+        With `of_clients`, each client gets its own samples. Otherwise, the dataset has those of all clients.
+        """
+        arguments = {**self.reading, "part": part}
+        if of_clients:
+            arguments |= self.share
         return {"constructor": "data", "constructor_args": arguments}

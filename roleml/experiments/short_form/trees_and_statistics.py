@@ -34,111 +34,162 @@ _FOREST = {
     "serializer": "roleml.library.trees.forest.write_xgboost",
     "serializer_destination": f"$run/{MODEL_FILE}",
 }
-_OF_NETWORKS = {
+_NETWORK_OPTIONS = {
     *"epochs loss optimizer fit evaluate script script_args per_round start_from device normalize".split(),
     "scale_target",
     "stack",
     *(each.name for each in fields(BatchOptions)),
 }
 #: parameters of XGBoost's estimators that are options of the server
-_RENAMED = {"n_estimators": "rounds", "early_stopping_rounds": "patience", "random_state": "seed"}
-#: parameters that do not change the trees; and values of others that these trees always have
+_SERVER_OPTIONS = {"n_estimators": "rounds", "early_stopping_rounds": "patience", "random_state": "seed"}
+#: parameters of XGBoost that do not change the trees
 _WITHOUT_EFFECT = ("n_jobs", "verbosity", "enable_categorical", "device", "importance_type")
-_ALWAYS = "binary:logistic multi:softprob reg:squarederror hist gbtree nan logloss mlogloss rmse".split()
+#: values of XGBoost's parameters that describe what federated trees do anyway
+_FIXED_VALUES = (
+    "binary:logistic multi:softprob reg:squarederror hist gbtree nan logloss mlogloss rmse".split()
+)
 
 
 def uses_columns(config: Mapping[str, Any]) -> bool:
-    """Tell whether a short form asks for statistics or trees. Their clients need no common schema."""
+    """Return True if a configuration has a `statistics` section, or trains boosted trees in `federated`.
+
+    The clients of such runs read the columns of their tables directly, and need no common schema.
+    """
     if form_of(config) is STUDY:
         return True
     model = with_objects(config[FEDERATED].get("model"))
     if isinstance(model, str):
         return model == "trees" or model.startswith("xgboost.")
-    cls = model if isinstance(model, type) else type(model)
+    if isinstance(model, type):
+        cls = model
+    else:
+        cls = type(model)
     return "xgboost" in sys.modules and issubclass(cls, sys.modules["xgboost"].XGBModel)
 
 
 def compile_tables(plan: Plan) -> tuple[Config, Description]:
-    """Return the roles of all actors, and their description. Raises ValueError if an option does not fit."""
+    """Return the key `roles` for federated statistics or boosted trees, and the run's main facts.
+
+    Raises:
+        ValueError: the data are not a table, or an option does not apply.
+    """
     if plan.data is not None:
-        ClientTable(plan.data)
+        ClientTable(plan.data)  # validates the data
     updates = plan.options.updates
-    steps = {"updates": updates if isinstance(updates, list) else [updates]} if updates else {}
-    client, server = _study(plan, steps) if plan.is_study else _trees(plan, steps)
-    reading = {key: value for key, value in plan.reading.items() if key != "schema"}
-    dataset = {"constructor": "columns", "constructor_args": {**reading, **plan.share}}
-    model = None if plan.is_study else ModelDescription(_FOREST, _FOREST["serializer_destination"])
-    server |= {} if model is None else {"impl": {"model": dict(model.element)}}
+    if updates and not isinstance(updates, list):
+        updates = [updates]
+    update_options = {}
+    if updates:
+        update_options = {"updates": updates}
+    if plan.is_study:
+        client, server = _statistics_roles(plan, update_options)
+    else:
+        client, server = _tree_roles(plan, update_options)
+    read_options = {key: value for key, value in plan.reading.items() if key != "schema"}
+    dataset = {"constructor": "columns", "constructor_args": {**read_options, **plan.share}}
+    model = None
+    if not plan.is_study:
+        model = ModelDescription(_FOREST, _FOREST["serializer_destination"])
+        server["impl"] = {"model": dict(model.element)}
     roles = {
         "client.*": {"trainer": {**client, "callers": "server", "impl": {"dataset": dataset}}},
         "server": {"coordinator": {**server, "callers": []}},
     }
-    return roles, Description(model, reading, MethodDescription.of(server["options"]))
+    return roles, Description(model, read_options, MethodDescription.of(server["options"]))
 
 
-def _study(plan: Plan, steps: Config) -> tuple[Config, Config]:
-    given = plan.given
-    own = {each.name: given[each.name] for each in fields(StatisticsOptions) if each.name in given}
-    StatisticsServer(own, **steps)
-    if "epsilon" not in given:
+def _statistics_roles(plan: Plan, update_options: Config) -> tuple[Config, Config]:
+    """Return the configurations of the client role and the server role for federated statistics.
+
+    `update_options` has the server's option `updates`, such as secure aggregation, or is empty.
+    """
+    options = plan.given
+    statistics = {
+        field.name: options[field.name] for field in fields(StatisticsOptions) if field.name in options
+    }
+    StatisticsServer(statistics, **update_options)  # validates the options
+    if "epsilon" not in options:
         plan.refuse({"delta"}, "without 'epsilon'")
-    elif given.get("extremes"):
+    elif options.get("extremes"):
         raise option_error(
             "extremes", "are values of single rows, which 'epsilon' protects; remove one of them"
         )
     if plan.data is None:
         plan.refuse({"each", "extremes"}, "on devices, whose owners decide with ROLEML_SHARE")
-    share = {"own": given.get("each", not steps and plan.data is not None), "extremes": given.get("extremes")}
+    share = {
+        "own": options.get("each", not update_options and plan.data is not None),
+        "extremes": options.get("extremes"),
+    }
     return (
         {"class": "statistics-client", "options": {"share": [name for name in share if share[name]]}},
-        {"class": "statistics-server", "options": {"statistics": own, **steps}},
+        {"class": "statistics-server", "options": {"statistics": statistics, **update_options}},
     )
 
 
-def _trees(plan: Plan, steps: Config) -> tuple[Config, Config]:
-    plan.refuse(_OF_NETWORKS, "on trees")
+def _tree_roles(plan: Plan, update_options: Config) -> tuple[Config, Config]:
+    """Return the configurations of the client role and the server role for boosted trees.
+
+    `update_options` has the server's option `updates`, such as secure aggregation, or is empty.
+    """
+    plan.refuse(_NETWORK_OPTIONS, "on trees")
     if plan.options.architecture != "server":
         raise option_error(
             "architecture", "must be server for trees, which grow from the sums of all clients"
         )
     if plan.options.baselines:
         raise option_error("baselines", "needs a model that a client can train alone, such as mlp")
-    for name in sorted(plan.given.keys() & {"epsilon", "of", "delta", "clip"})[-1:]:
-        raise option_error(name, "is for networks, and trees have no noise; try 'updates: secure-sum'")
+    privacy_options = plan.given.keys() & {"epsilon", "of", "delta", "clip"}
+    if privacy_options:
+        raise option_error(
+            max(privacy_options), "is for networks, and trees have no noise; try 'updates: secure-sum'"
+        )
     if not plan.has("validation"):
         plan.refuse({"metric", "patience"}, "without a validation part to choose the model")
-    trees = {**_of_estimator(plan), **(plan.options.model_args or {})}
+    trees = {**_xgboost_parameters(plan), **(plan.options.model_args or {})}
     trees |= without_empty({"learning_rate": plan.options.lr})
-    own = {"rounds": 100, **{ours: trees.pop(name) for name, ours in _RENAMED.items() if name in trees}}
-    TREES.check(trees, (FEDERATED, "model_args"), problems := Problems())
+    server_options: Config = {"rounds": 100}
+    for xgboost_name, name in _SERVER_OPTIONS.items():
+        if xgboost_name in trees:
+            server_options[name] = trees.pop(xgboost_name)
+    problems = Problems()
+    TREES.check(trees, (FEDERATED, "model_args"), problems)
     problems.raise_if_any()
-    own |= {
+    server_options |= {
         key: plan.given[key]
         for key in ("rounds", "algorithm", "metric", "scores", "patience")
         if key in plan.given
     }
-    own |= {"trees": vars(TreeOptions(**without_empty(trees))), **steps}
-    server = TreeServer(**own)
+    server_options |= {"trees": vars(TreeOptions(**without_empty(trees))), **update_options}
+    server = TreeServer(**server_options)
     if plan.data is not None:
         server.check_scores(classes=bool(plan.schema.classes))
-    return {"class": "tree-client"}, {"class": "tree-server", "options": own}
+    return {"class": "tree-client"}, {"class": "tree-server", "options": server_options}
 
 
-def _of_estimator(plan: Plan) -> Config:
-    """Return the parameters of an estimator of XGBoost, which only serves as a list of options."""
+def _xgboost_parameters(plan: Plan) -> Config:
+    """Return the hyperparameters of the XGBoost estimator in the option `model`, or `{}` for "trees".
+
+    The estimator itself is never trained. Raises ValueError if its task or a parameter is not supported.
+    """
     if plan.options.model == "trees":
         return {}
     estimator = as_definition(plan.options.model)
-    estimator = estimator() if isinstance(estimator, type) else estimator
-    task = "classification" if hasattr(estimator, "predict_proba") else "regression"
+    if isinstance(estimator, type):
+        estimator = estimator()
+    if hasattr(estimator, "predict_proba"):
+        task = "classification"
+    else:
+        task = "regression"
     if (plan.options.task if plan.data is None else plan.schema.task) != task:
         raise option_error("model", f"is for a {task}; write 'task: {task}', or use the model 'trees'")
-    given = without_empty(estimator.get_params())
-    own = {
-        name: each for name, each in given.items() if name not in _WITHOUT_EFFECT and str(each) not in _ALWAYS
+    all_parameters = without_empty(estimator.get_params())
+    parameters = {
+        name: value
+        for name, value in all_parameters.items()
+        if name not in _WITHOUT_EFFECT and str(value) not in _FIXED_VALUES
     }
-    for name in sorted(own.keys() - {*TREES.fields, *_RENAMED}):
+    for name in sorted(parameters.keys() - {*TREES.fields, *_SERVER_OPTIONS}):
         raise option_error(
-            "model", f"has {name}={own[name]!r}, which federated trees do not support; remove it"
+            "model", f"has {name}={parameters[name]!r}, which federated trees do not support; remove it"
         )
-    return own
+    return parameters

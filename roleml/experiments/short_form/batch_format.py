@@ -1,0 +1,154 @@
+"""The choice between preprocessed and raw batches for a torch module.
+
+RoleML normally *preprocesses* samples of one array and one label: for example, it numbers the classes from 0.
+All other samples stay *raw*, so the module gets the batches as the user's dataset yields them. If both
+formats are possible, the module and its loss are tried on the preprocessed batches, and if those do not suit
+them, on the raw ones.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Any
+
+from roleml.experiments.short_form.batch_fields import with_raw_batch_options
+from roleml.experiments.short_form.label_options import loss_needs_signed_labels, with_label_options
+from roleml.experiments.short_form.models import model_of, module_of, trial_findings
+from roleml.experiments.short_form.plan import Plan
+from roleml.library.data.data import Data, not_warning
+from roleml.library.data.tables.source import TableSource
+from roleml.shared.named import with_objects
+
+
+class _Fit(IntEnum):
+    """The result of trying a module and its loss on a few samples, from worst to best."""
+
+    #: the trial raises an error
+    FAILS = 0
+    #: the trial fails, but the user's own training loop may still work
+    UNTESTED = 1
+    #: the loss broadcasts, and so compares each output with the labels of other samples
+    CROSSED = 2
+    #: the loss works, but outputs cannot be matched with labels to compute scores
+    UNSCORED = 3
+    FITS = 4
+
+
+def adapt_data_to_model(plan: Plan) -> Plan:
+    """Return `plan` with the data options that its model and loss need, such as `raw` and `ignore_index`.
+
+    This reads the data, and may run the model on a few samples. Options that the user has set are kept.
+    """
+    options = plan.options
+    if options.model is None or options.data is None or isinstance(with_objects(options.data), Data):
+        return plan
+    plan = with_label_options(plan)
+    data = plan.data
+    if data is None or not _may_need_raw_batches(plan, data):
+        return plan
+    module = module_of(plan)
+    if module is None:
+        return plan
+    with not_warning(data.warnings):
+        if data.source.raw:
+            return with_raw_batch_options(plan, module)
+        if loss_needs_signed_labels(plan, data):
+            return _switch_to_raw_batches(plan, module)
+        return _choose_format_by_trial(plan, data, module)
+
+
+def _choose_format_by_trial(plan: Plan, data: Data, module: Any) -> Plan:
+    """Return `plan` if preprocessed batches suit the torch module best, or else a copy with raw batches."""
+    # 1. Try the preprocessed batches.
+    preprocessed_fit = _try_model(plan)
+    if _is_tokenized_table(data):
+        return _switch_to_raw_batches(plan, module)
+    # the model's outputs may stand for tokens or tags that the data lack
+    renumbers_labels = (
+        _has_integer_label_arrays(data) and not plan.options.task and _renumbers_sequence_labels(data)
+    )
+    if preprocessed_fit == _Fit.FITS and not renumbers_labels:
+        return plan
+
+    # 2. Try the raw batches.
+    try:
+        raw_plan = _switch_to_raw_batches(plan, module)
+    except ValueError:  # such as a table, or samples that cannot be stacked
+        return plan
+    has_fixed_outputs = renumbers_labels and _layer_widths(module) == _layer_widths(module_of(raw_plan))
+    raw_fit = _try_model(raw_plan)
+
+    # 3. Take the better format. In a tie, raw batches win if the integer labels must stay as they are.
+    converts_to_floats = data.schema.task == "regression" and _has_integer_label_arrays(data)
+    raw_wins_tie = has_fixed_outputs or (preprocessed_fit == _Fit.UNTESTED and converts_to_floats)
+    if raw_fit > preprocessed_fit or (raw_fit == preprocessed_fit and raw_wins_tie):
+        return raw_plan
+    return plan
+
+
+def _switch_to_raw_batches(plan: Plan, module: Any) -> Plan:
+    """Return a copy of `plan` whose batches reach the torch module without preprocessing.
+
+    Raises:
+        ValueError: the data cannot be read in that way.
+    """
+    return with_raw_batch_options(plan.assuming(raw=True), module)
+
+
+def _try_model(plan: Plan) -> _Fit:
+    """Run the training's model and loss on a few samples, and grade how well that works."""
+    try:
+        findings = trial_findings(model_of(plan))
+    except (TypeError, ValueError):  # the compiler reports it for the plan that is chosen
+        return _Fit.FAILS
+    if "failure" in findings:
+        return _Fit.UNTESTED
+    if findings.get("crossed"):
+        return _Fit.CROSSED
+    if findings.get("match", "each") is None:
+        return _Fit.UNSCORED
+    return _Fit.FITS
+
+
+def _may_need_raw_batches(plan: Plan, data: Data) -> bool:
+    """Return True if skipping RoleML's preprocessing is possible for these data, and might be needed.
+
+    It is False for files, ordinary tables, and arrays with one label per sample and the default loss.
+    """
+    source = data.source
+    options = plan.options
+    if source.raw:
+        return True
+    if options.raw is False or options.script or source.files or source.labels is None:
+        return False
+    is_plain_array = source.labels.ndim == 1 and source.datasets is None and options.loss is None
+    return _is_tokenized_table(data) or not (is_plain_array or isinstance(source, TableSource))
+
+
+def _is_tokenized_table(data: Data) -> bool:
+    """Return True if the data are a table with a tokenizer's columns `input_ids` and `attention_mask`.
+
+    It is False if the user has set `columns` or `by`.
+    """
+    is_table = isinstance(data.source, TableSource) and not (data.options.columns or data.options.by)
+    return is_table and {"input_ids", "attention_mask"} <= data.kinds.keys()
+
+
+def _has_integer_label_arrays(data: Data) -> bool:
+    """Return True if the label of each sample is an array of integers, such as a sequence of tags."""
+    labels = data.source.labels
+    return labels is not None and labels.ndim > 1 and labels.dtype.kind == "i"
+
+
+def _renumbers_sequence_labels(data: Data) -> bool:
+    """Return True if the labels are sequences of classes, and numbering the classes from 0 changes them."""
+    targets = data.targets
+    is_sequence = targets.task == "classification" and targets.y.ndim == 2
+    return is_sequence and targets.classes != list(map(str, range(len(targets.classes))))
+
+
+def _layer_widths(module: Any) -> list[Any]:
+    """Return `out_features` or `out_channels` for each layer of a module; None if it has neither."""
+    return [
+        getattr(layer, "out_features", getattr(layer, "out_channels", None)) for layer in module.modules()
+    ]
