@@ -96,7 +96,7 @@ def validate_for_devices(experiment: Experiment, sample: Data | None) -> Experim
     The number of devices is not known yet, so an option is only refused if more devices would not help.
     `sample` has the submitter's data, if there are any.
     """
-    from roleml.experiments.checks.trial import try_model_for_others
+    from roleml.experiments.checks.trial import try_model_on_cpu
     from roleml.experiments.short_form.expansion import planning
 
     short, described = experiment.short, experiment.description
@@ -109,7 +109,7 @@ def validate_for_devices(experiment: Experiment, sample: Data | None) -> Experim
         _check_roles(experiment.with_config(config), short)
     if short is not None:
         with planning(short, experiment.path.parent, experiment.marks, tries=False) as plan:
-            try_model_for_others(plan, described, None if short.get("roles") else sample)
+            try_model_on_cpu(plan, described, None if short.get("roles") else sample)
     _log_leaks(sample)
     return experiment.as_validated()
 

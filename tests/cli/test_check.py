@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from roleml.cli.main import main
 from roleml.core.actor.conditions import parse_conditions
 from roleml.core.logs import configure_logging
-from roleml.experiments.checks.contradictions import never
+from roleml.experiments.checks.contradictions import find_contradiction
 from roleml.experiments.checks.files import check_file
 from roleml.library.conductor.expansion import expand
 from roleml.shared.yaml_files import load_yaml, save_yaml
@@ -47,7 +47,7 @@ class Confused(rml.Role):
     def nobody(self, _): pass
 
     @rml.EventHandler("trainer", "trained", conditions={"loss__lt": 0.1, "loss__gt": 0.5}, expand=True)
-    def never(self, _): pass
+    def find_contradiction(self, _): pass
 
     @rml.MemberHandler("traner")
     def on_traner(self, member, change): pass
@@ -483,7 +483,7 @@ def test_no_configuration_crashes_it(folder: Path, text: str) -> None:
     ],
 )
 def test_contradictory_conditions_are_detected(conditions: dict[str, Any], reason: str | None) -> None:
-    assert never(parse_conditions(conditions)) == reason
+    assert find_contradiction(parse_conditions(conditions)) == reason
 
 
 values = st.integers(-3, 3)
@@ -498,7 +498,7 @@ def test_conditions_that_a_message_can_meet_are_not_contradictory(
 ) -> None:
     parsed = parse_conditions(conditions)
     if all(each.holds({"a": value}) for each in parsed):
-        assert never(parsed) is None
+        assert find_contradiction(parsed) is None
 
 
 MODELS = """

@@ -12,8 +12,8 @@ from roleml.core.builders.errors import Problems
 from roleml.core.builders.keys import ACTOR
 from roleml.core.builders.role import RoleBuilder
 from roleml.core.context import Relationships
+from roleml.experiments.checks.consistency import ActorView, Check, Member, items, one_or_many
 from roleml.experiments.checks.findings import Code, Findings
-from roleml.experiments.checks.fitting import ActorView, Check, Member, items, listed
 from roleml.messaging.transport import check_url
 
 if TYPE_CHECKING:
@@ -26,28 +26,30 @@ class ActorsCheck(Check):
     """A check of one actor's configuration, or of a list of them."""
 
     def check(self) -> Findings:
-        several = "profiles" in self.config
-        self.whole = several
+        """Check each actor's configuration and the references between them. Return errors and warnings."""
+        is_list = "profiles" in self.config
+        self.has_all_actors = is_list
         configs: list[tuple[Any, KeyPath]] = [(self.config, ())]
-        if several:
+        if is_list:
             if not isinstance(self.config["profiles"], list) or not self.config["profiles"]:
                 self.error(("profiles",), "'profiles' is a list of actor configurations", Code.PROFILES)
                 return self.findings
-            configs = [(each, ("profiles", i)) for i, each in enumerate(self.config["profiles"])]
+            configs = [(profile, ("profiles", i)) for i, profile in enumerate(self.config["profiles"])]
         for config, path in configs:
-            self._add(config, path)
-        self.fit_together()
+            self._check_actor(config, path)
+        self.check_consistency()
         return self.findings
 
-    def _add(self, config: Any, path: KeyPath) -> None:
+    def _check_actor(self, config: Any, path: KeyPath) -> None:
+        """Check one actor's configuration, which is at the key path `path`, and add it to `self.actors`."""
         problems = Problems(self.marks)
         ACTOR.check(config, path, problems)
         self.check_old_keys(config, path)
         role_builder = RoleBuilder.apart()  # presets belong to the actor's own process
         if isinstance(config, Mapping):
-            self._look_up(config, path, problems)
-        for role_cls, preset in items(config.get("element_preset") if isinstance(config, Mapping) else None):
-            role_builder.add_preset(role_cls, preset, (*path, "element_preset", role_cls), problems)
+            self._check_external_references(config, path, problems)
+            for role_cls, preset in items(config.get("element_preset")):
+                role_builder.add_preset(role_cls, preset, (*path, "element_preset", role_cls), problems)
         self.findings.errors.extend(problems)
         if not isinstance(config, Mapping) or not isinstance(config.get("name"), str):
             return
@@ -58,37 +60,50 @@ class ActorsCheck(Check):
             return
         actor = self.actors[name] = ActorView(name, path)
         for role_name, spec in items(config.get("roles")):
-            hosted = self.role(role_name, spec, (*path, "roles", role_name), role_builder)
+            role = self.role(role_name, spec, (*path, "roles", role_name), role_builder)
             if isinstance(role_name, str):
-                actor.roles[role_name] = hosted
+                actor.roles[role_name] = role
+        self._read_relationships(actor, config)
+        self._read_aliases(actor, config)
+
+    def _read_relationships(self, actor: ActorView, config: Mapping[str, Any]) -> None:
+        """Parse the key `relationships` of an actor's configuration into `actor`, and report mistakes."""
         for relationship, members in items(config.get("relationships")):
-            at = (*path, "relationships", relationship)
             builder = ActorBuilder()
-            several = [members] if isinstance(members, str) else listed(members)
-            for i, text in enumerate(several):
+            for index, text in enumerate(one_or_many(members)):
                 if not isinstance(text, str):
-                    continue  # reported by the check of the form
-                where = at if isinstance(members, str) else (*at, i)
+                    continue  # reported by the schema check
+                path = (*actor.path, "relationships", relationship)
+                if not isinstance(members, str):
+                    path = (*path, index)
                 try:
-                    instance = builder._parse_instance_name(text, name)
-                except ValueError as e:
-                    self.error(where, str(e), Code.FORM, at_value=True)
+                    instance = builder._parse_instance_name(text, actor.name)
+                except ValueError as error:
+                    self.error(path, str(error), Code.FORM, at_value=True)
                 else:
-                    actor.relationships.setdefault(relationship, []).append(Member(instance, where))
+                    actor.relationships.setdefault(relationship, []).append(Member(instance, path))
+
+    def _read_aliases(self, actor: ActorView, config: Mapping[str, Any]) -> None:
+        """Parse the key `relationship_links` of a configuration into `actor`, and report mistakes."""
         relationships = Relationships(
             {name: [member.instance for member in members] for name, members in actor.relationships.items()}
         )
         for alias, original in items(config.get("relationship_links")):
-            where = (*path, "relationship_links", alias)
+            path = (*actor.path, "relationship_links", alias)
             try:
                 relationships.link_relationship(alias, str(original))
-            except ValueError as e:
-                self.error(where, str(e), Code.LINK)
+            except ValueError as error:
+                self.error(path, str(error), Code.LINK)
             else:
-                actor.links[alias] = (str(original), where)
+                actor.links[alias] = (str(original), path)
 
-    def _look_up(self, config: Mapping[str, Any], path: KeyPath, problems: Problems) -> None:
-        """Look up the folders, the broker and the components, if their values have the right form."""
+    def _check_external_references(
+        self, config: Mapping[str, Any], path: KeyPath, problems: Problems
+    ) -> None:
+        """Check that an actor's folders exist, its broker URL is valid, and its components can be found.
+
+        Errors go to `problems`. Values of the wrong type are skipped, since the schema check reports them.
+        """
         for key in ("workdir", "src"):
             folder = config.get(key)
             if isinstance(folder, str) and not os.path.isdir(folder):
@@ -104,7 +119,10 @@ class ActorsCheck(Check):
                 problems.add((*path, "broker"), str(error), at_value=True)
         for key in COMPONENT_KEYS:
             value = config.get(key)
-            name = value.get("type") if isinstance(value, Mapping) else value
+            if isinstance(value, Mapping):
+                name = value.get("type")
+            else:
+                name = value
             if isinstance(name, str) and "." in name:
                 component = find_component(value, key, problems, within=path)
                 if component is not None and component.mode is None:

@@ -6,35 +6,39 @@ from collections.abc import Sequence
 
 from roleml.core.actor.conditions import Condition
 
-__all__ = ["never"]
+__all__ = ["find_contradiction"]
 
 
-def never(conditions: Sequence[Condition]) -> str | None:
-    """Return why no message can meet all of these conditions, or None if one can."""
+def find_contradiction(conditions: Sequence[Condition]) -> str | None:
+    """Explain why no message can meet all of these filter conditions, as in "x cannot be both 1 and 2".
+
+    Return None if no contradiction is found.
+    """
     by_name: dict[str, list[Condition]] = {}
     for condition in conditions:
         by_name.setdefault(condition.name, []).append(condition)
-    for name, several in by_name.items():
-        equal = [each.value for each in several if each.is_equality]
+    for name, related in by_name.items():
+        equal = [condition.value for condition in related if condition.is_equality]
         if any(value != equal[0] for value in equal):
             return f"{name} cannot be both {equal[0]!r} and {next(v for v in equal if v != equal[0])!r}"
         for value in equal[:1]:
-            for each in several:
-                if not each.holds({name: value}):
-                    return f"{name} cannot be {value!r} and {each.operator} {each.value!r}"
-        low = [each for each in several if each.operator in ("gt", ">", "ge", ">=")]
-        high = [each for each in several if each.operator in ("lt", "<", "le", "<=")]
-        for below in low:
-            for above in high:
-                if _apart(below, above):
-                    bounds = f"{below.operator} {below.value!r} and {above.operator} {above.value!r}"
+            for condition in related:
+                if not condition.holds({name: value}):
+                    return f"{name} cannot be {value!r} and {condition.operator} {condition.value!r}"
+        lower_bounds = [condition for condition in related if condition.operator in ("gt", ">", "ge", ">=")]
+        upper_bounds = [condition for condition in related if condition.operator in ("lt", "<", "le", "<=")]
+        for lower in lower_bounds:
+            for upper in upper_bounds:
+                if _is_empty_range(lower, upper):
+                    bounds = f"{lower.operator} {lower.value!r} and {upper.operator} {upper.value!r}"
                     return f"{name} cannot be {bounds}"
     return None
 
 
-def _apart(below: Condition, above: Condition) -> bool:
-    numbers = isinstance(below.value, int | float) and isinstance(above.value, int | float)
-    if not numbers:
+def _is_empty_range(lower: Condition, upper: Condition) -> bool:
+    """Return True if no number meets both a lower and an upper bound, as with `> 5` and `< 3`."""
+    are_numbers = isinstance(lower.value, int | float) and isinstance(upper.value, int | float)
+    if not are_numbers:
         return False
-    both_may_be_equal = below.operator in ("ge", ">=") and above.operator in ("le", "<=")
-    return bool(below.value > above.value or (below.value == above.value and not both_may_be_equal))
+    both_may_be_equal = lower.operator in ("ge", ">=") and upper.operator in ("le", "<=")
+    return bool(lower.value > upper.value or (lower.value == upper.value and not both_may_be_equal))

@@ -8,8 +8,8 @@ from functools import partial
 from typing import Any, TypeVar
 
 from roleml.core.context import RoleInstanceID
+from roleml.experiments.checks.consistency import ActorView, Check, RoleView
 from roleml.experiments.checks.findings import Code
-from roleml.experiments.checks.fitting import ActorView, Check, Hosted
 from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.architectures import Coordinator
 from roleml.library.compat import declared
@@ -47,34 +47,45 @@ T = TypeVar("T")
 
 
 def check_rounds(check: Check) -> None:
-    """Check the options of all coordinators, and of the roles that they use."""
+    """Check the options of each coordinator in a configuration, and of its clients and aggregator.
+
+    Errors and warnings are added to `check.findings`.
+    """
     for actor in check.actors.values():
-        for hosted in actor.roles.values():
-            if hosted.cls is not None and issubclass(hosted.cls, BaseCoordinator):
-                _Rounds(check, actor, hosted).check()
+        for role in actor.roles.values():
+            if role.cls is not None and issubclass(role.cls, BaseCoordinator):
+                _CoordinatorCheck(check, actor, role).check()
 
 
-class _Rounds:
+class _CoordinatorCheck:
     """The check of one coordinator's rounds. It adds each error to the findings, at the option concerned."""
 
-    def __init__(self, check: Check, actor: ActorView, coordinator: Hosted) -> None:
+    def __init__(self, check: Check, actor: ActorView, coordinator: RoleView) -> None:
+        """Prepare to check the role `coordinator` of `actor`, and to report to `check.findings`."""
         self._check = check
         self._actor = actor
         self._coordinator = coordinator
 
     def check(self) -> None:
+        """Build a coordinator from the configured options, and report those that would make a run fail."""
         options = self._coordinator.options
-        if not self._reported(options.get("metric")):
+        if not self._check_metric_name(options.get("metric")):
             return
-        for name, make in (
+        for name, parse in (
             ("algorithm", make_algorithm),
             ("clients", Schedule),
             ("updates", Pipeline),
         ):
-            if name in options and self._tried(self._coordinator, partial(make, options[name]), name) is None:
+            if (
+                name in options
+                and self._call_or_report(self._coordinator, partial(parse, options[name]), name) is None
+            ):
                 return
-        cls = FLCoordinator if issubclass(self._coordinator.cls or object, FLCoordinator) else Coordinator
-        coordinator = self._tried(self._coordinator, partial(_made, cls, self._coordinator))
+        if issubclass(self._coordinator.cls or object, FLCoordinator):
+            cls: type[BaseCoordinator] = FLCoordinator
+        else:
+            cls = Coordinator
+        coordinator = self._call_or_report(self._coordinator, partial(_build_role, cls, self._coordinator))
         if coordinator is None:
             return
         if isinstance(coordinator, FLCoordinator):
@@ -83,28 +94,35 @@ class _Rounds:
         self._check_updates(coordinator.updates)
         self._check_delay(coordinator.updates)
         self._check_rounding(coordinator.updates)
-        self._check_tests(coordinator)
+        self._check_evaluation(coordinator)
 
     def _check_cohorts(self, coordinator: FLCoordinator) -> None:
-        """Check the number of clients in each round, and the schedules."""
+        """Check that each configured cohort size is possible, and that schedules fit the number of rounds."""
         rounds = coordinator.rounds or 1
-        self._tried(self._coordinator, partial(coordinator.clients.require_rounds, rounds), "clients")
+        self._call_or_report(
+            self._coordinator, partial(coordinator.clients.require_rounds, rounds), "clients"
+        )
         members = self._actor.members(CLIENT)
-        for clients in coordinator.clients.values if members else ():  # else they join during the run
-            planned = self._tried(
-                self._coordinator, partial(_plan, coordinator, clients, len(members), rounds)
+        cohort_sizes = coordinator.clients.values if members else ()  # else clients join during the run
+        for clients in cohort_sizes:
+            planned = self._call_or_report(
+                self._coordinator, partial(_plan_round, coordinator, clients, len(members), rounds)
             )
-            if planned is None or not self._merges(coordinator, *planned):
+            if planned is None or not self._check_merger(coordinator, *planned):
                 break
         configurator = self._actor.roles.get("configurator")
         if configurator is not None and configurator.cls is ClientConfigurator:
-            made = self._tried(configurator, partial(_made, ClientConfigurator, configurator))
-            for name, schedule in made.schedules.items() if made else ():
-                self._tried(configurator, partial(schedule.require_rounds, rounds), name)
+            built = self._call_or_report(configurator, partial(_build_role, ClientConfigurator, configurator))
+            if built is None:
+                return
+            for name, schedule in built.schedules.items():
+                self._call_or_report(configurator, partial(schedule.require_rounds, rounds), name)
 
     def _check_rounding(self, pipeline: Pipeline) -> None:
-        """Warn if a step loses precision for nothing."""
-        for spec in pipeline.specs if pipeline.secure else ():
+        """Warn if updates are quantised before secure aggregation, where that saves no bytes."""
+        if not pipeline.secure:
+            return
+        for spec in pipeline.specs:
             if spec.cls.stage == Stage.ROUND:
                 text = (
                     f"{spec.name!r} saves no bytes before 'secure-sum'; give that step fewer 'bits' instead"
@@ -112,7 +130,7 @@ class _Rounds:
                 self._check.warn((*self._coordinator.path, "options", "updates"), text, Code.ROUNDS)
 
     def _check_delay(self, pipeline: Pipeline) -> None:
-        """Warn if the server's optimiser amplifies changes that arrive many rounds late."""
+        """Warn if a server optimiser is combined with `random-k`, whose delayed changes it may amplify."""
         aggregator = self._actor.roles.get("aggregator")
         if aggregator is None or not aggregator.options.get("optimizer"):
             return
@@ -123,21 +141,33 @@ class _Rounds:
             )
             self._check.warn((*aggregator.path, "options", "optimizer"), text, Code.ROUNDS)
 
-    def _merges(self, coordinator: FLCoordinator, cohort: Cohort, quorum: int) -> bool:
-        """Check that the merger suits its aggregator and noise, and that it gets enough models."""
+    def _check_merger(self, coordinator: FLCoordinator, cohort: Cohort, quorum: int) -> bool:
+        """Check that the aggregation rule suits the aggregator, the update steps and the cohort size.
+
+        Return False if an error was reported. For example, a median does not work with secure aggregation.
+        """
         aggregator = self._actor.roles.get("aggregator")
-        merger = aggregator.impls.get("merger") if aggregator else None
-        cls = merger and (merger.constructor if isinstance(merger.constructor, type) else merger.cls)
-        if aggregator is None or merger is None or not isinstance(cls, type):
+        if aggregator is None or "merger" not in aggregator.impls:
             return True
-        if not issubclass(cls, ValueMerger | KeyValueMerger):
+        merger = aggregator.impls["merger"]
+        if isinstance(merger.constructor, type):
+            cls: object = merger.constructor
+        else:
+            cls = merger.cls
+        if not isinstance(cls, type) or not issubclass(cls, ValueMerger | KeyValueMerger):
             return True
         parameters = inspect.signature(cls).parameters
         weighted = "weights" in parameters
         # other mergers may have another name for the weights, or work both ways
-        is_clear = parameters["weights"].default is inspect.Parameter.empty if weighted else not parameters
+        if weighted:
+            is_clear = parameters["weights"].default is inspect.Parameter.empty
+        else:
+            is_clear = not parameters
         is_clear |= declared(cls, "merges_only_models")
-        wrong = CollectiveAggregator if weighted else WeightedCollectiveAggregator
+        if weighted:
+            wrong: type = CollectiveAggregator
+        else:
+            wrong = WeightedCollectiveAggregator
         if is_clear and aggregator.cls is wrong and "weights" not in merger.constructor_args:
             self._error(
                 aggregator, f"{cls.__name__} {'needs' if weighted else 'takes no'} weights; {MERGER_HINT}"
@@ -165,32 +195,33 @@ class _Rounds:
             )
             self._check.warn(aggregator.path, text, Code.ROUNDS)
         if cls in (CoordinateMedian, TrimmedMean):
-            robust = self._tried(aggregator, partial(cls, **merger.constructor_args))
+            robust = self._call_or_report(aggregator, partial(cls, **merger.constructor_args))
             if robust is None:
                 return False
-            if (warning := robust.why_plain_mean(quorum)) is not None:
+            warning = robust.why_plain_mean(quorum)
+            if warning is not None:
                 self._check.warn(aggregator.path, warning, Code.ROUNDS)
         if issubclass(cls, MultiKrum):
-            made = self._tried(aggregator, partial(cls, **merger.constructor_args))
-            if made is None:
+            krum = self._call_or_report(aggregator, partial(cls, **merger.constructor_args))
+            if krum is None:
                 return False
-            if cohort.at_least < made.least:
+            if cohort.at_least < krum.least:
                 text = (
-                    f"{cls.__name__} needs {made.least} models to tolerate {made.f} bad ones, and a round "
-                    f"may end with {cohort.at_least}; select enough, and write 'at_least: {made.least}'"
+                    f"{cls.__name__} needs {krum.least} models to tolerate {krum.f} bad ones, and a round "
+                    f"may end with {cohort.at_least}; select enough, and write 'at_least: {krum.least}'"
                 )
                 self._error(self._coordinator, text, "at_least")
                 return False
         return True
 
     def _check_algorithm(self, algorithm: Algorithm) -> None:
-        """Check that the clients may use the algorithm, and that it can train their models."""
+        """Report an error if the clients do not allow the algorithm, or it cannot train their models."""
         name = algorithm.spec["type"]
         for client in self._clients().values():
             model = client.impls.get("model")
-            if isinstance(cls := model.cls if model else None, type):
+            if model is not None and isinstance(model.cls, type):
                 try:
-                    algorithm.require_hooks(cls)
+                    algorithm.require_hooks(model.cls)
                 except TypeError as error:
                     text = (
                         f"{name} cannot train this model: it changes each step of the optimiser, so it needs "
@@ -200,27 +231,30 @@ class _Rounds:
                     self._error(self._coordinator, text if self._check.is_short else str(error), "algorithm")
                     return
             if client.cls is EpochTrainer and algorithm.options():
-                trainer = self._tried(client, partial(_made, EpochTrainer, client), "algorithms")
+                trainer = self._call_or_report(
+                    client, partial(_build_role, EpochTrainer, client), "algorithms"
+                )
                 if trainer is not None and name not in trainer.algorithms:
                     text = f"the server uses the algorithm {name!r}; allow it with 'algorithms: [{name}]'"
                     self._error(client, text, "algorithms")
                     return
 
     def _check_updates(self, pipeline: Pipeline) -> None:
-        """Check that the clients accept the steps for their updates."""
+        """Report an error if a client would refuse the server's update steps, such as compression."""
         server = RoleInstanceID(self._actor.name, str(self._coordinator.path[-1]))
         for member, client in self._clients().items():
             if client.cls is not EpochTrainer:
                 continue
-            trainer = self._tried(client, partial(_made, EpochTrainer, client), "updates")
+            trainer = self._call_or_report(client, partial(_build_role, EpochTrainer, client), "updates")
             if trainer is None:
                 return
-            if text := trainer.updates.objection(member, server, pipeline.request()):
+            text = trainer.updates.objection(member, server, pipeline.request())
+            if text:
                 self._error(client, text, "updates")
                 return
 
-    def _check_tests(self, coordinator: BaseCoordinator) -> None:
-        """Check that the model is tested, also with the metric that defines the best round."""
+    def _check_evaluation(self, coordinator: BaseCoordinator) -> None:
+        """Check that some role has the test data for the coordinator's `evaluate_every` and `metric`."""
         if coordinator.evaluate_every:
             testers = self._clients().values()
             if testers and not any(map(_can_test, testers)):
@@ -251,72 +285,88 @@ class _Rounds:
             )
             self._error(self._coordinator, text, "metric")
 
-    def _reported(self, metric: Any) -> bool:
-        """Check that the models report a metric, if their classes list what they report."""
+    def _check_metric_name(self, metric: Any) -> bool:
+        """Report an error and return False if no model reports the coordinator's `metric`.
+
+        Only models whose classes list their metrics can be checked.
+        """
         if not isinstance(metric, str):
             return True
         name = metric.removeprefix(CLIENTS)
-        testers = [self._coordinator] if name == metric else self._clients().values()
+        if name == metric:
+            testers: Collection[RoleView] = [self._coordinator]
+        else:
+            testers = self._clients().values()
         known = {reported for tester in testers for reported in _metrics(tester)}
         if not known or not known.isdisjoint({name.split(".")[0], plain_name(name).split(".")[0]}):
             return True
         if plain_name(name) in (self._coordinator.options.get("scores") or ()):
             return True
-        hint = f"; to measure it, add 'scores: [{plain_name(name)}]'" if plain_name(name) in SCORES else ""
+        hint = ""
+        if plain_name(name) in SCORES:
+            hint = f"; to measure it, add 'scores: [{plain_name(name)}]'"
         self._error(
             self._coordinator, f"no role reports {metric!r}{did_you_mean(name, known)}{hint}", "metric"
         )
         return False
 
-    def _clients(self) -> dict[RoleInstanceID, Hosted]:
-        """Return the clients that are in the file."""
-        found: dict[RoleInstanceID, Hosted] = {}
+    def _clients(self) -> dict[RoleInstanceID, RoleView]:
+        """Return the coordinator's client roles that this configuration defines."""
+        clients: dict[RoleInstanceID, RoleView] = {}
         for member in self._actor.members(CLIENT):
             actor = self._check.actors.get(member.instance.actor_name)
-            client = actor.roles.get(member.instance.instance_name) if actor else None
-            found |= {member.instance: client} if client else {}
-        return found
+            if actor is not None and member.instance.instance_name in actor.roles:
+                clients[member.instance] = actor.roles[member.instance.instance_name]
+        return clients
 
-    def _tried(self, hosted: Hosted, make: Callable[[], T], option: str = "") -> T | None:
-        """Return the result of a function. If it fails, add an error at the option concerned."""
+    def _call_or_report(self, role: RoleView, function: Callable[[], T], option: str = "") -> T | None:
+        """Return `function()`. If it raises, report the error at the role's `option`, and return None."""
         try:
-            return make()
+            return function()
         except (ValueError, TypeError, ImportError, AttributeError) as error:
-            self._error(hosted, str(error), option or option_of(error))
+            self._error(role, str(error), option or option_of(error))
             return None
 
-    def _error(self, hosted: Hosted, text: str, option: str = "") -> None:
-        path = (*hosted.path, "options", option) if option in hosted.options else hosted.path
+    def _error(self, role: RoleView, text: str, option: str = "") -> None:
+        """Report an error at the role's `option`, or at the role itself if that option is not written."""
+        if option in role.options:
+            path = (*role.path, "options", option)
+        else:
+            path = role.path
         self._check.error(path, text, Code.ROUNDS)
 
 
-def _can_test(hosted: Hosted) -> bool:
-    """Tell whether a role has test data. Roles without the library's element for it may have some."""
-    element = (
-        "dataset" if hosted.cls is not None and issubclass(hosted.cls, BaseCoordinator) else "dataset-test"
-    )
+def _can_test(role: RoleView) -> bool:
+    """Return False only if a role declares a test dataset, but is given no test or validation data."""
+    if role.cls is not None and issubclass(role.cls, BaseCoordinator):
+        element = "dataset"
+    else:
+        element = "dataset-test"
     return (
-        hosted.cls is None
-        or element not in hosted.cls.elements
-        or not {element, "dataset-validation"}.isdisjoint(hosted.impls)
+        role.cls is None
+        or element not in role.cls.elements
+        or not {element, "dataset-validation"}.isdisjoint(role.impls)
     )
 
 
-def _metrics(hosted: Hosted) -> Collection[str]:
-    """Return the names of the metrics that a role's model reports, if the class that tests lists them."""
-    model = hosted.impls.get("model")
+def _metrics(role: RoleView) -> Collection[str]:
+    """Return the names of the metrics that a role's model class declares, or none if it does not."""
+    model = role.impls.get("model")
     names: Collection[str] = declared(model.cls, "test_metrics") if model else ()
     return names
 
 
-def _plan(coordinator: FLCoordinator, clients: Any, known: int, rounds: int) -> tuple[Cohort, int]:
-    """Return whom a round asks, and its quorum. Raise ValueError if it cannot begin."""
-    cohort, quorum = coordinator.plan(clients, known, rounds)
+def _plan_round(coordinator: FLCoordinator, clients: Any, available: int, rounds: int) -> tuple[Cohort, int]:
+    """Return the cohort and the quorum of a round. Raises ValueError if such a round cannot begin.
+
+    `clients` is the number or the fraction to select from the `available` clients.
+    """
+    cohort, quorum = coordinator.plan(clients, available, rounds)
     coordinator.updates.end(cohort)
     return cohort, quorum
 
 
-def _made(cls: type[T], hosted: Hosted) -> T:
-    """Create the library's role with those options that it has. A subclass may have others."""
-    known = inspect.signature(cls).parameters
-    return cls(**{name: value for name, value in hosted.options.items() if name in known})
+def _build_role(cls: type[T], role: RoleView) -> T:
+    """Instantiate the role class `cls` with those of a role's configured options that it accepts."""
+    parameters = inspect.signature(cls).parameters
+    return cls(**{name: value for name, value in role.options.items() if name in parameters})

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 from roleml.core.builders.errors import ConfigError, Problem, require_mapping
 from roleml.core.builders.keys import ACTOR
 from roleml.experiments.checks.actors import ActorsCheck
+from roleml.experiments.checks.consistency import Check, listed, mappings
 from roleml.experiments.checks.findings import Code, Findings
-from roleml.experiments.checks.fitting import Check, listed, mappings
 from roleml.experiments.checks.models import check_models
 from roleml.experiments.checks.runs import RunCheck
 from roleml.experiments.short_form import options
@@ -34,14 +34,17 @@ _RUN_KEYS = (set(RUN.fields) | set(TEMPLATE.fields)) - set(ACTOR.fields) - {"pro
 
 
 def check_file(path: str | os.PathLike[str]) -> Findings:
-    """Return the errors and warnings for a file. It has the same imports and errors as `read`."""
+    """Check a YAML configuration file, and return its errors and warnings.
+
+    Like `read`, this imports the modules that the file names, and raises if it cannot be parsed.
+    """
     return read(path).findings
 
 
 def read(path: str | os.PathLike[str]) -> Check:
     """Read and check an actor's configuration, a list of actors under ``profiles``, or a run configuration.
 
-    The modules that the file names are imported, and the model of a short form is tried. No actor is built.
+    The modules that the file names are imported, and the model of `federated` is tried. No actor is built.
     Classes are searched for in the configured `src`, in the folder of the file, and on Python's path.
 
     Raises:
@@ -52,7 +55,7 @@ def read(path: str | os.PathLike[str]) -> Check:
 
     config, marks = load_yaml_with_marks(path, log=False)
     require_mapping(config, marks)
-    check = _read(config, marks, Path(path).absolute().parent)
+    check = _compile_and_check(config, marks, Path(path).absolute().parent)
     for key in marks.repeated:
         check.findings.warnings.append(
             Problem((), str(key), ConfigError, key.mark, code=Code.NO_EFFECT.value)
@@ -60,19 +63,23 @@ def read(path: str | os.PathLike[str]) -> Check:
     return check
 
 
-def _read(config: Mapping[str, Any], marks: Marks, folder: Path) -> Check:
+def _compile_and_check(config: Mapping[str, Any], marks: Marks, folder: Path) -> Check:
+    """Check a parsed configuration. A `federated` section is compiled first, and its model is tried.
+
+    Relative paths start at `folder`. `marks` are the positions of the keys in the file.
+    """
     try:
         options.refuse_misplaced(config, marks)
         if not options.is_short(config):
             return check_config(config, marks, folder)
-        from roleml.experiments.checks.trial import try_model_for_others  # needs NumPy
+        from roleml.experiments.checks.trial import try_model_on_cpu  # needs NumPy
         from roleml.experiments.short_form.expansion import compile_plan, planning
 
         with planning(config, folder, marks) as plan:
             compiled = compile_plan(plan, config)
             check = check_config(compiled.config, marks, folder, short=config)
             if not check.findings.errors:
-                try_model_for_others(plan, compiled.description, None if config.get("roles") else plan.data)
+                try_model_on_cpu(plan, compiled.description, None if config.get("roles") else plan.data)
     except ConfigError as error:
         check = RunCheck(config, marks)
         check.findings.errors.extend(error.problems)
@@ -82,11 +89,17 @@ def _read(config: Mapping[str, Any], marks: Marks, folder: Path) -> Check:
 def check_config(
     config: Mapping[str, Any], marks: Marks | None, folder: Path, *, short: Mapping[str, Any] | None = None
 ) -> Check:
-    """Check a complete configuration. With its `short` form, the findings point at the options of that."""
+    """Check a configuration whose roles are written out. The result's `findings` has the mistakes.
+
+    Args:
+        marks: the positions of the keys in the YAML file, if there is one.
+        folder: a folder from which the user's classes can be imported.
+        short: the configuration with a `federated` or `statistics` section from which `config` was generated,
+            if any. The findings then point at the options in that section.
+    """
     with importing_from([*_configured_folders(config), folder]):
-        if _RUN_KEYS & set(config) or (
-            "profiles" in config and not any("roles" in each for each in mappings(config["profiles"]))
-        ):
+        profiles_have_roles = any("roles" in profile for profile in mappings(config.get("profiles")))
+        if _RUN_KEYS & set(config) or ("profiles" in config and not profiles_have_roles):
             check: Check = RunCheck(config, marks)
         else:
             check = ActorsCheck(config, marks)
@@ -94,21 +107,32 @@ def check_config(
         check.check()
         _check_library(check)
     if short is not None:
-        for found in (check.findings.errors, check.findings.warnings):
-            found[:] = {str(one): one for one in (_in_short(each, short, marks) for each in found)}.values()
+        for problems in (check.findings.errors, check.findings.warnings):
+            relocated = [_relocate_to_user_option(problem, short, marks) for problem in problems]
+            problems[:] = {str(problem): problem for problem in relocated}.values()  # without duplicates
     return check
 
 
-def _in_short(problem: Problem, short: Mapping[str, Any], marks: Marks | None) -> Problem:
+def _relocate_to_user_option(
+    problem: Problem, user_config: Mapping[str, Any], marks: Marks | None
+) -> Problem:
+    """Return a problem in generated roles with its position moved to the user's `federated` section.
+
+    It points at the option of the same name, if there is one. A problem at a key that the user has written
+    keeps its position.
+    """
     if marks is not None and problem.path in marks:
         return problem
-    name = options.form_of(short).name
-    path = (name, *(key for key in problem.path[-1:] if key in short[name]))
+    name = options.form_of(user_config).name
+    path = (name, *(key for key in problem.path[-1:] if key in user_config[name]))
     return replace(problem, path=path, mark=None if marks is None else marks.key(path))
 
 
 def _check_library(check: Check) -> None:
-    """Check the use of the library's roles and models, without loading parts that the file does not use."""
+    """Run the checks for the library's coordinators, peer groups and models, adding to `check.findings`.
+
+    Packages that the configuration does not use are not imported.
+    """
     if FEDERATED in sys.modules:  # its classes can only be used if it was imported
         from roleml.experiments.checks.federated import check_rounds
 
@@ -121,15 +145,17 @@ def _check_library(check: Check) -> None:
 
 
 def _configured_folders(config: Mapping[str, Any]) -> list[str]:
-    """Return the folders of classes that actors have in their configuration."""
+    """Return the `src` and `workdir` folders of all actors in a configuration, for importing classes."""
     section = config.get("experiment")
-    shared = section.get("actor") if isinstance(section, Mapping) else None
+    shared = None
+    if isinstance(section, Mapping):
+        shared = section.get("actor")
     actors = mappings([config, *listed(config.get("profiles")), shared])
     folders = [actor.get(key) for actor in actors for key in ("src", "workdir")]
     return [folder for folder in folders if isinstance(folder, str)]
 
 
 def read_or_refuse(path: str | os.PathLike[str]) -> Check:
-    """Read like `read`, but raise CommandError if the file cannot be read."""
+    """Read and check a configuration file. Raises CommandError if it is missing or cannot be parsed."""
     with reading(path):
         return read(path)

@@ -38,10 +38,11 @@ class Findings:
     warnings: list[Problem] = field(default_factory=list)
 
     def sorted(self) -> list[tuple[str, Problem]]:
-        """Return all errors and warnings, sorted by position, without duplicates."""
-        both = [("error", each) for each in self.errors] + [("warning", each) for each in self.warnings]
-        once = {(each.mark, each.text): (severity, each) for severity, each in both}
-        return sorted(once.values(), key=lambda item: item[1].mark or ("", 0, 0))
+        """Return `("error" or "warning", problem)` for all findings, in file order and without duplicates."""
+        both = [("error", problem) for problem in self.errors]
+        both += [("warning", problem) for problem in self.warnings]
+        unique = {(problem.mark, problem.text): (severity, problem) for severity, problem in both}
+        return sorted(unique.values(), key=lambda item: item[1].mark or ("", 0, 0))
 
 
 def problems_of(problems: Problems) -> tuple[Problem, ...]:

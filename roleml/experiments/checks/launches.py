@@ -20,15 +20,18 @@ logger = logging.getLogger("roleml.cli")
 
 
 def read_launch(path: str | os.PathLike[str]) -> Launch:
-    """Return the actor that a file configures. Raises the same errors as `read_launches`."""
-    document, marks = _read(path)
+    """Read a YAML file with the configuration of one actor, ready to be started in a process.
+
+    It raises the same errors as `read_launches`.
+    """
+    document, marks = _load_yaml(path)
     _require_mapping(document, marks)
-    _refuse_short(document, marks, path)
+    _refuse_whole_run(document, marks, path)
     return Launch(document, marks)
 
 
 def read_launches(path: str | os.PathLike[str], common: str | os.PathLike[str] | None = None) -> list[Launch]:
-    """Return the actors of a file: a configuration of one actor, or a list of them under `profiles`.
+    """Read the actor configurations in a YAML file: a single one, or a list of them under `profiles`.
 
     The entries of the mapping in `common` replace those of each actor. In a list, each actor gets the seed
     and the other keys of the section `experiment`, unless it has its own.
@@ -39,33 +42,33 @@ def read_launches(path: str | os.PathLike[str], common: str | os.PathLike[str] |
     """
     from roleml.core.builders.errors import Problems, WrongTypeError
 
-    document, marks = _read(path)
+    document, marks = _load_yaml(path)
     _require_mapping(document, marks)
-    _refuse_short(document, marks, path)
-    found: list[tuple[Mapping[str, Any], Marks]] = [(document, marks)]
+    _refuse_whole_run(document, marks, path)
+    configs: list[tuple[Mapping[str, Any], Marks]] = [(document, marks)]
     if "profiles" in document:
         profiles = document["profiles"]
         if not isinstance(profiles, list) or not profiles:
             problems = Problems(marks)
             problems.add(("profiles",), "expected a list of actor configurations", WrongTypeError)
             problems.raise_if_any()
-        _warn_of_run(document, marks)
-        shared = _of_all_actors(document, marks)
+        _warn_of_conductor_keys(document, marks)
+        shared = _shared_actor_settings(document, marks)
         for index, profile in enumerate(profiles):
             _require_mapping(profile, marks, ("profiles", index))
-        found = [
+        configs = [
             ({**shared, **profile}, marks.below(("profiles", index)))
             for index, profile in enumerate(profiles)
         ]  # fmt: skip
     if common is not None:
-        shared, shared_marks = _read(common)
+        shared, shared_marks = _load_yaml(common)
         _require_mapping(shared, shared_marks)
-        found = [({**config, **shared}, marks.overlaid(shared_marks)) for config, marks in found]
-    return [Launch(config, marks) for config, marks in found]
+        configs = [({**config, **shared}, marks.overlaid(shared_marks)) for config, marks in configs]
+    return [Launch(config, marks) for config, marks in configs]
 
 
-def _refuse_short(document: Mapping[str, Any], marks: Marks, path: str | os.PathLike[str]) -> None:
-    """Raise CommandError for a whole run in the short form, which configures no single actor."""
+def _refuse_whole_run(document: Mapping[str, Any], marks: Marks, path: str | os.PathLike[str]) -> None:
+    """Raise CommandError if a file that should configure actors has a `federated` or `statistics` section."""
     from roleml.core.builders.errors import ConfigError
     from roleml.experiments.short_form.options import form_of, is_short, refuse_misplaced
 
@@ -81,8 +84,11 @@ def _refuse_short(document: Mapping[str, Any], marks: Marks, path: str | os.Path
         )
 
 
-def _of_all_actors(document: Mapping[str, Any], marks: Marks) -> Mapping[str, Any]:
-    """Return the keys that the section `experiment` adds to every actor."""
+def _shared_actor_settings(document: Mapping[str, Any], marks: Marks) -> Mapping[str, Any]:
+    """Return the settings, such as the seed, that a file's section `experiment` adds to every actor.
+
+    Its other keys only apply to simulations, so each logs a warning.
+    """
     section = document.get("experiment")
     if section is None:
         return {}
@@ -100,8 +106,8 @@ def _of_all_actors(document: Mapping[str, Any], marks: Marks) -> Mapping[str, An
     return shared_keys(section)
 
 
-def _warn_of_run(document: Mapping[str, Any], marks: Marks) -> None:
-    """Warn that the roles of a run configuration are not used for the actors that it lists."""
+def _warn_of_conductor_keys(document: Mapping[str, Any], marks: Marks) -> None:
+    """Log a warning if a list of actors has keys such as `roles`, which only a Conductor would deploy."""
     from roleml.library.conductor.types import RUN, TEMPLATE
 
     unused = ({*RUN.fields, *TEMPLATE.fields} - {"profiles", "experiment", "fixed"}) & set(document)
@@ -115,7 +121,8 @@ def _warn_of_run(document: Mapping[str, Any], marks: Marks) -> None:
         )
 
 
-def _read(path: str | os.PathLike[str]) -> tuple[Any, Marks]:
+def _load_yaml(path: str | os.PathLike[str]) -> tuple[Any, Marks]:
+    """Return a YAML file's content and the positions of its keys. Raises CommandError if it is unreadable."""
     from roleml.shared.yaml_files import load_yaml_with_marks  # not needed by `roleml --help`
 
     with reading(path):
@@ -123,13 +130,18 @@ def _read(path: str | os.PathLike[str]) -> tuple[Any, Marks]:
 
 
 def _require_mapping(value: Any, marks: Marks, path: KeyPath = ()) -> None:
+    """Raise TypeError, with the position in the file, if the value at the key `path` is not a mapping."""
     from roleml.core.builders.errors import require_mapping
 
     require_mapping(value, marks, path)
 
 
 def choose(launches: Sequence[Launch], name: str | None, path: object) -> Launch:
-    """Return the actor with this name, or the only one. Otherwise, raises CommandError."""
+    """Return the actor configuration with this name, or the only one if `name` is None.
+
+    Raises:
+        CommandError: there is no such actor, or the choice is ambiguous. The message names the file `path`.
+    """
     names = [launch.name for launch in launches]
     if name is not None:
         for launch in launches:

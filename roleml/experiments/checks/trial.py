@@ -1,4 +1,4 @@
-"""A trial of the model of a short form, for the mistakes that only the model itself reveals."""
+"""Checks that build the model of a `federated` section, for mistakes that only the model reveals."""
 
 from __future__ import annotations
 
@@ -24,19 +24,23 @@ from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.units import some_of
 
-__all__ = ["label_warnings", "loss_warnings", "try_model", "try_model_for_others"]
+__all__ = ["label_warnings", "loss_warnings", "try_model", "try_model_on_cpu"]
 
 
-def try_model(plan: Plan, described: Description, data: Data | None, output: Path | None = None) -> Any:
-    """Return a model like that of the server. Raises ValueError if an option does not fit it.
+def try_model(plan: Plan, description: Description, data: Data | None, output: Path | None = None) -> Any:
+    """Build and return the server's model, checking that `start_from`, `algorithm` and `metric` fit it.
 
     Args:
-        data: samples that show which metrics the model has.
-        output: the folder that the user has named for the run.
+        data: if given, the model is tested on one validation batch, to see which metrics it reports.
+        output: the folder that the user has named for the run. It must not be that of `start_from`.
+
+    Raises:
+        ValueError: an option does not fit the model.
     """
-    assert described.model is not None
+    assert description.model is not None
     with not_warning(data.warnings if data else ()):
-        model, method = build_model(described.model.element), described.method
+        model = build_model(description.model.element)
+        method = description.method
         if plan.options.start_from is not None:
             file = model_file(plan.located(plan.options.start_from))
             if output is not None and file.parent.resolve() == output.resolve():
@@ -51,51 +55,79 @@ def try_model(plan: Plan, described: Description, data: Data | None, output: Pat
     return model
 
 
-def try_model_for_others(plan: Plan, described: Description, data: Data | None) -> None:
-    """Try a model that other machines may run: on the processor, and without downloading a pretrained one."""
-    if (model := described.model) is None or model.element.get("class") in ("pretrained", "trees"):
+def try_model_on_cpu(plan: Plan, description: Description, data: Data | None) -> None:
+    """Build a training's model on the CPU, and raise ValueError if the options do not fit it.
+
+    This is for runs that may take place on other machines, so the option `device` is ignored. Trees are
+    skipped, and so are pretrained models, which would have to be downloaded.
+    """
+    model = description.model
+    if model is None or model.element.get("class") in ("pretrained", "trees"):
         return
     arguments = dict(model.element.get("constructor_args") or {})
     arguments.pop("device", None)
-    here = replace(model, element={**model.element, "constructor_args": arguments})
-    try_model(plan, replace(described, model=here), data)
+    on_cpu = replace(model, element={**model.element, "constructor_args": arguments})
+    try_model(plan, replace(description, model=on_cpu), data)
 
 
 def _require_metric(plan: Plan, method: MethodDescription, measured: Mapping[str, Any]) -> None:
-    metric, scores = str(method.metric), method.scores or ()
-    evaluate, known = plan.options.evaluate, [*measured, *SCORES]
-    for name in sorted(measured.keys() & scores) if evaluate else ():
-        raise option_error("scores", f"has {name}, which 'evaluate' returns too; remove one of them")
-    if (name := plain_name(metric).partition(".")[0]) in ([*measured, *scores] if evaluate else known):
+    """Raise ValueError if the metric that selects the best round will not be measured.
+
+    `measured` is the result of testing the model on one batch. It is also an error if the option `scores`
+    repeats a result of the user's function `evaluate`.
+    """
+    metric = str(method.metric)
+    scores = method.scores or ()
+    evaluate = plan.options.evaluate
+    known = [*measured, *SCORES]
+    available = known
+    if evaluate:
+        available = [*measured, *scores]
+        repeated = measured.keys() & scores
+        if repeated:
+            raise option_error(
+                "scores", f"has {min(repeated)}, which 'evaluate' returns too; remove one of them"
+            )
+    name = plain_name(metric).partition(".")[0]
+    if name in available:
         return
     if evaluate:
-        other = f", or add 'scores: [{name}]'" if name in SCORES else ""
+        other = ""
+        if name in SCORES:
+            other = f", or add 'scores: [{name}]'"
         raise option_error("evaluate", f"returns no {name}; name one of its results as 'metric'{other}")
     if plan.options.metric is None:
         raise ValueError(f"the model's outputs give no {name} with this loss; add 'metric: loss'")
     raise option_error("metric", f"is {metric}, which is not measured{did_you_mean(name, known)}")
 
 
-def loss_warnings(plan: Plan, described: Description, model: Any) -> Iterator[str]:
-    """Warn if the user's loss has trainable parameters, since only those of the module are trained."""
+def loss_warnings(plan: Plan, description: Description, model: Any) -> Iterator[str]:
+    """Yield warnings if the user's loss uses trainable weights that the clients will not train.
+
+    These are parameters of the loss itself, or of the original module, of which clients only get copies.
+    """
     if plan.options.loss is None or plan.options.fit or plan.options.script:
         return
-    if described.model is None or described.model.element.get("class") != "torch-module":
+    if description.model is None or description.model.element.get("class") != "torch-module":
         return
     from roleml.library.models.torch.rehearsal import weights_of_loss  # needs torch
 
     data = plan.data
-    classes_last = trial_findings(described.model.element).get("match") == "classes-last"
+    classes_last = trial_findings(description.model.element).get("match") == "classes-last"
     with not_warning(data.warnings if data else ()):
-        batch = None if data is None else data.sample(min(data.options.batch_size, 5))
+        batch = None
+        if data is not None:
+            batch = data.sample(min(data.options.batch_size, 5))
     untrained = weights_of_loss(model, batch, as_definition(plan.options.model), classes_last=classes_last)
-    if names := untrained.of_original:
+    names = untrained.of_original
+    if names:
         yield (
             f"the loss reads {some_of(names)} of the module that you have passed, but each client trains a "
             "copy, so a penalty on these weights has no effect; compute it in the module's forward and "
             "return it for the loss, or use 'fit', or the optimiser's weight_decay"
         )
-    if names := untrained.of_loss:
+    names = untrained.of_loss
+    if names:
         yield (
             f"the loss has parameters that are never trained: {some_of(names)}; to train them, move them "
             "into the module, and let its forward apply them or return them for the loss. If they are meant "
@@ -103,21 +135,27 @@ def loss_warnings(plan: Plan, described: Description, model: Any) -> Iterator[st
         )
 
 
-def label_warnings(plan: Plan, described: Description, model: Any) -> Iterator[str]:
-    """Warn if labels get new numbers, although a module has an output for each of their own."""
+def label_warnings(plan: Plan, description: Description, model: Any) -> Iterator[str]:
+    """Yield a warning if integer labels are renumbered although the model has an output for each value.
+
+    For example, the labels 3 and 7 become 0 and 1, which is surprising for a module with 10 outputs.
+    """
     data = plan.data
     if data is None or plan.schema.task != "classification":
         return
     classes = list(plan.schema.classes)
-    if described.model is None or described.model.element.get("class") != "torch-module":
+    if description.model is None or description.model.element.get("class") != "torch-module":
         return
     if plan.options.script or plan.earlier or "classes" in plan.given or not model.has_scores:
         return
-    if not all(map(str.isdecimal, classes)) or (last := max(map(int, classes))) < len(classes):
+    if not all(map(str.isdecimal, classes)):
+        return
+    largest_label = max(map(int, classes))
+    if largest_label < len(classes):
         return
     with not_warning(data.warnings):
         outputs = model.scores(data.sample(data.options.batch_size)[0]).shape[1:2]
-    if outputs and outputs[0] > last:
+    if outputs and outputs[0] > largest_label:
         yield (
             f"the model has {outputs[0]} outputs, but learns the labels {some(classes)} as the first "
             f"{len(classes)}; to keep their numbers, list 0 to {outputs[0] - 1} as 'classes'"

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.data.data import Data
-from roleml.library.data.items import fields_of
+from roleml.library.data.dataset_items import fields_of
 from roleml.library.models.fields import LABELS
 
 if TYPE_CHECKING:

@@ -9,8 +9,8 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.experiments.checks.calls import calls_of
+from roleml.experiments.checks.consistency import Check
 from roleml.experiments.checks.files import check_config
-from roleml.experiments.checks.fitting import Check
 from roleml.experiments.checks.topology import Topology
 
 
