@@ -1,4 +1,4 @@
-"""The values in parameters: arrays of NumPy and tensors of torch, alone or in mappings and lists."""
+"""Helpers for the values in a model's parameters: NumPy arrays and torch tensors, also nested ones."""
 
 from __future__ import annotations
 
@@ -25,17 +25,29 @@ __all__ = [
 
 
 def named(params: Any) -> Mapping[str, Any]:
-    """Return the entries of parameters by name. In a list, the names are "0", "1" and so on."""
+    """Return a model's parameters as a mapping from names to values.
+
+    A mapping is returned as it is. The items of a list or tuple get the names "0", "1" and so on. Anything
+    else, such as a single array, gives `{}`.
+    """
     if isinstance(params, list | tuple):
         return {str(i): value for i, value in enumerate(params)}
-    return params if isinstance(params, Mapping) else {}
+    if not isinstance(params, Mapping):
+        return {}
+    return params
 
 
 def leaves(value: Any) -> Iterator[Any]:
-    """Yield the values in nested mappings and lists, in order."""
-    if isinstance(value, Mapping | list | tuple):
-        for each in value.values() if isinstance(value, Mapping) else value:
-            yield from leaves(each)
+    """Yield the innermost values of nested mappings, lists and tuples, in order.
+
+    For example, `{"a": [1, 2], "b": 3}` gives 1, 2 and 3. An array counts as one value.
+    """
+    if isinstance(value, Mapping):
+        for item in value.values():
+            yield from leaves(item)
+    elif isinstance(value, list | tuple):
+        for item in value:
+            yield from leaves(item)
     else:
         yield value
 
@@ -58,17 +70,23 @@ def is_tensor(value: Any) -> bool:
 
 
 def as_array(value: Any) -> npt.NDArray[Any]:
-    """Convert an array, or a torch tensor on any device, to an array."""
+    """Convert a value to a NumPy array. A torch tensor may be on any device.
+
+    Floating-point tensors of fewer than 32 bits become float32, since NumPy has no bfloat16.
+    """
     if is_tensor(value):
-        narrow = value.dtype.is_floating_point and value.element_size() < 4  # NumPy has no bfloat16
-        return np.asarray((value.float() if narrow else value).numpy(force=True))
+        if value.dtype.is_floating_point and value.element_size() < 4:
+            value = value.float()
+        return np.asarray(value.numpy(force=True))
     return np.asarray(value)
 
 
 def as_like(array: npt.NDArray[Any], like: Any) -> Any:
-    """Convert a merged array to a tensor if `like` is one, and to its type if that is a float type.
+    """Convert a NumPy array back to the type of the model parameter `like`.
 
-    A mean of integers stays on the CPU, since not every device has float64.
+    If `like` is a torch tensor, the result is a tensor on its device. The result gets the dtype of `like`
+    only if that is floating-point, so a mean of integers is not truncated. Such a float64 mean stays on the
+    CPU, since not every device has float64.
     """
     if is_tensor(like):
         import torch
@@ -76,21 +94,33 @@ def as_like(array: npt.NDArray[Any], like: Any) -> Any:
         tensor = torch.from_numpy(np.asarray(array, order="C"))  # keeps arrays without dimensions
         if like.dtype.is_floating_point:
             return tensor.to(like.dtype).to(like.device)
-        return tensor if tensor.dtype == torch.float64 else tensor.to(like.device)
-    kind = np.asarray(like).dtype
-    return array.astype(kind) if np.issubdtype(kind, np.floating) else array
+        if tensor.dtype == torch.float64:
+            return tensor
+        return tensor.to(like.device)
+    dtype = np.asarray(like).dtype
+    if np.issubdtype(dtype, np.floating):
+        return array.astype(dtype)
+    return array
 
 
 def as_labels(classes: Sequence[str]) -> Any:
-    """Return the names of classes as an array: of whole numbers or booleans, if all names are such."""
+    """Convert class names to an array of the labels that they spell: integers, booleans or strings.
+
+    For example, `["1", "2"]` gives `[1, 2]`, and `["false", "true"]` gives `[False, True]`.
+    """
     if set(classes) == {"false", "true"}:
         return np.array(classes) == "true"
-    whole = all(each.removeprefix("-").isdecimal() and str(int(each)) == each for each in classes)
-    return np.array([int(each) for each in classes] if whole else classes)
+    are_integers = all(name.removeprefix("-").isdecimal() and str(int(name)) == name for name in classes)
+    if are_integers:
+        return np.array([int(name) for name in classes])
+    return np.array(classes)
 
 
 def as_metrics(result: Any, task: str) -> dict[str, float]:
-    """Return the metrics of a user's test function, which returns them by name, or `(loss, accuracy)`.
+    """Convert the result of a user's `evaluate` function to a dict of metrics.
+
+    `result` may be a mapping of numbers, or `(loss, mapping)`. Unless `task` is "regression", it may also be
+    `(loss, accuracy)`.
 
     Raises:
         TypeError: the meaning of the result is not evident.
@@ -100,7 +130,7 @@ def as_metrics(result: Any, task: str) -> dict[str, float]:
             result = {"loss": result[0], **result[1]}
         elif task != "regression":
             result = {"loss": result[0], "accuracy": result[1]}
-    if not isinstance(result, Mapping) or not all(is_numeric(each) for each in result.values()):
+    if not isinstance(result, Mapping) or not all(is_numeric(value) for value in result.values()):
         raise option_error(
             "evaluate", f"returns {result!r:.80}; return numbers by name, as in {{'loss': 0.3}}", TypeError
         )

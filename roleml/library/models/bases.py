@@ -40,7 +40,9 @@ Kind = Literal["trained", "statistics", "other", "tied"]
 
 @runtime_checkable
 class ParametersDescribed(Protocol):
-    """A model that tells what its parameters are. Without this, floats are trained, and the rest is not.
+    """A model that declares which of its parameters are trained, and which are statistics or counters.
+
+    In a model without this protocol, all floating-point values count as trained, and no others.
 
     The kinds are:
 
@@ -53,12 +55,14 @@ class ParametersDescribed(Protocol):
     """
 
     def param_kinds(self) -> Mapping[str, Kind]:
-        """Return the kind of each entry of `get_params()`, by name."""
+        """Map each name in `get_params()` to "trained", "statistics", "other" or "tied"."""
         ...
 
 
 @runtime_checkable
 class ParametersReadable(Protocol):
+    """A model whose parameters can be read."""
+
     def get_params(self) -> Any:
         """Return the parameters, in a format that `set_params` of a model of the same kind accepts.
 
@@ -69,6 +73,8 @@ class ParametersReadable(Protocol):
 
 @runtime_checkable
 class ParametersWriteable(Protocol):
+    """A model whose parameters can be replaced."""
+
     def set_params(self, params: Any, /) -> Any:
         """Replace all parameters. The model copies what it keeps."""
         ...
@@ -76,6 +82,8 @@ class ParametersWriteable(Protocol):
 
 @runtime_checkable
 class PartsWriteable(Protocol):
+    """A model in which a subset of the parameters can be replaced."""
+
     def update_params(self, params: Any, /) -> Any:
         """Replace some parameters, given by name. The others keep their values."""
         ...
@@ -83,11 +91,13 @@ class PartsWriteable(Protocol):
 
 @runtime_checkable
 class ParametersAccessible(ParametersReadable, ParametersWriteable, Protocol):
-    pass
+    """A model whose parameters can be read and replaced."""
 
 
 @runtime_checkable
 class Trainable(Protocol):
+    """A model that can train for one epoch."""
+
     def train(self, data: Any, /, **options: Any) -> dict[str, Any]:
         """Train for one epoch, which is one pass over `data`. Return metrics such as `{'loss': 0.31}`.
 
@@ -98,6 +108,8 @@ class Trainable(Protocol):
 
 @runtime_checkable
 class Testable(Protocol):
+    """A model that can be evaluated on data."""
+
     def test(self, data: Any, /) -> dict[str, Any]:
         """Evaluate on `data` without changing the model. Return metrics such as `{'accuracy': 0.9}`."""
         ...
@@ -105,11 +117,17 @@ class Testable(Protocol):
 
 @runtime_checkable
 class Predictable(Protocol):
-    def predict(self, x: Any, /) -> Any: ...
+    """A model that predicts labels or values for new samples."""
+
+    def predict(self, x: Any, /) -> Any:
+        """Return the predicted label or value for each sample of the batch `x`."""
+        ...
 
 
 @runtime_checkable
 class Scoring(Protocol):
+    """A model that returns class probabilities, or the predicted values of a regression."""
+
     def scores(self, x: Any, /) -> Any:
         """Return the probability of each class or label for a batch, or the numbers of a regression."""
         ...
@@ -117,6 +135,8 @@ class Scoring(Protocol):
 
 @runtime_checkable
 class GradientsComputable(Protocol):
+    """A model that computes gradients without applying them."""
+
     def compute_gradients(self, data: Any, /, **options: Any) -> tuple[dict[str, Any], Any]:
         """Return metrics and gradients of one batch. The parameters are not changed."""
         ...
@@ -124,6 +144,8 @@ class GradientsComputable(Protocol):
 
 @runtime_checkable
 class GradientsApplicable(Protocol):
+    """A model that applies gradients with its own learning rate."""
+
     def apply_gradients(self, gradients: Any, /) -> Any:
         """Make one optimiser step with gradients that may come from another model of the same kind."""
         ...
@@ -131,6 +153,8 @@ class GradientsApplicable(Protocol):
 
 @runtime_checkable
 class GradientLRApplicable(Protocol):
+    """A model that applies gradients with the caller's learning rate."""
+
     def apply_gradients(self, gradients: Any, lr: float, /) -> Any:
         """Make one optimiser step with a learning rate given by the caller."""
         ...
@@ -138,17 +162,17 @@ class GradientLRApplicable(Protocol):
 
 @runtime_checkable
 class TrainableModel(Trainable, ParametersAccessible, Protocol):
-    pass
+    """A model that can be trained, and whose parameters can be read and replaced."""
 
 
 @runtime_checkable
 class TestableModel(Testable, ParametersAccessible, Protocol):
-    pass
+    """A model that can be evaluated, and whose parameters can be read and replaced."""
 
 
 @runtime_checkable
 class GradientsOperableModel(GradientsComputable, GradientsApplicable, ParametersAccessible, Protocol):
-    pass
+    """A model that computes and applies gradients, and whose parameters can be read and replaced."""
 
 
 @runtime_checkable
@@ -175,26 +199,35 @@ class HookedModel(TrainableModel, Protocol):
         """
         ...
 
-    def state_dict(self) -> Any: ...
-    def load_state_dict(self, state_dict: Any, /) -> Any: ...
+    def state_dict(self) -> Any:
+        """Return the parameters and the optimiser's state, for a checkpoint."""
+        ...
+
+    def load_state_dict(self, state_dict: Any, /) -> Any:
+        """Restore the parameters and the optimiser's state from a result of `state_dict`."""
+        ...
 
 
 @runtime_checkable
 class Freeable(Protocol):
-    """A model that can free its memory while it is not used, as those of the torch template."""
+    """A model that can free its memory while it is not used, as `SimpleTorchModel` can."""
 
     def nbytes(self) -> int:
-        """The size of the memory that `free` would free."""
+        """Return the number of bytes of memory that the method `free` would release."""
         ...
 
     def free(self, *, replaced: Collection[str] = ()) -> tuple[Any, Callable[[Any], None]]:
-        """Free the memory. Return the values, and the function that puts them back.
+        """Take the tensors out of an idle model. Return their values, and a function that puts them back.
 
-        The parameters named in `replaced` are dropped instead. The model then needs new ones first.
+        The parameters named in `replaced` are discarded instead of returned. The model then needs new values
+        for them before its next use.
         """
         ...
 
 
 def can_be_put_away(cls: type) -> bool:
-    """Tell whether models of a class define their state, so that a simulation can put them away."""
+    """Tell whether a simulation can move idle models of a class out of memory, and restore them later.
+
+    The class must be `Freeable`, or have methods to read and replace both its state and its parameters.
+    """
     return issubclass(cls, Freeable) or (issubclass(cls, Stateful) and issubclass(cls, ParametersAccessible))

@@ -1,4 +1,4 @@
-"""Models that are built from the configuration of their element, outside an actor."""
+"""Construction of a model from its configuration (a role's element `model`), outside an actor."""
 
 from __future__ import annotations
 
@@ -17,23 +17,36 @@ _RESTORING = "roleml.library.models.files.restoring"
 
 
 def build_model(element: Mapping[str, Any]) -> Any:
-    """Make the object of an element, without a change to the random generators."""
-    make = as_definition(element.get("class") or element["constructor"])
+    """Construct a model from its configuration, and leave the global random generators as they were.
+
+    `element` has the key `class` or `constructor`, and optionally `constructor_args`.
+    """
+    constructor = as_definition(element.get("class") or element["constructor"])
     arguments = element.get("constructor_args") or {}
     with rng_state.seeded("model"):
-        return make(**(with_objects(arguments) if _options_of(element).get("objects") else arguments))
+        if _constructor_options(element).get("objects"):
+            arguments = with_objects(arguments)
+        return constructor(**arguments)
 
 
 def with_restoring(element: dict[str, Any], **options: Any) -> dict[str, Any]:
-    """Return a model's element with further options of `restoring` as its constructor."""
-    options = {"model": element["class"], **_options_of(element), **options}
+    """Return a copy of a model's configuration whose constructor is `files.restoring`, with `options`.
+
+    For example, `with_restoring(element, file="model.npz")` configures a model that starts from the weights
+    in that file. Options from an earlier call are kept.
+    """
+    options = {"model": element["class"], **_constructor_options(element), **options}
     return {**element, "constructor": {"type": _RESTORING, "options": options}}
 
 
-def _options_of(element: Mapping[str, Any]) -> dict[str, Any]:
+def _constructor_options(element: Mapping[str, Any]) -> dict[str, Any]:
+    """Return `element["constructor"]["options"]` of a model's configuration, or `{}` if it has none."""
     return dict(value_at(element, "constructor", "options") or {})
 
 
 def is_a(value: Any, module: str, cls: str) -> bool:
-    """Tell whether a value has a class of an optional package, without importing that package."""
+    """Tell whether `value` is an instance of the class `cls` of `module`, without importing that module.
+
+    An example is `is_a(value, "torch.nn", "Module")`.
+    """
     return module in sys.modules and isinstance(value, getattr(sys.modules[module], cls))

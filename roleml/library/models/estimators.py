@@ -28,15 +28,25 @@ _SUITABLE = (
 
 
 def weights_of(estimator: Any) -> dict[str, Any]:
-    """Return copies of the weights of a fitted estimator. Raises TypeError if a mean of them is useless."""
-    options, name = estimator.get_params(), type(estimator).__name__
+    """Return copies of the coefficients and intercepts of a fitted scikit-learn estimator, by name.
+
+    Raises TypeError if the estimator cannot continue its training from averaged weights.
+    """
+    options = estimator.get_params()
+    name = type(estimator).__name__
     if hasattr(estimator, "coefs_"):
-        layers = {"coefs_": estimator.coefs_, "intercepts_": estimator.intercepts_}
-        return {f"{kind}{i}": np.array(each) for kind, some in layers.items() for i, each in enumerate(some)}
+        weights = {}
+        for attribute in ("coefs_", "intercepts_"):
+            for layer, array in enumerate(getattr(estimator, attribute)):
+                weights[f"{attribute}{layer}"] = np.array(array)
+        return weights
     if not hasattr(estimator, "coef_") or "warm_start" not in options:
         raise TypeError(f"{name} cannot go on training from a mean of weights; {_SUITABLE}")
     if options.get("solver") == "liblinear" or options.get("average"):
-        option = "average" if options.get("average") else "solver"
+        if options.get("average"):
+            option = "average"
+        else:
+            option = "solver"
         raise TypeError(f"{name} ignores the server's weights with {option}={options[option]!r}; remove it")
     return {"coef_": np.array(estimator.coef_), "intercept_": np.array(estimator.intercept_, ndmin=1)}
 
@@ -44,20 +54,23 @@ def weights_of(estimator: Any) -> dict[str, Any]:
 def load_weights(estimator: Any, weights: Mapping[str, Any]) -> None:
     """Copy weights, as `weights_of` returns them, into a fitted estimator."""
     if hasattr(estimator, "coefs_"):
-        for kind in ("coefs_", "intercepts_"):
-            for i, array in enumerate(getattr(estimator, kind)):
-                array[...] = weights[f"{kind}{i}"]
+        for attribute in ("coefs_", "intercepts_"):
+            for layer, array in enumerate(getattr(estimator, attribute)):
+                array[...] = weights[f"{attribute}{layer}"]
         return
     for name in ("coef_", "intercept_"):
-        own = np.asarray(getattr(estimator, name))
-        setattr(estimator, name, np.array(weights[name], dtype=own.dtype, order="C").reshape(own.shape))
+        current = np.asarray(getattr(estimator, name))
+        setattr(
+            estimator, name, np.array(weights[name], dtype=current.dtype, order="C").reshape(current.shape)
+        )
 
 
 @contextmanager
 def any_classes(estimator: Any) -> Iterator[None]:
-    """Let `partial_fit` take batches that lack classes, within the context.
+    """Let an `MLPClassifier`'s `partial_fit` accept batches that lack some classes, within the context.
 
-    With `warm_start`, a perceptron refuses them. Its `fit` needs that option, so it cannot just be removed.
+    With `warm_start`, it refuses such batches. Its `fit` needs that option, so the option cannot just be
+    removed. Other estimators are not changed.
     """
     if not (
         isinstance(estimator, MLPClassifier) and estimator.warm_start and hasattr(estimator, "partial_fit")
@@ -72,11 +85,13 @@ def any_classes(estimator: Any) -> Iterator[None]:
 
 
 def _partial_fit(estimator: Any, *args: Any, **options: Any) -> Any:
-    before, estimator.warm_start = estimator.warm_start, False
+    """Call the estimator's original `partial_fit`, with `warm_start` turned off during the call."""
+    warm_start = estimator.warm_start
+    estimator.warm_start = False
     try:
         return type(estimator).partial_fit(estimator, *args, **options)
     finally:
-        estimator.warm_start = before
+        estimator.warm_start = warm_start
 
 
 class EstimatorModel:
@@ -96,7 +111,8 @@ class EstimatorModel:
         evaluate: Any = None,
         standard: Sequence[Sequence[Sequence[float]]] = (),
     ) -> None:
-        """
+        """Wrap a copy of a scikit-learn estimator or pipeline, and create its initial weights.
+
         Args:
             estimator: an estimator, which is copied, or a class or function that is called with `arguments`.
             features: the number of values in a sample.
@@ -112,32 +128,48 @@ class EstimatorModel:
         Raises:
             TypeError: the estimator cannot go on training, or is for another task.
         """
-        given = as_definition(estimator)
-        given = given if isinstance(given, BaseEstimator) else given(**with_objects(dict(arguments or {})))
+        template = as_definition(estimator)
+        if not isinstance(template, BaseEstimator):
+            template = template(**with_objects(dict(arguments or {})))
         self._steps: Steps | None = None
-        if isinstance(given, Pipeline):
+        if isinstance(template, Pipeline):
             scales = iter(standard)
-            self._steps = Steps(given, features, seed, lambda _: _next_scale(scales))
-            given, features = self._steps.last, self._steps.features
-        self._task, self._outputs, self._fit = task, outputs, as_definition(fit)
+            self._steps = Steps(template, features, seed, lambda _: _next_scale(scales))
+            template = self._steps.last
+            features = self._steps.features
+        self._task = task
+        self._outputs = outputs
+        self._fit = as_definition(fit)
         self._evaluate = as_definition(evaluate)
-        self._labels = np.arange(outputs) if classes is None else as_labels(classes)
-        self._blank = self._fitted(clone(given), features, seed)
-        standardises = hasattr(self._blank, "coefs_") and getattr(given, "loss", "") != "poisson"
-        self._mean, self._deviation = np.array(scale if scale and standardises else (0.0, 1.0))
-        if hasattr(given, "n_features_in_"):  # its training continues
-            load_weights(self._blank, weights_of(given))
-            self._mean, self._deviation = 0.0, 1.0
+        if classes is None:
+            self._labels = np.arange(outputs)
+        else:
+            self._labels = as_labels(classes)
+        self._blank = self._initialise_weights(clone(template), features, seed)
+        standardises = hasattr(self._blank, "coefs_") and getattr(template, "loss", "") != "poisson"
+        if scale and standardises:
+            self._mean, self._deviation = np.array(scale)
+        else:
+            self._mean, self._deviation = np.array((0.0, 1.0))
+        if hasattr(template, "n_features_in_"):  # its training continues
+            load_weights(self._blank, weights_of(template))
+            self._mean = 0.0
+            self._deviation = 1.0
         self.estimator = copy.deepcopy(self._blank)
 
     @property
     def scales_target(self) -> bool:
-        """True if the estimator learns standardised numbers."""
+        """True if the regression targets are standardised before the estimator trains on them."""
         return bool(np.any(self._mean != 0) or np.any(self._deviation != 1))
 
-    def _fitted(self, estimator: Any, features: int, seed: int) -> Any:
-        """Fit an estimator to zeros, since scikit-learn makes the weights with the first data."""
-        options, name = estimator.get_params(), type(estimator).__name__
+    def _initialise_weights(self, estimator: Any, features: int, seed: int) -> Any:
+        """Fit an estimator to all-zero samples so that its weight arrays exist, and return it.
+
+        Scikit-learn creates the weights with the first data. Raises TypeError if the estimator cannot
+        continue a training, or is for another task.
+        """
+        options = estimator.get_params()
+        name = type(estimator).__name__
         if "warm_start" not in options:
             raise TypeError(f"{name} cannot go on training from a mean of weights; {_SUITABLE}")
         if is_classifier(estimator) == (self._task == "regression"):
@@ -146,108 +178,164 @@ class EstimatorModel:
             )
         if options.get("random_state", 0) is None:
             estimator.set_params(random_state=seed % 2**32)
-        size = options["batch_size"] if isinstance(options.get("batch_size"), int) else 2
-        y: Any = np.tile(self._labels, size)
+        if isinstance(options.get("batch_size"), int):
+            repetitions = options["batch_size"]
+        else:
+            repetitions = 2
+        y: Any = np.tile(self._labels, repetitions)
         if self._task != "classification":
-            y = np.ones((len(y), self._outputs) if self._outputs > 1 else len(y))
+            if self._outputs > 1:
+                shape = (len(y), self._outputs)
+            else:
+                shape = (len(y),)
+            y = np.ones(shape)
         x = np.zeros((len(y), features))
         if hasattr(estimator, "partial_fit"):
-            estimator.partial_fit(x, y, **({"classes": self._labels} if is_classifier(estimator) else {}))
+            if is_classifier(estimator):
+                fit_options = {"classes": self._labels}
+            else:
+                fit_options = {}
+            estimator.partial_fit(x, y, **fit_options)
         else:
             estimator.set_params(warm_start=True).fit(x, y)
-        if "coef_" in (weights := weights_of(estimator)):
-            load_weights(estimator, {name: np.zeros_like(each) for name, each in weights.items()})
+        weights = weights_of(estimator)
+        if "coef_" in weights:
+            load_weights(estimator, {name: np.zeros_like(array) for name, array in weights.items()})
         return estimator
 
     def get_params(self) -> dict[str, Any]:
+        """Return copies of the estimator's coefficients and intercepts, by name."""
         return weights_of(self.estimator)
 
     def set_params(self, params: Mapping[str, Any]) -> None:
-        """Continue with other weights. The optimiser begins anew, except for its count of steps."""
+        """Replace the estimator's weights. This resets its optimiser, except for the count of steps."""
         self.load_state_dict({"params": params, "steps": getattr(self.estimator, "t_", None)})
 
     def state_dict(self) -> dict[str, Any]:
+        """Return the weights and the optimiser's count of steps, for a checkpoint."""
         return {"params": self.get_params(), "steps": getattr(self.estimator, "t_", None)}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        """Restore the weights and the count of steps from a checkpoint, into a fresh estimator."""
         self.estimator = copy.deepcopy(self._blank)
         load_weights(self.estimator, state_dict["params"])
         if state_dict["steps"] is not None:
             self.estimator.t_ = state_dict["steps"]
 
     def train(self, data: Iterable[tuple[Any, Any]], **_: Any) -> dict[str, float]:
+        """Train for one epoch on batches `(x, y)`. Return the metrics of the user's `fit`, or else `{}`."""
         if self._task == "classification":
             data = ((x, self._labels[y]) for x, y in data)
         if self._fit is not None:
             with any_classes(self.estimator):
-                result = self._fit(self.estimator, [(self._inputs(x), y) for x, y in data])
-            return dict(result) if isinstance(result, Mapping) else {}
-        scaled = self._task == "regression"
-        batches = ((self._inputs(x), (y - self._mean) / self._deviation if scaled else y) for x, y in data)
+                result = self._fit(self.estimator, [(self._preprocess(x), y) for x, y in data])
+            if not isinstance(result, Mapping):
+                return {}
+            return dict(result)
+        batches = ((self._preprocess(x), self._training_targets(y)) for x, y in data)
         if hasattr(self.estimator, "partial_fit"):
             with any_classes(self.estimator):
                 for x, y in batches:
                     check_cancelled()
                     self.estimator.partial_fit(x, y)
-        elif every := list(batches):
-            x, y = map(np.concatenate, zip(*every, strict=True))
-            # `fit` would drop the classes that this client lacks, so each gets a sample without weight
-            absent = y[:0] if scaled else np.setdiff1d(self._labels, y)
-            weights = np.concatenate([np.ones(len(y)), np.zeros(len(absent))])
-            if len(absent):
-                if getattr(self._blank, "class_weight", None) == "balanced":  # would divide by that weight
-                    weights[: len(y)] = compute_sample_weight("balanced", y)
-                    self.estimator.set_params(class_weight=None)
-                x, y = np.pad(x, ((0, len(absent)), (0, 0))), np.concatenate([y, absent])
-            self.estimator.fit(x, y, sample_weight=weights)
+        else:
+            self._fit_all_at_once(list(batches))
         return {}
 
+    def _training_targets(self, y: Any) -> Any:
+        """Standardise the targets of a regression. Class labels are returned as they are."""
+        if self._task == "regression":
+            return (y - self._mean) / self._deviation
+        return y
+
+    def _fit_all_at_once(self, batches: Sequence[tuple[Any, Any]]) -> None:
+        """Concatenate the batches and call `fit` once, for an estimator without `partial_fit`."""
+        if not batches:
+            return
+        x, y = map(np.concatenate, zip(*batches, strict=True))
+        # `fit` would drop the classes that this client lacks, so each gets a sample without weight
+        if self._task == "regression":
+            absent_classes = y[:0]
+        else:
+            absent_classes = np.setdiff1d(self._labels, y)
+        weights = np.concatenate([np.ones(len(y)), np.zeros(len(absent_classes))])
+        if len(absent_classes):
+            if getattr(self._blank, "class_weight", None) == "balanced":  # would divide by that weight
+                weights[: len(y)] = compute_sample_weight("balanced", y)
+                self.estimator.set_params(class_weight=None)
+            x = np.pad(x, ((0, len(absent_classes)), (0, 0)))
+            y = np.concatenate([y, absent_classes])
+        self.estimator.fit(x, y, sample_weight=weights)
+
     def test(self, data: Iterable[tuple[Any, Any]]) -> dict[str, float]:
-        """Return the `accuracy` of classes, and the `loss`: the cross entropy, or the mean squared error."""
+        """Evaluate on batches `(x, y)`. Return the `loss`, and for a classifier also the `accuracy`.
+
+        The loss is the cross entropy, or the mean squared error. A user's `evaluate` function replaces these
+        metrics. Without batches, the result is `{}`.
+        """
         if self._evaluate is not None:
-            named = self._task == "classification"
-            batches = [(_flat(x), self._labels[y] if named else y) for x, y in data]
-            return as_metrics(self._evaluate(self.unwrapped(), batches), self._task) if batches else {}
-        found = [(self.scores(x), y) for x, y in data]
-        if not found:
+            if self._task == "classification":
+                data = ((x, self._labels[y]) for x, y in data)
+            batches = [(_flatten_samples(x), y) for x, y in data]
+            if not batches:
+                return {}
+            return as_metrics(self._evaluate(self.unwrapped(), batches), self._task)
+        scored_batches = [(self.scores(x), y) for x, y in data]
+        if not scored_batches:
             return {}
-        scores, y = map(np.concatenate, zip(*found, strict=True))
+        scores, y = map(np.concatenate, zip(*scored_batches, strict=True))
         if self._task == "regression":
             return {"loss": float(np.mean((scores.reshape(y.shape) - y) ** 2))}
         if self._task == "multilabel":
-            right, correct = np.where(y, scores, 1 - scores), (scores > 0.5) == y
+            likelihoods = np.where(y, scores, 1 - scores)
+            correct = (scores > 0.5) == y
         else:
-            right, correct = scores[np.arange(len(y)), y], scores.argmax(axis=1) == y
-        return {"accuracy": float(correct.mean()), "loss": float(-np.log(right.clip(1e-15)).mean())}
+            likelihoods = scores[np.arange(len(y)), y]
+            correct = scores.argmax(axis=1) == y
+        return {"accuracy": float(correct.mean()), "loss": float(-np.log(likelihoods.clip(1e-15)).mean())}
 
     def scores(self, x: Any) -> Any:
-        """Return the predicted numbers, or the probabilities. Without these, return a softmax of margins."""
+        """Return the class probabilities for a batch, or the predicted values of a regression.
+
+        For a classifier without `predict_proba`, they are the softmax of its `decision_function`.
+        """
         if self._task == "regression":
-            return self.estimator.predict(self._inputs(x)) * self._deviation + self._mean
+            return self.estimator.predict(self._preprocess(x)) * self._deviation + self._mean
         order = np.argsort(np.argsort(self._labels))  # scikit-learn sorts the classes
         if hasattr(self.estimator, "predict_proba"):
-            return self.estimator.predict_proba(self._inputs(x))[:, order]
-        margins = self.estimator.decision_function(self._inputs(x))
-        margins = np.column_stack([np.zeros(len(margins)), margins]) if margins.ndim == 1 else margins
+            return self.estimator.predict_proba(self._preprocess(x))[:, order]
+        margins = self.estimator.decision_function(self._preprocess(x))
+        if margins.ndim == 1:
+            margins = np.column_stack([np.zeros(len(margins)), margins])
         return np.exp(margins - np.logaddexp.reduce(margins, axis=1, keepdims=True))[:, order]
 
     def unwrapped(self) -> Any:
-        """Return a copy of the estimator, or of its pipeline, that predicts in the real unit."""
+        """Return a copy of the trained scikit-learn estimator or pipeline, for use without RoleML.
+
+        If the targets were standardised for training, the copy predicts in their original units.
+        """
         estimator = copy.deepcopy(self.estimator)
         if hasattr(estimator, "coefs_"):
             estimator.coefs_[-1] *= self._deviation
             estimator.intercepts_[-1] = estimator.intercepts_[-1] * self._deviation + self._mean
-        return estimator if self._steps is None else self._steps.around(estimator)
+        if self._steps is None:
+            return estimator
+        return self._steps.around(estimator)
 
-    def _inputs(self, x: Any) -> Any:
-        return _flat(x) if self._steps is None else self._steps(x)
+    def _preprocess(self, x: Any) -> Any:
+        """Flatten each sample of a batch, and apply the pipeline's preprocessing steps, if any."""
+        if self._steps is None:
+            return _flatten_samples(x)
+        return self._steps(x)
 
 
 def _next_scale(scales: Iterator[Any]) -> Any:
+    """Return the means and deviations for a pipeline's next scaler. Raises ValueError if none are left."""
     for scale in scales:
         return scale
     raise ValueError("the pipeline has more scalers and imputers than there are scales in 'standard'")
 
 
-def _flat(x: Any) -> Any:
+def _flatten_samples(x: Any) -> Any:
+    """Return a batch as a float64 matrix with one row for each sample."""
     return np.asarray(x, dtype=np.float64).reshape(len(x), -1)

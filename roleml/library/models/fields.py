@@ -1,4 +1,4 @@
-"""Batches that are more than two arrays.
+"""Types for batches that are not a plain `(x, y)` of two arrays.
 
 The *fields* of a batch are the values of a dict, by key, or the members of a tuple, by position.
 """
@@ -17,7 +17,7 @@ LABELS = ("target", "label", "labels", "class", "y", "targets", "mask", "tags")
 
 
 class Inputs(dict[Any, Any]):
-    """The fields of a batch that the model gets."""
+    """The values of a batch that are passed to the model, by their key or position in the batch."""
 
 
 class RawBatch(tuple[Inputs, Any]):
@@ -36,21 +36,29 @@ class NamedPair(tuple[Any, Any]):
 
     @staticmethod
     def of(pair: Any, names: Sequence[str]) -> NamedPair:
-        made = NamedPair(pair)
-        made.names = names
-        return made
+        """Wrap a batch `(x, y)` so that it can also be read by two keys, such as "image" and "label"."""
+        batch = NamedPair(pair)
+        batch.names = names
+        return batch
 
     def __getitem__(self, key: Any) -> Any:
-        return dict(self.items())[key] if isinstance(key, str) else super().__getitem__(key)
+        """Return the samples or the labels of the batch, by name or by position."""
+        if isinstance(key, str):
+            return dict(self.items())[key]
+        return super().__getitem__(key)
 
     def __contains__(self, key: Any) -> bool:
+        """Tell whether `key` is the name of the batch's samples or of its labels."""
         return key in self.names
 
     def keys(self) -> Sequence[str]:
+        """Return the names of the samples and the labels, such as `("image", "label")`."""
         return self.names
 
     def values(self) -> tuple[Any, ...]:
+        """Return the batch as a plain tuple `(x, y)`."""
         return tuple(self)
 
     def items(self) -> list[tuple[str, Any]]:
+        """Return `[(name of x, x), (name of y, y)]`, as for a batch that is a dict."""
         return list(zip(self.names, self, strict=True))

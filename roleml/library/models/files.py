@@ -18,7 +18,10 @@ __all__ = ["load_params", "model_file", "restoring"]
 
 
 def model_file(place: str | os.PathLike[str]) -> Path:
-    """Return a file, or the model in the folder of a run. Raises FileNotFoundError if there is none."""
+    """Return the file of saved weights: `place` itself, or the model file in the run folder `place`.
+
+    Raises FileNotFoundError if there is no such file.
+    """
     for file in (Path(place), Path(place, "model.safetensors"), Path(place, "model.npz")):
         if file.is_file():
             return file
@@ -26,7 +29,9 @@ def model_file(place: str | os.PathLike[str]) -> Path:
 
 
 def load_params(model: Any, file: str | os.PathLike[str], *, complete: bool = False) -> None:
-    """Load saved parameters into a model. With `complete`, the file must have all of its numbers.
+    """Load the weights in an `.npz` or safetensors file into a model.
+
+    Parameters that the file lacks keep their values. With `complete`, a missing numeric one is an error.
 
     Raises:
         ValueError: the parameters belong to another model.
@@ -41,32 +46,46 @@ def load_params(model: Any, file: str | os.PathLike[str], *, complete: bool = Fa
     if hasattr(model, "upgraded_params"):  # an earlier version of the model may have had other parameters
         saved = model.upgraded_params(saved)
     params = model.get_params()
-    own = named(params) if isinstance(params, Mapping | list | tuple) else {"params": params}
-    if complete and (lacking := [name for name in own if name not in saved and is_numeric(own[name])]):
-        raise ValueError(f"{file} is of another model: it has no {lacking[0]!r}")
-    own = {**first_frozen_values(model), **own}  # the run may have changed frozen weights
-    for name, value in saved.items() if own else ():
-        if name not in own or np.shape(own[name]) != np.shape(value):
-            raise ValueError(
-                f"{file} is of another model: this one has no {name!r} of shape {tuple(value.shape)}"
-            )
-        saved[name] = as_like(as_array(value), own[name])
+    if isinstance(params, Mapping | list | tuple):
+        expected = named(params)
+    else:
+        expected = {"params": params}
+    if complete:
+        for name in expected:
+            if name not in saved and is_numeric(expected[name]):
+                raise ValueError(f"{file} is of another model: it has no {name!r}")
+    expected = {**first_frozen_values(model), **expected}  # the run may have changed frozen weights
+    if expected:
+        for name, value in saved.items():
+            if name not in expected or np.shape(expected[name]) != np.shape(value):
+                raise ValueError(
+                    f"{file} is of another model: this one has no {name!r} of shape {tuple(value.shape)}"
+                )
+            saved[name] = as_like(as_array(value), expected[name])
     if isinstance(params, Mapping):
         model.set_params({**params, **saved})
+    elif isinstance(params, list | tuple):
+        model.set_params(list(saved.values()))
     else:
-        model.set_params(list(saved.values()) if isinstance(params, list | tuple) else saved["params"])
+        model.set_params(saved["params"])
 
 
 def restoring(model: Any, file: str | None = None, *, objects: bool = False) -> Callable[..., Any]:
-    """Return a constructor of a model that begins with the parameters in a file, if there is one.
+    """Return a function that constructs a model, and then loads the weights in `file`, if one is given.
 
-    With `objects`, the model gets the object of each `Named` among its arguments.
+    Args:
+        model: the model's class or factory function, or its dotted name.
+        objects: replace each `Named` argument (a string that stands for a Python object) with its object.
     """
 
     def construct(**arguments: Any) -> Any:
-        made = as_definition(model)(**(with_objects(arguments) if objects else arguments))
+        """Construct the model with `arguments`, and load the saved weights if a file was given."""
+        constructor = as_definition(model)
+        if objects:
+            arguments = with_objects(arguments)
+        instance = constructor(**arguments)
         if file is not None:
-            load_params(made, file)
-        return made
+            load_params(instance, file)
+        return instance
 
     return construct

@@ -13,7 +13,10 @@ __all__ = ["changed_frozen_error", "first_frozen_values", "frozen_weights_of"]
 
 
 def frozen_weights_of(model: Any) -> Any:
-    """Return the `FrozenWeights` of a torch model whose parameters are its state dict, or else None."""
+    """Return the `FrozenWeights` object that tracks a torch model's parameters without `requires_grad`.
+
+    Return None unless the model is a `SimpleTorchModel` whose `get_params` returns its state dict.
+    """
     if not is_a(model, "roleml.library.models.torch.base", "SimpleTorchModel"):
         return None
     if not declared(model, "params_are_state_dict"):
@@ -22,13 +25,21 @@ def frozen_weights_of(model: Any) -> Any:
 
 
 def first_frozen_values(model: Any) -> dict[str, Any]:
-    """Return the first values of the frozen weights that a model leaves out, or has left out before."""
+    """Return the initial values of the frozen weights that a model omits from `get_params`, by name.
+
+    Weights that it omitted until a server replaced them are included. Models without torch give `{}`.
+    """
     weights = frozen_weights_of(model)
-    return {} if weights is None else weights.first_values()
+    if weights is None:
+        return {}
+    return weights.first_values()
 
 
 def changed_frozen_error(names: Iterable[str], obstacle: str) -> ValueError:
-    """Return the error for frozen weights that have changed. `obstacle` names what cannot merge them."""
+    """Return the error for a training that has changed the frozen weights `names`.
+
+    `obstacle` is the feature of the run that cannot aggregate such weights, as the message should name it.
+    """
     return ValueError(
         f"the training changes or unfreezes {some_of(sorted(names))}, which had requires_grad=False at the "
         f"start, and {obstacle} cannot merge such weights; pass the model with requires_grad=True for them. "

@@ -22,54 +22,71 @@ _ESTIMATORS = dict.fromkeys(("linear", "logistic", "logreg", "svm", "svc"), "SGD
 
 
 def instead_of(name: str, folder: Path) -> str:
-    """Return what to write instead of `name`. The user's modules are in `folder`."""
-    if found := re.fullmatch(r"([\w.]+?)(?:\.py)?::?(\w+)", name):
-        return f"write {found[1]}.{found[2]}"
-    last = name.rpartition(".")[2]
-    plain = _plain(last)
-    if own := _defined_in(folder, last):
-        return f"write {own}"
-    if near := nearest(plain, _BUILT_IN, likeness=0.8):
-        return f"did you mean {near!r}?"
-    if _OF_TREES.search(plain):
+    """Return advice for a model name that cannot be imported, such as "did you mean 'mlp'?".
+
+    The user's Python files in `folder` are searched for a class or function of that name.
+    """
+    match = re.fullmatch(r"([\w.]+?)(?:\.py)?::?(\w+)", name)
+    if match:
+        return f"write {match[1]}.{match[2]}"
+    short_name = name.rpartition(".")[2]
+    normalised = _normalise_name(short_name)
+    dotted_name = _find_definition(folder, short_name)
+    if dotted_name:
+        return f"write {dotted_name}"
+    built_in = nearest(normalised, _BUILT_IN, likeness=0.8)
+    if built_in:
+        return f"did you mean {built_in!r}?"
+    if _OF_TREES.search(normalised):
         return "for boosted trees, write 'trees'"
-    if _OF_TORCHVISION.search(plain):
-        return _of_torchvision(plain)
-    if re.search("cnn|conv", plain):
+    if _OF_TORCHVISION.search(normalised):
+        return _torchvision_advice(normalised)
+    if re.search("cnn|conv", normalised):
         return f"{_OWN}; 'roleml new torch NAME' writes one. For 'mnist', there is 'lenet5'"
-    if estimator := _of_sklearn(_plain(_ESTIMATORS.get(plain, plain))):
+    estimator = _similar_sklearn_estimator(_normalise_name(_ESTIMATORS.get(normalised, normalised)))
+    if estimator:
         return f"write {estimator}"
     return f"try 'mlp' or 'trees', write 'owner/name' for a model of Hugging Face, or {_OWN}"
 
 
-def _plain(name: str) -> str:
+def _normalise_name(name: str) -> str:
+    """Return a name in lower case, without hyphens, underscores and spaces."""
     return re.sub("[-_ ]", "", name.lower())
 
 
-def _defined_in(folder: Path, name: str) -> str | None:
-    """Return the dotted name of a class or function in one of the user's files, without importing them."""
+def _find_definition(folder: Path, name: str) -> str | None:
+    """Search the Python files in `folder` for a class or function `name`, without importing them.
+
+    Return its dotted name, such as "my_app.CNN", or None. The search ignores case.
+    """
     definition = re.compile(rf"^(?:class|def) ({re.escape(name)})\b", re.MULTILINE | re.IGNORECASE)
     for file in sorted(folder.glob("*.py")):
-        if file.is_file() and (found := definition.search(file.read_text(errors="replace"))):
-            return f"{file.stem}.{found[1]}"
+        if not file.is_file():
+            continue
+        match = definition.search(file.read_text(errors="replace"))
+        if match:
+            return f"{file.stem}.{match[1]}"
     return None
 
 
-def _of_torchvision(plain: str) -> str:
+def _torchvision_advice(normalised_name: str) -> str:
+    """Return advice with the most similar torchvision model, such as "write torchvision.models.vgg11"."""
     if find_spec("torchvision") is None:
         return "write a name such as torchvision.models.resnet18, after pip install 'roleml[vision]'"
     from torchvision import models
 
-    names = {_plain(each): each for each in models.list_models(module=models)}
-    return f"write torchvision.models.{names[nearest(plain, names) or 'resnet18']}"
+    names = {_normalise_name(name): name for name in models.list_models(module=models)}
+    return f"write torchvision.models.{names[nearest(normalised_name, names) or 'resnet18']}"
 
 
-def _of_sklearn(plain: str) -> str | None:
+def _similar_sklearn_estimator(normalised_name: str) -> str | None:
+    """Return the dotted name of the scikit-learn estimator with a similar name, or None if none has one."""
     if find_spec("sklearn") is None:
         return None
     from sklearn.utils import all_estimators
 
     classes = {name.lower(): cls for name, cls in all_estimators(["classifier", "regressor"])}
-    if (near := nearest(plain, classes, likeness=0.85)) is None:
+    closest = nearest(normalised_name, classes, likeness=0.85)
+    if closest is None:
         return None
-    return f"{classes[near].__module__.partition('._')[0]}.{classes[near].__name__}"
+    return f"{classes[closest].__module__.partition('._')[0]}.{classes[closest].__name__}"

@@ -11,13 +11,27 @@ __all__ = ["explaining", "wrong_label", "wrong_width"]
 
 
 def wrong_label(label: int, data: Any, option: str = "the size of its last layer") -> str:
-    """Return the message for a label for which a model has no output."""
-    if classes := getattr(_schema(data), "classes", None):
-        where = f"the column {_schema(data).target[0]!r} has" if _schema(data).target else "the data have"
-        names = ", ".join(classes[:8]) + ", ..." * (len(classes) > 8)
+    """Return the error message for a class label that is outside the range of a model's outputs.
+
+    Args:
+        data: the batches. If their dataset knows its classes, the message lists them.
+        option: the setting that the message tells the user to change.
+    """
+    classes = getattr(_dataset_schema(data), "classes", None)
+    if classes:
+        if _dataset_schema(data).target:
+            where = f"the column {_dataset_schema(data).target[0]!r} has"
+        else:
+            where = "the data have"
+        names = ", ".join(classes[:8])
+        if len(classes) > 8:
+            names += ", ..."
         count = len(classes)
         return f"{where} {count} classes ({names}), and the model has fewer outputs; set {option} to {count}"
-    larger = f", or set {option} to at least {label + 1}" if label > 0 else ""
+    if label > 0:
+        larger = f", or set {option} to at least {label + 1}"
+    else:
+        larger = ""
     return (
         f"the model has no output for the label {label}; classes count from 0, so read labels such as 1 to 3 "
         f"with the constructor 'data', which numbers them{larger}"
@@ -25,9 +39,15 @@ def wrong_label(label: int, data: Any, option: str = "the size of its last layer
 
 
 def wrong_width(given: int, needed: int, data: Any, option: str = "the size of that layer") -> str:
-    """Return the message for a layer that gets too many or too few numbers."""
+    """Return the error message for a layer that expects `needed` input features, but gets `given`.
+
+    Args:
+        data: the batches. If their dataset knows its columns or image shape, the message mentions them.
+        option: the setting that the message tells the user to change.
+    """
     text = f"a layer needs {needed} numbers for each sample, and gets {given}; set {option} to {given}"
-    if getattr(schema := _schema(data), "inputs", None):
+    schema = _dataset_schema(data)
+    if getattr(schema, "inputs", None):
         return f"{text}, or change 'columns': they give {schema.shape[0]} inputs, with one for each category"
     if len(getattr(schema, "shape", ())) == 3:
         return f"{text}, or change 'size' or 'grey': the images have the shape {schema.shape}"
@@ -36,29 +56,43 @@ def wrong_width(given: int, needed: int, data: Any, option: str = "the size of t
 
 @contextmanager
 def explaining(data: Any) -> Iterator[None]:
-    """Put an explanation before those errors of torch that usual mistakes cause."""
+    """Prepend advice to torch's errors about wrong labels, shapes or dtypes, within the context.
+
+    `data` are the batches in use, whose classes or shape the advice mentions. The error is raised again.
+    """
     try:
         yield
     except (IndexError, RuntimeError) as error:
-        if text := _explanation(str(error), data):
+        text = _advice_for_torch_error(str(error), data)
+        if text:
             error.args = (f"{text} (torch: {error})",)
         raise
 
 
-def _explanation(error: str, data: Any) -> str | None:
-    if found := re.match(r"Target (-?\d+) is out of bounds", error):
-        return wrong_label(int(found[1]), data)
-    if found := re.search(r"to have (\d+) channels, but got (\d+) channels", error):
-        grey = {("1", "3"): "true", ("3", "1"): "false"}.get((found[1], found[2]))
-        hint = f"read the images with 'grey: {grey}'" if grey else "pass images as (channels, height, width)"
-        return f"the model needs {found[1]} channels, and gets {found[2]}; {hint}, or change its in_channels"
-    if found := re.search(r"shapes cannot be multiplied \(\d+x(\d+) and (\d+)x", error):
-        return wrong_width(int(found[1]), int(found[2]), data)
+def _advice_for_torch_error(error: str, data: Any) -> str | None:
+    """Return how to fix the mismatch of model and `data` behind a torch error, or None if it is unknown."""
+    match = re.match(r"Target (-?\d+) is out of bounds", error)
+    if match:
+        return wrong_label(int(match[1]), data)
+    match = re.search(r"to have (\d+) channels, but got (\d+) channels", error)
+    if match:
+        grey = {("1", "3"): "true", ("3", "1"): "false"}.get((match[1], match[2]))
+        if grey:
+            hint = f"read the images with 'grey: {grey}'"
+        else:
+            hint = "pass images as (channels, height, width)"
+        return f"the model needs {match[1]} channels, and gets {match[2]}; {hint}, or change its in_channels"
+    match = re.search(r"shapes cannot be multiplied \(\d+x(\d+) and (\d+)x", error)
+    if match:
+        return wrong_width(int(match[1]), int(match[2]), data)
     if re.search(r"must have the same dtype|^Input type \(\w+( \w+)?\) and", error):
         return "the samples and the model have different types of numbers; pass x.astype('float32')"
     return None
 
 
-def _schema(data: Any) -> Any:
+def _dataset_schema(data: Any) -> Any:
+    """Return the schema (columns, classes, shape) of the dataset behind the batches `data`, or None."""
     schema = getattr(getattr(data, "dataset", None), "schema", None)
-    return schema if getattr(schema, "shape", None) else None
+    if not getattr(schema, "shape", None):
+        return None
+    return schema

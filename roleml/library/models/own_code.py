@@ -42,7 +42,7 @@ _TRAINING = re.compile(r"forward|backward|train|step|loss|__call__")
 
 
 def referents_of(holder: object) -> list[Any]:
-    """Return the objects that an object holds. Global variables and attributes of classes do not count."""
+    """Return the objects to which `holder` refers directly, except for globals and class attributes."""
     if isinstance(holder, type | ModuleType | CodeType):
         return []
     if isinstance(holder, FunctionType):
@@ -51,14 +51,14 @@ def referents_of(holder: object) -> list[Any]:
 
 
 def contents_of(root: object) -> list[Any]:
-    """Return an object and all objects that it holds, directly or not. Each is in the list once."""
+    """Return `root` and every object that is reachable from it through references, each once."""
     contents = [root]
     seen = {id(root)}
     for holder in contents:
-        for each in referents_of(holder):
-            if id(each) not in seen:
-                seen.add(id(each))
-                contents.append(each)
+        for referent in referents_of(holder):
+            if id(referent) not in seen:
+                seen.add(id(referent))
+                contents.append(referent)
     return contents
 
 
@@ -70,6 +70,7 @@ class _Variable(NamedTuple):
 
     @property
     def value(self) -> Any:
+        """The variable's current value, or None if it has been deleted."""
         return self.namespace.get(self.name)
 
 
@@ -80,6 +81,7 @@ class OwnCode:
     """
 
     def __init__(self, root: object) -> None:
+        """Collect the user-written functions that are reachable from `root`, and the globals they read."""
         #: how often the code reads each global name, and each name of an attribute
         self._globals: Counter[str] = Counter()
         self._attributes: Counter[str] = Counter()
@@ -87,31 +89,40 @@ class OwnCode:
         self._visited: set[int] = set()
         self._codes: list[CodeType] = []
         self._codes_of_methods: set[CodeType] = set()
-        for each in contents_of(root):
-            self._visit(each)
+        for value in contents_of(root):
+            self._visit(value)
 
     def uses_identities(self) -> bool:
-        """Tell whether the code may recognise an object again without holding a reference to it."""
+        """Tell whether the user's code uses `id`, `hash`, `data_ptr` or a `WeakKeyDictionary`.
+
+        With these, it could keep a state for a model without holding a reference to that model.
+        """
         if self._globals["id"] or self._globals["hash"] or self._attributes["data_ptr"]:
             return True
-        return any(isinstance(each.value, WeakKeyDictionary) for each in self._variables.values())
+        return any(isinstance(variable.value, WeakKeyDictionary) for variable in self._variables.values())
 
     def may_draw_numbers(self, layer_names: Collection[str]) -> bool:
-        """Tell whether the code names a function that draws random numbers, or sets the `p` of a dropout.
+        """Guess from its bytecode whether the user's training code draws random numbers.
 
-        Only code that a training may run counts. The `layer_names` do not, as in `self.dropout`.
+        That is so if it names a function such as `randn` or `dropout`, or assigns a dropout's `p`. The
+        `layer_names` of the model are not taken for such functions, as in `self.dropout`.
         """
         for code in filter(self._may_run_in_training, self._codes):
             global_names, attribute_names = _names_read(code)
             names = {*global_names, *attribute_names}.difference(layer_names)
             if any(map(_DRAWING.fullmatch, names)):
                 return True
-            if any(each.opname == "STORE_ATTR" and each.argval == "p" for each in _instructions(code)):
+            if any(
+                instruction.opname == "STORE_ATTR" and instruction.argval == "p"
+                for instruction in _instructions(code)
+            ):
                 return True
         return False
 
     def outside_state(self) -> list[tuple[str, Any]]:
-        """Return the name and a summary of each variable whose value can affect what the code computes.
+        """Return `(name, snapshot of the value)` for the globals and class attributes in the user's code.
+
+        Comparing two results shows whether a training step has changed a state outside of the model.
 
         Code that names a variable only once can change it or use it, but not both. So a list of log entries
         or a count of calls is left out. Only a generator changes by being used.
@@ -120,17 +131,21 @@ class OwnCode:
         for variable in self._variables.values():
             uses = self._globals[variable.name] + self._attributes[variable.name]
             if uses > 1 or (uses == 1 and isinstance(variable.value, _GENERATORS)):
-                state.append((variable.name, _summary(variable.value, depth=3)))
+                state.append((variable.name, _snapshot(variable.value, depth=3)))
         return state
 
     def _may_run_in_training(self, code: CodeType) -> bool:
-        """Return False for code that sets the first weights, and for an unused method such as `generate`."""
+        """Guess from a function's name whether a training may call it.
+
+        Initialisers such as `reset_parameters` do not count, nor do unused methods such as `generate`.
+        """
         name = code.co_name
         if _INITIALISING.search(name):
             return False
         return code not in self._codes_of_methods or bool(self._attributes[name] or _TRAINING.search(name))
 
     def _visit(self, value: Any) -> None:
+        """Scan a function, a class or an object's class for user-written code, unless already scanned."""
         if not isinstance(value, type | FunctionType):
             value = type(value)
         if id(value) in self._visited:
@@ -138,15 +153,16 @@ class OwnCode:
         self._visited.add(id(value))
         if isinstance(value, type):
             self._visit_class(value)
-        elif _is_own_file(value.__code__.co_filename):
+        elif _is_user_file(value.__code__.co_filename):
             self._visit_function(value)
         elif hasattr(value, "__wrapped__"):  # such as a function with the decorator `torch.no_grad()`
             self._visit(value.__wrapped__)
 
     def _visit_class(self, cls: type) -> None:
+        """Scan the user-written methods of a class and its bases, and record the class attributes."""
         for base in cls.__mro__[1:]:
             self._visit(base)
-        methods = _own_methods(cls)
+        methods = _user_methods(cls)
         for method in methods:
             self._codes_of_methods.add(method.__code__)
             self._visit(method)
@@ -155,6 +171,7 @@ class OwnCode:
                 self._add_variable(id(cls), _Variable(name, vars(cls)))
 
     def _visit_function(self, function: FunctionType) -> None:
+        """Record the global variables and attribute names that a function reads, and scan their values."""
         self._codes.append(function.__code__)
         global_names, attribute_names = _names_read(function.__code__)
         self._globals.update(global_names)
@@ -164,18 +181,23 @@ class OwnCode:
             value = namespace[name]
             if not isinstance(value, ModuleType):
                 self._add_variable(id(namespace), _Variable(name, namespace))
-            elif _is_own_file(vars(value).get("__file__")):
+            elif _is_user_file(vars(value).get("__file__")):
                 for attribute in vars(value).keys() & attribute_names:
                     self._add_variable(id(vars(value)), _Variable(attribute, vars(value)))
 
     def _add_variable(self, owner: int, variable: _Variable) -> None:
+        """Record a global variable or class attribute, and scan its value for further user-written code.
+
+        `owner` is the `id` of the namespace or class that has the variable.
+        """
         if not isinstance(variable.value, type | FunctionType):
             self._variables[owner, variable.name] = variable
         self._visit(variable.value)
 
 
 @lru_cache(maxsize=1024)
-def _is_own_file(filename: str | None) -> bool:
+def _is_user_file(filename: str | None) -> bool:
+    """Tell whether a source file is the user's: not from Python, RoleML or an installed package."""
     if filename is None or filename.startswith("<frozen"):
         return False
     path = Path(filename)
@@ -185,8 +207,8 @@ def _is_own_file(filename: str | None) -> bool:
 
 
 @lru_cache(maxsize=256)  # thousands of simulated clients have models of the same classes
-def _own_methods(cls: type) -> list[FunctionType]:
-    """Return the application's functions in the body of a class, without their decorators."""
+def _user_methods(cls: type) -> list[FunctionType]:
+    """Return the user-written methods and property getters of a class, without inherited ones."""
     methods = []
     for member in vars(cls).values():
         if isinstance(member, staticmethod | classmethod):
@@ -194,7 +216,7 @@ def _own_methods(cls: type) -> list[FunctionType]:
         elif isinstance(member, property):
             member = member.fget
         while isinstance(member, FunctionType):
-            if _is_own_file(member.__code__.co_filename):
+            if _is_user_file(member.__code__.co_filename):
                 methods.append(member)
             member = getattr(member, "__wrapped__", None)
     return methods
@@ -202,7 +224,7 @@ def _own_methods(cls: type) -> list[FunctionType]:
 
 @lru_cache(maxsize=1024)
 def _names_read(code: CodeType) -> tuple[list[str], list[str]]:
-    """Return the global names and the attributes that some code reads, once for each place."""
+    """Return `(global names, attribute names)` that a function reads, with one item for each use."""
     global_names = []
     attribute_names = []
     for instruction in _instructions(code):
@@ -214,15 +236,18 @@ def _names_read(code: CodeType) -> tuple[list[str], list[str]]:
 
 
 def _instructions(code: CodeType) -> Iterator[dis.Instruction]:
-    """Yield the instructions of a function, and of the functions within it."""
+    """Yield the bytecode instructions of a function, and of the functions nested in it."""
     yield from dis.get_instructions(code)
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
             yield from _instructions(constant)
 
 
-def _summary(value: Any, depth: int) -> Any:
-    """Return a small value that changes if a counter, a generator or a collection within a value does."""
+def _snapshot(value: Any, depth: int) -> Any:
+    """Return a small snapshot of a value, which can be compared later to detect a change.
+
+    It covers numbers, strings and random generators, also in containers nested up to `depth` levels.
+    """
     if isinstance(value, int | float | str | itertools.count):
         return repr(value)
     if isinstance(value, random.Random) and not isinstance(value, random.SystemRandom):
@@ -242,4 +267,4 @@ def _summary(value: Any, depth: int) -> Any:
     else:
         items = getattr(value, "__dict__", {}).values()
     first_items = list(itertools.islice(items, MOST_ITEMS))
-    return len(items), [_summary(each, depth - 1) for each in first_items]
+    return len(items), [_snapshot(item, depth - 1) for item in first_items]

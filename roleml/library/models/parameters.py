@@ -17,72 +17,87 @@ __all__ = ["fitted", "has_nan", "is_unchanged", "moved", "not_finite", "size_of"
 
 
 def fitted(update: Any, model: Any, name: str = "", *, unchecked: Collection[str] = ()) -> Any:
-    """Return a client's update, converted to the types of the server's model. Neither is modified.
+    """Validate a client's parameters against the server's, and return them with the server's dtypes.
 
-    The entries named in `unchecked` may have any value.
+    Neither argument is modified. Raises ValueError if names, shapes or types differ, or if a value is not
+    finite.
 
-    Raises:
-        ValueError: names, shapes or types differ from the model, or a value is not finite.
+    Args:
+        update: the client's parameters.
+        model: the server's parameters.
+        name: the path of these values within all parameters, for error messages.
+        unchecked: the names of parameters that may have any value.
     """
     where = repr(name) if name else "the update"
     if isinstance(model, Mapping):
-        _require(isinstance(update, Mapping), where, f"is a {_type(update)}, not a mapping of names")
+        _require(isinstance(update, Mapping), where, f"is a {_type_name(update)}, not a mapping of names")
         missing = [key for key in model if key not in update]
-        _require(not missing, where, f"lacks {_listed(missing)}")
+        _require(not missing, where, f"lacks {_format_names(missing)}")
         unknown = [key for key in update if key not in model]
-        _require(not unknown, where, f"has {_listed(unknown)}, which the server's model does not have")
-        return {
-            key: update[key]
-            if key in unchecked
-            else fitted(update[key], value, f"{name}.{key}" if name else str(key))
-            for key, value in model.items()
-        }
+        _require(not unknown, where, f"has {_format_names(unknown)}, which the server's model does not have")
+        converted = {}
+        for key, value in model.items():
+            if key in unchecked:
+                converted[key] = update[key]
+            else:
+                path = f"{name}.{key}" if name else str(key)
+                converted[key] = fitted(update[key], value, path)
+        return converted
     if isinstance(model, list | tuple):
-        same = isinstance(update, list | tuple) and len(update) == len(model)
-        _require(same, where, f"is not a list of {len(model)} values as in the server's model")
+        matches = isinstance(update, list | tuple) and len(update) == len(model)
+        _require(matches, where, f"is not a list of {len(model)} values as in the server's model")
         return [fitted(update[i], value, f"{name}[{i}]") for i, value in enumerate(model)]
     if not is_numeric(model):
-        _require(type(update) is type(model), where, f"is a {_type(update)}, not a {_type(model)}")
+        _require(type(update) is type(model), where, f"is a {_type_name(update)}, not a {_type_name(model)}")
         return update
-    same = is_numeric(update) and is_tensor(update) == is_tensor(model)
-    _require(same, where, f"is a {_type(update)}, not a {_type(model)} as in the server's model")
-    return _fitted_numbers(update, model, where)
+    matches = is_numeric(update) and is_tensor(update) == is_tensor(model)
+    _require(matches, where, f"is a {_type_name(update)}, not a {_type_name(model)} as in the server's model")
+    return _validate_array(update, model, where)
 
 
-def _fitted_numbers(update: Any, model: Any, where: str) -> Any:
-    array, wanted = as_array(update), as_array(model)
+def _validate_array(update: Any, model: Any, where: str) -> Any:
+    """Validate one array of a client against the server's array `model`, and return it in that dtype.
+
+    Raises ValueError for another shape, or for values that are not finite. The message begins with `where`.
+    """
+    array = as_array(update)
+    expected = as_array(model)
     if array.dtype.kind not in "fiub":  # without `_require`: the name of a type takes long to write
         raise ValueError(f"{where} holds {array.dtype}, not real numbers")
-    if array.shape != wanted.shape:
-        raise ValueError(f"{where} has the shape {array.shape}, and the server's model {wanted.shape}")
-    if wanted.dtype.kind == "f" and array.dtype != wanted.dtype:
+    if array.shape != expected.shape:
+        raise ValueError(f"{where} has the shape {array.shape}, and the server's model {expected.shape}")
+    if expected.dtype.kind == "f" and array.dtype != expected.dtype:
         with np.errstate(over="ignore"):  # values out of range become infinite, and are rejected below
-            array = array.astype(wanted.dtype)
+            array = array.astype(expected.dtype)
         update = as_like(array, model)
     # attention masks contain infinities, which are the same in all models
-    finite = np.isfinite(array).all() or (np.isfinite(array) | (array == wanted)).all()
+    finite = np.isfinite(array).all() or (np.isfinite(array) | (array == expected)).all()
     _require(finite, where, "has values that are not finite numbers")
     return update
 
 
 def is_unchanged(update: Any, model: Any) -> bool:
-    """Tell whether an update that `fitted` has returned has the numbers of the model."""
+    """Tell whether a client's validated parameters `update` equal the server's parameters `model`."""
     pairs = zip(leaves(update), leaves(model), strict=False)
     same = [np.array_equal(as_array(new), as_array(old)) for new, old in pairs if is_numeric(old)]
     return bool(same) and all(same)
 
 
 def moved(model: Any, before: Any, after: Any, weight: float, statistics: Collection[str] = ()) -> Any:
-    """Apply the change between two other models to a model: `model + weight * (after - before)`.
+    """Return the parameters `model + weight * (after - before)`, computed for each array.
 
-    The `statistics` become a mean, with this weight for those of `after`, since a sum can make a variance
-    negative. Counters and other integers are not changed.
+    The parameters named in `statistics` become `model + weight * (after - model)` instead, since adding a
+    difference can make a variance negative. Counters and other integers are not changed.
     """
     if isinstance(model, Mapping):
-        return {
-            key: moved(value, value if key in statistics else before[key], after[key], weight)
-            for key, value in model.items()
-        }
+        result = {}
+        for key, value in model.items():
+            if key in statistics:
+                start = value
+            else:
+                start = before[key]
+            result[key] = moved(value, start, after[key], weight)
+        return result
     if isinstance(model, list | tuple):
         return list(moved(named(model), named(before), named(after), weight, statistics).values())
     if not is_numeric(model) or as_array(model).dtype.kind != "f":
@@ -90,7 +105,8 @@ def moved(model: Any, before: Any, after: Any, weight: float, statistics: Collec
     if np.array_equal(as_array(after), as_array(before)):
         return model  # a mask has infinities, whose difference is not a number
     if is_tensor(model):  # an answer arrives on the CPU
-        before, after = before.to(model.device), after.to(model.device)
+        before = before.to(model.device)
+        after = after.to(model.device)
     return model + weight * (after - before)
 
 
@@ -100,7 +116,7 @@ def has_nan(params: Any) -> bool:
 
 
 def not_finite(params: Any) -> set[Any]:
-    """Return the names of the entries with a float that is infinite or NaN."""
+    """Return the names of the parameters that contain an infinity or a NaN."""
     return {
         name
         for name, value in (named(params) or {"": params}).items()
@@ -111,29 +127,41 @@ def not_finite(params: Any) -> set[Any]:
 def size_of(value: Any) -> int:
     """Return the total size of all arrays and tensors in a value, in bytes."""
     if isinstance(value, Mapping):
-        return sum(size_of(each) for each in value.values())
+        return sum(size_of(item) for item in value.values())
     if isinstance(value, list | tuple):
-        return sum(size_of(each) for each in value)
-    return value.nbytes if isinstance(value, np.ndarray | np.generic) or is_tensor(value) else 0
+        return sum(size_of(item) for item in value)
+    if isinstance(value, np.ndarray | np.generic) or is_tensor(value):
+        return value.nbytes
+    return 0
 
 
 def views_of(model: Any) -> dict[str, Any] | None:
-    """Return `get_params()` as views that change with the model. None unless it is a dict of tensors."""
+    """Return a model's parameters by name, as detached tensors that share the model's memory.
+
+    Return None if the model does not declare `allows_views`, or if a parameter is not a tensor.
+    """
     if not declared(model, "allows_views"):
         return None
-    own = model.params_in_place()
-    return {name: each.detach() for name, each in own.items()} if all(map(is_tensor, own.values())) else None
+    params = model.params_in_place()
+    if not all(map(is_tensor, params.values())):
+        return None
+    return {name: tensor.detach() for name, tensor in params.items()}
 
 
-def _type(value: Any) -> str:
+def _type_name(value: Any) -> str:
+    """Return the name of a value's class, such as "list"."""
     return type(value).__name__
 
 
-def _listed(names: list[Any]) -> str:
+def _format_names(names: list[Any]) -> str:
+    """Quote up to three names for a message, as in `'a', 'b', 'c' and 2 more`."""
     shown = ", ".join(repr(name) for name in names[:3])
-    return shown if len(names) <= 3 else f"{shown} and {len(names) - 3} more"
+    if len(names) <= 3:
+        return shown
+    return f"{shown} and {len(names) - 3} more"
 
 
 def _require(condition: Any, where: str, text: str) -> None:
+    """Raise ValueError with the message "<where> <text>" unless `condition` is true."""
     if not condition:
         raise ValueError(f"{where} {text}")

@@ -1,4 +1,4 @@
-"""Files of trained models."""
+"""The serializer that writes a torch model's parameters as a safetensors file."""
 
 from __future__ import annotations
 
@@ -25,16 +25,18 @@ def write_safetensors(model: Any, file: IO[bytes]) -> None:
         for name, value in params.items()
         if _can_be_stored(value)
     }
-    if other := params.keys() - stored.keys():
+    omitted = params.keys() - stored.keys()
+    if omitted:
         logger.warning(
             "the file of the model lacks %s, as safetensors can only store dense tensors; to load the file, "
             "use update_params",
-            ", ".join(sorted(other)),
+            ", ".join(sorted(omitted)),
         )
     file.write(save(stored, metadata={"format": "pt"}))
 
 
 def _can_be_stored(value: Any) -> bool:
+    """Tell whether a value is a dense tensor with a dtype that safetensors supports."""
     if not isinstance(value, torch.Tensor) or value.layout is not torch.strided:
         return False
     try:

@@ -1,4 +1,7 @@
-"""Models that simulated clients can use in turn, because a check tells whether a task has left a trace."""
+"""One model object that many simulated clients use in turn, to save memory and time.
+
+That is only right while a client's task changes nothing but the weights, so each task is checked.
+"""
 
 from __future__ import annotations
 
@@ -10,35 +13,54 @@ __all__ = ["Shared", "shared_form"]
 
 
 class Shared(Protocol):
-    """A new model, with a fingerprint of all that it holds except for the weights that tasks replace."""
+    """A model that simulated clients use in turn, with checks that no state passes between them."""
 
     @property
-    def model(self) -> Any: ...
+    def model(self) -> Any:
+        """The model object that the simulated clients use in turn."""
+        ...
 
     @property
-    def fingerprint(self) -> bytes | None: ...
+    def fingerprint(self) -> bytes | None:
+        """A snapshot of the unused model's state apart from its weights, or None if none can be taken."""
+        ...
 
     def is_known_outside(self) -> bool:
-        """Tell whether code may recognise this new model, or a part of it. Only its element may hold it."""
+        """Tell whether other code refers to this model or its layers, which makes sharing it unsafe.
+
+        Call this before the model's first use. The one reference from its role's element does not count.
+        """
 
     def enter(self, modes: bytes | None) -> None:
-        """Give the layers the modes of a client, or those of a new model."""
+        """Prepare the shared model for a client's task: restore each layer's `training` flag.
+
+        `modes` has a byte for each layer, as `leave` returned for this client. None means the initial flags.
+        """
 
     def leave(self) -> tuple[bytes, bool]:
-        """Return the modes of the layers, and whether the task has left any other trace than new weights."""
+        """End a client's task. Return the layers' `training` flags, and whether other state has changed.
+
+        New weights do not count. After any other change, the next client must not use this model.
+        """
 
     def is_part_of(self, value: Any) -> bool:
-        """Tell whether a value may refer to a part of this model."""
+        """Tell whether `value` may hold a reference to this model's layers or weights."""
 
     def rest(self) -> None:
-        """Prepare for a time without a task."""
+        """Free the memory of large weights while no client uses the model. The next task replaces them."""
 
 
 def shared_form(model: Any, names: Collection[str]) -> Shared | None:
-    """Return a new model with its check, for tasks that replace these weights. None if there is no check."""
-    mlp = getattr(sys.modules.get("roleml.library.models.sklearn"), "MLPClassifierModel", None)
-    if type(model) is mlp:
-        return _SharedMLP(model) if model.get_params().keys() == set(names) else None
+    """Wrap an unused model so that simulated clients can take turns with it.
+
+    `names` are the parameters that each client's task overwrites. Return None if there is no way to check
+    that this model carries no other state from one client to the next.
+    """
+    mlp_class = getattr(sys.modules.get("roleml.library.models.sklearn"), "MLPClassifierModel", None)
+    if type(model) is mlp_class:
+        if model.get_params().keys() != set(names):
+            return None
+        return _SharedMLP(model)
     if "torch" not in sys.modules:
         return None
     from roleml.library.models.torch.sharing import SharedModel
@@ -47,28 +69,34 @@ def shared_form(model: Any, names: Collection[str]) -> Shared | None:
 
 
 class _SharedMLP:
-    """The model `mlp`. New weights reset all of its own state, and it hands out only copies."""
+    """The `Shared` wrapper of the model `mlp`. New weights reset all its state, and it returns copies."""
 
     def __init__(self, model: Any) -> None:
+        """Wrap an unused `MLPClassifierModel`, and take a snapshot of its attributes."""
         self.model = model
-        self.fingerprint = self._attributes()
+        self.fingerprint = self._snapshot_attributes()
 
     def is_known_outside(self) -> bool:
-        return False  # it runs only the library's code
+        """Return False: no user code can refer to a new `mlp` model, which runs only the library's code."""
+        return False
 
     def enter(self, modes: bytes | None) -> None:
-        pass
+        """Do nothing before a client's task, since this model has no training or evaluation mode."""
 
     def leave(self) -> tuple[bytes, bool]:
-        return b"", self._attributes() != self.fingerprint
+        """End a client's task. Return `b""` (no layer modes), and whether an attribute has changed."""
+        return b"", self._snapshot_attributes() != self.fingerprint
 
     def is_part_of(self, value: Any) -> bool:
-        return True  # an own algorithm may keep the estimator, or change it
+        """Return True: any value of a user's algorithm is assumed to hold a reference to this model."""
+        return True
 
     def rest(self) -> None:
-        pass
+        """Do nothing: this model keeps its weights in memory between the tasks of clients."""
 
-    def _attributes(self) -> bytes:
-        """Return the names of the attributes, with the values of those that are numbers or texts."""
-        own = vars(self.model).items()
-        return repr([(name, isinstance(each, int | float | str) and each) for name, each in own]).encode()
+    def _snapshot_attributes(self) -> bytes:
+        """Encode the model's attribute names, with the values of numbers and strings, to detect changes."""
+        attributes = vars(self.model).items()
+        return repr(
+            [(name, isinstance(value, int | float | str) and value) for name, value in attributes]
+        ).encode()

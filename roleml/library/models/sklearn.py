@@ -49,7 +49,7 @@ class MLPClassifierModel:
     """The names of the metrics that `test` returns. `roleml check` reads them."""
 
     takes_task: ClassVar[bool] = True
-    """True for a class that the short form gives the arguments `task` and `scale`."""
+    """True for a class that gets the arguments `task` and `scale` from a run's `federated` section."""
 
     # the values for pickled models that lack them
     __task = "classification"
@@ -68,7 +68,8 @@ class MLPClassifierModel:
         task: str = "classification",
         scale: Sequence[Sequence[float]] | None = None,
     ) -> None:
-        """
+        """Create a multi-layer perceptron with seeded random weights.
+
         Args:
             hidden: the width of each hidden layer. Their activation is ReLU.
             lr: the learning rate, which is constant.
@@ -83,7 +84,8 @@ class MLPClassifierModel:
         if scale is not None and task != "regression":
             raise option_error("scale", f"has no effect on the task {task}; remove it")
         if task != "classification":
-            self.__task, self.__scale = task, np.array((0.0, 1.0) if scale is None else scale, float)
+            self.__task = task
+            self.__scale = np.array((0.0, 1.0) if scale is None else scale, float)
         self.n_features = n_features
         self.n_classes = n_classes
         # a copy, as it takes scikit-learn several times as long to make an estimator
@@ -95,7 +97,7 @@ class MLPClassifierModel:
         self._velocities: list[Array] | None = None
 
     def __setstate__(self, state: Mapping[str, Any]) -> None:
-        """Restore a pickled model. In those of earlier versions, scikit-learn has the velocities."""
+        """Restore a pickled model. Older pickles have the SGD momentum in scikit-learn's optimiser."""
         optimizer = getattr(state["_estimator"], "_optimizer", None)
         vars(self).update({"_velocities": getattr(optimizer, "velocities", None), **state})
 
@@ -104,34 +106,36 @@ class MLPClassifierModel:
         return {name: array.copy() for name, array in self._parameters().items()}
 
     def set_params(self, params: Mapping[str, Array]) -> None:
-        """Continue with other parameters, which are copied. The momentum is reset.
+        """Copy `params` into the model's weights and biases, and reset the momentum.
 
         Raises:
             KeyError, ValueError: a parameter is missing or has another shape. Nothing was changed.
         """
-        own = self._parameters()
-        if missing := [name for name in own if name not in params]:
+        current = self._parameters()
+        missing = [name for name in current if name not in params]
+        if missing:
             raise KeyError(f"parameters {missing} are missing; got {list(params)}")
-        for name, array in own.items():
+        for name, array in current.items():
             if np.shape(params[name]) != array.shape:
                 raise ValueError(
                     f"parameter {name!r} has shape {np.shape(params[name])}, this model needs {array.shape}"
                 )
-        for name, array in own.items():
+        for name, array in current.items():
             array[...] = params[name]
         self._velocities = None
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the parameters for a checkpoint, and the velocities if there is momentum by now."""
+        """Return copies of the parameters and the SGD momentum buffers, for a checkpoint."""
         return {"params": self.get_params(), "velocities": copy.deepcopy(self._velocities)}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        """Restore the parameters and the SGD momentum buffers from a checkpoint."""
         self.set_params(state_dict["params"])
         if state_dict["velocities"] is None:
             return
-        self._velocities = [np.empty_like(each) for each in self._parameters().values()]
-        for own, velocity in zip(self._velocities, state_dict["velocities"], strict=True):
-            own[...] = velocity
+        self._velocities = [np.empty_like(param) for param in self._parameters().values()]
+        for buffer, velocity in zip(self._velocities, state_dict["velocities"], strict=True):
+            buffer[...] = velocity
 
     def train(
         self, data: Iterable[tuple[Array, Array]], *, lr: float | None = None, **_: Any
@@ -143,33 +147,40 @@ class MLPClassifierModel:
         Raises:
             ValueError: the data do not fit the model, or the weights are no longer finite.
         """
-        lr = self._estimator.learning_rate_init if lr is None else lr
+        if lr is None:
+            lr = self._estimator.learning_rate_init
         if not 0 <= lr < math.inf:
             raise option_error("lr", f"is {lr!r}; write a finite number that is not negative")
-        loss, total = 0.0, 0
+        loss = 0.0
+        total = 0
         for x, y in data:
             check_cancelled()
             if len(y):
-                loss += self._step(*self._checked(x, y, data), float(lr))
+                loss += self._step(*self._validate_batch(x, y, data), float(lr))
                 total += len(y)
-        return {"loss": loss / total} if total else {}
+        if not total:
+            return {}
+        return {"loss": loss / total}
 
     def _step(self, x: Array, y: Array, lr: float) -> float:
         """Train on one batch, and return the sum of its losses."""
         params = list(self._parameters().values())
         with np.errstate(over="ignore", invalid="ignore"):  # reported below
             loss, gradients = self.__loss_and_gradients(x, y)
-            before = self._velocities or [np.zeros_like(each) for each in params]
+            velocities = self._velocities or [np.zeros_like(param) for param in params]
             momentum = self._estimator.momentum
-            self._velocities = [momentum * old - lr * new for old, new in zip(before, gradients, strict=True)]
+            self._velocities = [
+                momentum * velocity - lr * gradient
+                for velocity, gradient in zip(velocities, gradients, strict=True)
+            ]
             for param, velocity in zip(params, self._velocities, strict=True):
                 param += velocity
-        if not all(np.isfinite(each).all() for each in params):
+        if not all(np.isfinite(param).all() for param in params):
             raise ValueError("the weights are no longer finite; use a smaller 'lr', or scale the data")
         return loss
 
     def __loss_and_gradients(self, x: Array, y: Array) -> tuple[float, list[Array]]:
-        """Return the sum of a batch's losses, and the gradients of their mean: of weights, then of biases."""
+        """Return a batch's summed loss, and the gradients of its mean loss: all weights, then all biases."""
         estimator = self._estimator
         inputs, z = _forward(estimator, x)
         if self.__task == "classification":
@@ -177,53 +188,72 @@ class MLPClassifierModel:
         else:
             loss = self.__summed_loss(self.__outputs(z), y)
             mean, deviation = self.__scale
-            delta = expit(z) - y if self.__task == "multilabel" else (z - (y - mean) / deviation) / z.shape[1]
-        penalty = estimator.alpha and estimator.alpha / 2 * sum(
-            np.vdot(each, each) for each in estimator.coefs_
-        )
-        gradients = _gradients(estimator, inputs, delta.astype(z.dtype, copy=False))
+            if self.__task == "multilabel":
+                delta = expit(z) - y
+            else:
+                delta = (z - (y - mean) / deviation) / z.shape[1]
+        penalty = 0.0
+        if estimator.alpha:
+            penalty = estimator.alpha / 2 * sum(np.vdot(weight, weight) for weight in estimator.coefs_)
+        gradients = _backpropagate(estimator, inputs, delta.astype(z.dtype, copy=False))
         if self.__task == "regression":
-            norm = math.sqrt(sum(np.square(each, dtype=float).sum() for each in gradients))
-            gradients = [each / max(norm / _LARGEST_GRADIENT, 1.0) for each in gradients]
+            norm = math.sqrt(sum(np.square(gradient, dtype=float).sum() for gradient in gradients))
+            gradients = [gradient / max(norm / _LARGEST_GRADIENT, 1.0) for gradient in gradients]
         return float(loss + penalty), gradients
 
     def __outputs(self, z: Array) -> Array:
+        """Convert the last layer's raw outputs `z` to multilabel probabilities, or to the target's units."""
         mean, deviation = self.__scale
         z = z.astype(np.float64)
-        return np.asarray(expit(z) if self.__task == "multilabel" else z * deviation + mean)
+        if self.__task == "multilabel":
+            return np.asarray(expit(z))
+        return np.asarray(z * deviation + mean)
 
     def __summed_loss(self, outputs: Array, y: Array) -> float:
+        """Sum the samples' losses: squared error for a regression, binary cross entropy for multilabel."""
         if self.__task == "regression":
             return float(np.square(outputs - y).mean(axis=1).sum())
         return float(-np.log(np.where(y, outputs, 1 - outputs).clip(1e-15)).mean(axis=1).sum())
 
     def test(self, data: Iterable[tuple[Array, Array]]) -> dict[str, float]:
         """Return the mean `loss` over all samples, and the `accuracy` of labels; `{}` without samples."""
-        correct, loss, total = 0.0, 0.0, 0
+        correct = 0.0
+        loss = 0.0
+        total = 0
         for x, y in data:
             check_cancelled()
             if not len(y):
                 continue
-            x, y = self._checked(x, y, data)
+            x, y = self._validate_batch(x, y, data)
             probabilities = self.scores(x)
             if self.__task == "classification":
                 correct += int((probabilities.argmax(axis=1) == y).sum())
-                right, least = probabilities[np.arange(len(y)), y.astype(int)], np.finfo(float).eps
-                loss -= float(np.log(np.clip(right, least, 1 - least)).sum())  # `log_loss` is far slower
+                likelihoods = probabilities[np.arange(len(y)), y.astype(int)]
+                epsilon = np.finfo(float).eps
+                loss -= float(
+                    np.log(np.clip(likelihoods, epsilon, 1 - epsilon)).sum()
+                )  # `log_loss` is far slower
             else:
                 correct += float(((probabilities > 0.5) == y).mean(axis=1).sum())
                 loss += self.__summed_loss(probabilities, y)
             total += len(y)
         if total and self.__task == "regression":
             return {"loss": loss / total}
-        return {"accuracy": correct / total, "loss": loss / total} if total else {}
+        if not total:
+            return {}
+        return {"accuracy": correct / total, "loss": loss / total}
 
     def predict(self, x: Array) -> Array:
-        """Return the labels or numbers, of shape `(b,)`, or `(b, n_classes)` if a sample has several."""
+        """Return the predicted class or regression value for each sample of the batch `x`.
+
+        With several labels or targets per sample, the result has a column for each.
+        """
         if self.__task == "multilabel":
             return (self.scores(x) > 0.5).astype(np.int64)
         if self.__task == "regression":
-            return self.scores(x)[:, 0] if self.n_classes == 1 else self.scores(x)
+            if self.n_classes == 1:
+                return self.scores(x)[:, 0]
+            return self.scores(x)
         return np.asarray(self._estimator.predict(self._flat(x)), dtype=np.int64)
 
     def scores(self, x: Array) -> Array:
@@ -234,8 +264,16 @@ class MLPClassifierModel:
         probabilities /= probabilities.sum(axis=1, keepdims=True)  # float32 rows add up to 1 only roughly
         return probabilities
 
-    def _checked(self, x: Array, y: Array, data: Any) -> tuple[Array, Array]:
-        x, y = self._flat(x), _as_labels(y) if self.__task == "classification" else self.__as_rows(y)
+    def _validate_batch(self, x: Array, y: Array, data: Any) -> tuple[Array, Array]:
+        """Return a batch with flattened samples and reshaped labels. Raises ValueError if it does not fit.
+
+        `data` is the source of the batch, and only improves the error messages.
+        """
+        x = self._flat(x)
+        if self.__task == "classification":
+            y = _as_labels(y)
+        else:
+            y = self.__as_rows(y)
         if len(x) != len(y):
             raise ValueError(f"a batch needs as many labels as samples, but has {len(y)} for {len(x)}")
         if x.shape[1] != self.n_features:
@@ -244,10 +282,15 @@ class MLPClassifierModel:
             raise ValueError("a sample has NaN, or a number too large for float32; replace such values")
         if self.__task != "classification":
             return x, y
-        if len(unknown := y[(y < 0) | (y >= self.n_classes)]):
+        unknown = y[(y < 0) | (y >= self.n_classes)]
+        if len(unknown):
             raise ValueError(wrong_label(int(unknown.max()), data, "'n_classes'"))
-        if y.dtype.kind == "f" and len(broken := y[y != np.floor(y)]):
-            raise ValueError(f"the labels must be the numbers of classes, and there is the label {broken[0]}")
+        if y.dtype.kind == "f":
+            fractions = y[y != np.floor(y)]
+            if len(fractions):
+                raise ValueError(
+                    f"the labels must be the numbers of classes, and there is the label {fractions[0]}"
+                )
         return x, y
 
     def __as_rows(self, y: Array) -> Array:
@@ -267,50 +310,62 @@ class MLPClassifierModel:
         return y
 
     def _parameters(self) -> dict[str, Array]:
+        """Return the model's own arrays, not copies, under the names `weight_<layer>` and `bias_<layer>`."""
         weights = {f"weight_{i}": array for i, array in enumerate(self._estimator.coefs_)}
         return weights | {f"bias_{i}": array for i, array in enumerate(self._estimator.intercepts_)}
 
     def _flat(self, x: Array) -> npt.NDArray[np.float32]:
+        """Return a batch as a float32 matrix with one row for each sample."""
         return np.asarray(x, dtype=np.float32).reshape(len(x), -1)
 
 
 def _forward(estimator: Any, x: Array) -> tuple[list[Array], Array]:
-    """Return the inputs of each layer, and the outputs of the last one before their activation."""
-    inputs, z = list[Array](), x
+    """Run a perceptron on the batch `x`. Return each layer's inputs, and the last layer's raw outputs."""
+    inputs = list[Array]()
+    z = x
     for weight, bias in zip(estimator.coefs_, estimator.intercepts_, strict=True):
         inputs.append(np.maximum(z, 0) if inputs else x)
         z = inputs[-1] @ weight + bias
     return inputs, z
 
 
-def _cross_entropy(z: Array, y: Array) -> tuple[float, Array]:
-    """Return the sum of a batch's losses, and its derivative by the outputs."""
-    if z.shape[1] == 1:  # two classes have one output
-        outputs, wanted = expit(z), y[:, None] == 1
-        right = np.where(wanted, outputs, 1 - outputs)
+def _cross_entropy(logits: Array, y: Array) -> tuple[float, Array]:
+    """Return a batch's summed cross entropy for the labels `y`, and its gradient with respect to `logits`."""
+    if logits.shape[1] == 1:  # two classes have one output
+        outputs = expit(logits)
+        one_hot = y[:, None] == 1
+        likelihoods = np.where(one_hot, outputs, 1 - outputs)
     else:
-        outputs, wanted = np.exp(z - z.max(axis=1, keepdims=True)), y[:, None] == np.arange(z.shape[1])
+        outputs = np.exp(logits - logits.max(axis=1, keepdims=True))
+        one_hot = y[:, None] == np.arange(logits.shape[1])
         outputs /= outputs.sum(axis=1, keepdims=True)
-        right = outputs[wanted]
-    return -np.log(np.clip(right, EPSILON, 1 - EPSILON)).sum(dtype=np.float64), outputs - wanted
+        likelihoods = outputs[one_hot]
+    return -np.log(np.clip(likelihoods, EPSILON, 1 - EPSILON)).sum(dtype=np.float64), outputs - one_hot
 
 
-def _gradients(estimator: Any, inputs: list[Array], delta: Array) -> list[Array]:
-    weights, l2, size = estimator.coefs_, estimator.alpha, len(delta)
-    of_weights, of_biases = list[Array](), list[Array]()
+def _backpropagate(estimator: Any, inputs: list[Array], delta: Array) -> list[Array]:
+    """Return a perceptron's mean gradients for a batch: those of all weights, then of all biases.
+
+    `inputs` has each layer's inputs. `delta` is the loss's gradient with respect to the last layer's outputs.
+    """
+    weights = estimator.coefs_
+    l2 = estimator.alpha
+    size = len(delta)
+    weight_gradients = list[Array]()
+    bias_gradients = list[Array]()
     for layer in reversed(range(len(weights))):
         gradient = inputs[layer].T @ delta
         gradient += l2 * weights[layer]
-        of_weights.insert(0, gradient / size)
-        of_biases.insert(0, delta.sum(axis=0) / size)
+        weight_gradients.insert(0, gradient / size)
+        bias_gradients.insert(0, delta.sum(axis=0) / size)
         if layer:
             delta = delta @ weights[layer].T
             delta[inputs[layer] == 0] = 0
-    return of_weights + of_biases
+    return weight_gradients + bias_gradients
 
 
 def _as_labels(y: Any) -> Array:
-    """Return one label for each sample. They may be a column.
+    """Return class labels of the shape `(n,)` or `(n, 1)` as a flat array.
 
     Raises:
         ValueError: the samples have several labels.
@@ -328,8 +383,15 @@ def _as_labels(y: Any) -> Array:
 def _new_estimator(
     n_features: int, n_classes: int, hidden: tuple[int, ...], momentum: float, l2: float, seed: int, task: str
 ) -> Any:
-    """Return an estimator with its initial weights. Scikit-learn draws them with the first data."""
-    estimator = (MLPClassifier if task == "classification" else MLPRegressor)(
+    """Return a scikit-learn perceptron with initial weights. The result is cached, so copy it.
+
+    Scikit-learn draws the weights with the first data, so the perceptron is fitted to one sample of zeros.
+    """
+    if task == "classification":
+        estimator_class = MLPClassifier
+    else:
+        estimator_class = MLPRegressor
+    estimator = estimator_class(
         hidden_layer_sizes=hidden,
         solver="sgd",
         alpha=l2,
@@ -341,6 +403,7 @@ def _new_estimator(
     if task == "classification":
         estimator.partial_fit(blank, np.zeros(1, dtype=np.int64), classes=np.arange(n_classes))
     else:
-        estimator.partial_fit(blank, np.zeros((1, n_classes) if n_classes > 1 else 1, np.float32))
+        target_shape = (1, n_classes) if n_classes > 1 else (1,)
+        estimator.partial_fit(blank, np.zeros(target_shape, np.float32))
     vars(estimator).pop("_optimizer", None)  # only to save memory: its velocities are as large as the weights
     return estimator

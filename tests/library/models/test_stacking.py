@@ -220,7 +220,7 @@ def test_models_of_different_structure_are_in_different_stacks() -> None:
         return model
 
     compare(make)
-    kinds = [each.weights.kind for each in epochs_of(Stacker(), [*map(make, range(6))], DATA)]
+    kinds = [each.weights.architecture for each in epochs_of(Stacker(), [*map(make, range(6))], DATA)]
     assert [kinds.index(each) for each in kinds] == [0, 1, 0, 1, 4, 5]
 
 

@@ -18,10 +18,10 @@ def train_in_float32(module: nn.Module) -> None:
     In float16, Adam's squared gradients and its `eps` round to zero, and its first step divides by them.
     """
     parameters = list(module.parameters())
-    if not any(each.requires_grad and each.dtype == torch.float16 for each in parameters):
+    if not any(weight.requires_grad and weight.dtype == torch.float16 for weight in parameters):
         return
     is_called = type(module).forward is not nn.Module.forward  # a container is not
-    if is_called and all(each.requires_grad for each in parameters):
+    if is_called and all(weight.requires_grad for weight in parameters):
         module.float()
         module.register_forward_pre_hook(_widen, with_kwargs=True)
         module.register_forward_hook(_narrow)
@@ -31,40 +31,49 @@ def train_in_float32(module: nn.Module) -> None:
 
 
 def _widen(_: nn.Module, args: Any, options: Any) -> Any:
-    return _converted((args, options), torch.float32)
+    """Cast a layer's floating-point arguments to float32. This is a forward pre-hook."""
+    return _cast_floats((args, options), torch.float32)
 
 
 def _narrow(_: nn.Module, __: Any, outputs: Any) -> Any:
-    return _converted(outputs, torch.float16)
+    """Cast a layer's floating-point outputs to float16. This is a forward hook."""
+    return _cast_floats(outputs, torch.float16)
 
 
-def _converted(value: Any, dtype: torch.dtype) -> Any:
+def _cast_floats(value: Any, dtype: torch.dtype) -> Any:
+    """Cast the floating-point tensors in nested tuples, lists and dicts to `dtype`."""
     if type(value) in (tuple, list):
-        return type(value)(_converted(each, dtype) for each in value)
+        return type(value)(_cast_floats(item, dtype) for item in value)
     if type(value) is dict:
-        return {name: _converted(each, dtype) for name, each in value.items()}
-    return value.to(dtype) if isinstance(value, torch.Tensor) and value.is_floating_point() else value
+        return {name: _cast_floats(item, dtype) for name, item in value.items()}
+    if isinstance(value, torch.Tensor) and value.is_floating_point():
+        return value.to(dtype)
+    return value
 
 
 def save_statistics(model: Any) -> None:
-    """Make `save_pretrained` also write the layers with running statistics, such as batch normalisation.
+    """Make a peft model's `save_pretrained` also write layers with running statistics (batch norm).
 
     Their weights are frozen, but the training changes their statistics.
     """
-    base, config = model.get_base_model(), model.active_peft_config
+    base = model.get_base_model()
+    config = model.active_peft_config
     layers = dict(base.named_modules())
-    saved = tuple(f"{name}." for name, each in layers.items() if isinstance(each, ModulesToSaveWrapper))
+    saved_prefixes = tuple(
+        f"{name}." for name, layer in layers.items() if isinstance(layer, ModulesToSaveWrapper)
+    )
     for name, layer in layers.items():
-        if getattr(layer, "track_running_stats", False) and not name.startswith(saved):
+        if getattr(layer, "track_running_stats", False) and not name.startswith(saved_prefixes):
             wrapper = ModulesToSaveWrapper(layer, model.active_adapter)  # type: ignore[no-untyped-call]  # peft
             base.set_submodule(name, wrapper.requires_grad_(False))
             config.modules_to_save = [*(config.modules_to_save or ()), name]
 
 
 def with_layers(params: Mapping[str, Any], model: Any, layers: Iterable[str]) -> dict[str, Any]:
-    """Return parameters with the initial weights of those layers of a peft model that they lack.
+    """Return saved `params`, completed with the peft model's initial weights for `layers` that they lack.
 
-    If such a layer had an adapter instead, the adapter is merged into the weight.
+    This upgrades the parameters of a version that did not train these layers in full. If `params` has a LoRA
+    adapter for such a layer, the adapter is merged into the layer's weight.
     """
     params = dict(params)
     for layer in layers:
@@ -72,7 +81,9 @@ def with_layers(params: Mapping[str, Any], model: Any, layers: Iterable[str]) ->
         for name, value in model.get_submodule(path).original_module.state_dict().items():
             params.setdefault(f"{path}.modules_to_save.default.{name}", value.cpu())
         if f"{path}.lora_A.default.weight" in params:
-            down, up = (params.pop(f"{path}.lora_{each}.default.weight") for each in "AB")
-            weight, config = f"{path}.modules_to_save.default.weight", model.active_peft_config
+            down = params.pop(f"{path}.lora_A.default.weight")
+            up = params.pop(f"{path}.lora_B.default.weight")
+            weight = f"{path}.modules_to_save.default.weight"
+            config = model.active_peft_config
             params[weight] = params[weight] + config.lora_alpha / config.r * (up @ down).cpu()
     return params

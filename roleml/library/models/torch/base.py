@@ -62,7 +62,8 @@ class SimpleTorchModel(FreeableModel, ABC):
         skip_frozen: bool = False,
         **options: Any,
     ) -> None:
-        """
+        """Build the module, the optimiser and the loss with `build_model`, and move them to the device.
+
         Args:
             device: a torch device, or `auto` for the accelerator of this machine: see `choose_device`. By
                 default, this is the environment variable `ROLEML_DEVICE`, or else the CPU.
@@ -87,18 +88,21 @@ class SimpleTorchModel(FreeableModel, ABC):
             with _SEEDED_BUILD, torch.random.fork_rng(devices=[]):
                 torch.default_generator.manual_seed(seed)  # a hundred times as fast: no accelerators
                 self.module, self.optimizer, self.criterion = self.build_model(**options)
-        optimizers = [each for each in leaves(vars(self)) if isinstance(each, Optimizer)]
+        optimizers = [value for value in leaves(vars(self)) if isinstance(value, Optimizer)]
         move(self.module, self.device, loss=self.criterion, optimizers=optimizers)
 
     def __init_subclass__(cls, **options: Any) -> None:
+        """Give each subclass a constructor signature that lists the options of its `build_model`."""
         super().__init_subclass__(**options)
         # editors and `roleml check` see exactly the options that `build_model` accepts
-        cls.__signature__ = _signature(cls)  # type: ignore[attr-defined]  # for inspect
+        cls.__signature__ = _constructor_signature(cls)  # type: ignore[attr-defined]  # for inspect
 
     def __setstate__(self, state: Mapping[str, Any]) -> None:
         """Restore a pickled model. Those of earlier versions lack some attributes."""
-        given = {"_module" if name == "module" else name: value for name, value in state.items()}
-        self.__dict__.update({"_dropped": {}, "skip_frozen": False, _FROZEN_RECORD: FrozenRecord(), **given})
+        attributes = {"_module" if name == "module" else name: value for name, value in state.items()}
+        self.__dict__.update(
+            {"_dropped": {}, "skip_frozen": False, _FROZEN_RECORD: FrozenRecord(), **attributes}
+        )
 
     @abstractmethod
     def build_model(self, **options: Any) -> tuple[nn.Module, Optimizer, nn.Module]:
@@ -115,20 +119,26 @@ class SimpleTorchModel(FreeableModel, ABC):
         return state
 
     def params_in_place(self) -> Any:
-        """Work like `get_params`, but avoid a copy. The result changes with the model."""
+        """Return the parameters like `get_params`, but as the model's own tensors where possible."""
         if not declared(self, "params_are_state_dict"):
             return self.get_params()
         return self._params_of(self.module, keep_vars=True)
 
     def param_kinds(self) -> dict[str, Kind]:
-        """Return the kind of each entry of `get_params()`: see `bases.ParametersDescribed`."""
+        """Map each name in `get_params()` to "trained", "statistics", "other" or "tied".
+
+        `bases.ParametersDescribed` defines these categories.
+        """
         if not declared(self, "params_are_state_dict"):  # it may use other names
-            return {name: each.kind for name, each in origins(self, named(self.get_params())).items()}
+            return {name: origin.kind for name, origin in origins(self, named(self.get_params())).items()}
         kinds = module_kinds(self._module)
         record = self.__frozen_record
         for name in (record.changing | record.frozen_later) & kinds.keys():
             if kinds[name] != "tied":  # an entry keeps the kind that it had at the start
-                kinds[name] = "other" if name in record.changing else "trained"
+                if name in record.changing:
+                    kinds[name] = "other"
+                else:
+                    kinds[name] = "trained"
         return {name: kinds[name] for name in self._params_of(self._module, keep_vars=True)}
 
     def set_params(self, params: Mapping[str, Any]) -> None:
@@ -139,22 +149,27 @@ class SimpleTorchModel(FreeableModel, ABC):
         if self._dropped or self.skip_frozen:
             params = self._view_frozen_weights().prepare_to_load(self._with_tied(params))
             self._allocate(params)
-        if self.skip_frozen and (other := self._params_of(self.module).keys() ^ params.keys()):
-            raise KeyError(f"the parameters are not those that the model trains: {sorted(other)}")
-        if any(self.module.load_state_dict(params, strict=False)) and not self.skip_frozen:
-            self.module.load_state_dict(
-                self._with_tied(params)
-            )  # an error, unless only tied names are missing
+        if self.skip_frozen:
+            mismatched = self._params_of(self.module).keys() ^ params.keys()
+            if mismatched:
+                raise KeyError(f"the parameters are not those that the model trains: {sorted(mismatched)}")
+        incompatible_keys = self.module.load_state_dict(params, strict=False)
+        if any(incompatible_keys) and not self.skip_frozen:
+            # this raises torch's error, unless only second names of tied weights were missing
+            self.module.load_state_dict(self._with_tied(params))
 
     def update_params(self, params: Mapping[str, Any]) -> None:
         """Copy values for some parameters into the module. The others keep their values."""
         new = self._with_tied(params)
-        complete = self._dropped.keys() <= new.keys()
-        own = copied(self._kept()) if self._dropped and complete else self.get_params()
-        self.set_params({**params, **{name: new.get(name, value) for name, value in own.items()}})
+        replaces_all_dropped = self._dropped.keys() <= new.keys()
+        if self._dropped and replaces_all_dropped:
+            current = copied(self._params_in_memory())
+        else:
+            current = self.get_params()
+        self.set_params({**params, **{name: new.get(name, value) for name, value in current.items()}})
 
     def saved_parts(self) -> Mapping[str, Any]:
-        """Return what is saved in addition to the module and the optimiser, by the name of the attribute.
+        """Return the attributes that a checkpoint stores besides the module and the optimiser, by name.
 
         By default, these are all other attributes. One of them can be an object with `state_dict` and
         `load_state_dict`, such as a scheduler, a random generator, or data that can be sent. It can also be a
@@ -165,8 +180,9 @@ class SimpleTorchModel(FreeableModel, ABC):
         }
 
     def state_dict(self) -> dict[str, Any]:
-        """Return copies of the states of the module, the optimiser and all other parts, for checkpoints."""
-        module, dropped = self._kept(), list(self._dropped)
+        """Return a checkpoint: copies of the states of the module, the optimiser and other attributes."""
+        module = self._params_in_memory()
+        dropped = list(self._dropped)
         parts = save(self._parts(), type(self).__qualname__)
         optimizer = self.optimizer.state_dict()
         state = {
@@ -175,14 +191,16 @@ class SimpleTorchModel(FreeableModel, ABC):
             "optimizer": copied(optimizer),
             "parts": copied(parts),
         }
-        if frozen := self._view_frozen_weights().state_dict(self.optimizer):
+        frozen = self._view_frozen_weights().state_dict(self.optimizer)
+        if frozen:
             state["frozen"] = frozen
         return state
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
-        """Continue from an earlier `state_dict`, also if an earlier version saved it."""
+        """Restore the module, the optimiser and other attributes from a checkpoint of any version."""
         module = state_dict["module"]
-        if dropped := state_dict.get("dropped"):
+        dropped = state_dict.get("dropped")
+        if dropped:
             self._drop(dropped)
             module = self._view_frozen_weights().prepare_to_load(module, without=dropped)
             self._allocate(module)
@@ -199,33 +217,42 @@ class SimpleTorchModel(FreeableModel, ABC):
         restore(self._parts(), saved, type(self).__qualname__, self.device)
 
     def _parts(self) -> Iterator[Part]:
-        known = {id(each) for each in (*self._tensors_by_name().values(), self._module, self.optimizer)}
-        return parts_in(self.saved_parts(), partial(setattr, self), known)
+        """Yield a reader and writer (`Part`) for each extra attribute to checkpoint, such as a scheduler."""
+        saved_elsewhere = {
+            id(value) for value in (*self._tensors_by_name().values(), self._module, self.optimizer)
+        }
+        return parts_in(self.saved_parts(), partial(setattr, self), saved_elsewhere)
 
     def _with_tied(self, params: Mapping[str, Any]) -> Mapping[str, Any]:
         """Return `params` with the values of tied weights under each of their names."""
         tensors = self._tensors_by_name()
-        given = {id(tensors[name]): value for name, value in params.items() if name in tensors}
+        values_by_id = {id(tensors[name]): value for name, value in params.items() if name in tensors}
         missing = {
-            name: given[id(tensor)]
+            name: values_by_id[id(tensor)]
             for name, tensor in tensors.items()
-            if name not in params and id(tensor) in given
+            if name not in params and id(tensor) in values_by_id
         }
-        return {**params, **missing} if missing else params
+        if missing:
+            return {**params, **missing}
+        return params
 
-    def _kept(self) -> dict[str, Any]:
-        """Return the parameters that have values."""
+    def _params_in_memory(self) -> dict[str, Any]:
+        """Return the parameters by name, except those that `free` has discarded to save memory."""
         params = self._params_of(self._module)
         return {name: value for name, value in params.items() if name not in self._dropped}
 
     def _params_of(self, module: nn.Module, *, keep_vars: bool = False) -> dict[str, Any]:
+        """Return `module.state_dict()`, without the frozen parameters that `skip_frozen` omits."""
         state = module.state_dict(keep_vars=keep_vars)
         for name in FrozenWeights(module, self.__frozen_record, skips=self.skip_frozen).skipped():
             state.pop(name, None)
         return state
 
     def _view_frozen_weights(self) -> FrozenWeights:
-        """Return the module's frozen weights. Other modules of the library call `frozen_weights_of`."""
+        """Return an object that tracks which of the module's parameters are frozen, and which changed.
+
+        Other modules of the library get it through `frozen_weights_of`.
+        """
         return FrozenWeights(self._module, self.__frozen_record, skips=self.skip_frozen)
 
     @contextmanager
@@ -236,7 +263,10 @@ class SimpleTorchModel(FreeableModel, ABC):
         correct: Callable[[Mapping[str, torch.Tensor]], None] | None = None,
         keep_graph: bool = False,
     ) -> Iterator[None]:
-        """Call functions before each step of the optimiser: see `bases.HookedModel`.
+        """Add a loss term or modify the gradients before each optimiser step, within the context.
+
+        `loss_term` gets the parameters by name, and returns a term that is added to the loss. `correct` gets
+        the gradients by name, and may modify them in place.
 
         This works with any training that uses `optimizer`, also with a closure or a `GradScaler`: see
         `StepHooks`. Parameters without a gradient are left out.
@@ -250,14 +280,14 @@ class SimpleTorchModel(FreeableModel, ABC):
 
     @contextmanager
     def fixed_statistics(self) -> Iterator[None]:
-        """Train with the statistics that the model has, such as the running means of batch normalisation.
+        """Freeze running statistics, such as the means of batch normalisation, within the context.
 
         Within the context, each layer that has a floating-point buffer in the state dict stays in evaluation
         mode, whatever the training does. So the layer is trained as it is used later, and its statistics tell
         nothing about the data. Layers inside it are not affected, such as a dropout beside a positional
         encoding.
         """
-        buffers = [each for each in self._tensors_by_name().values() if each.is_floating_point()]
+        buffers = [tensor for tensor in self._tensors_by_name().values() if tensor.is_floating_point()]
         with fixed_buffers(self.module, buffers):
             yield
 
@@ -267,34 +297,37 @@ class SimpleTorchModel(FreeableModel, ABC):
         groups = list(self.optimizer.param_groups)  # the training may add a group
         warn_of_misspelt(options.keys() - groups[0].keys(), groups[0])
         before = [{name: group[name] for name in options if name in group} for group in groups]
-        for group, own in zip(groups, before, strict=True):
-            group.update({name: options[name] for name in own})
+        for group, old_values in zip(groups, before, strict=True):
+            group.update({name: options[name] for name in old_values})
         try:
             yield
         finally:
-            for group, own in zip(groups, before, strict=True):
-                group.update(own)
+            for group, old_values in zip(groups, before, strict=True):
+                group.update(old_values)
 
 
 def warn_of_misspelt(unknown: Iterable[str], known: Iterable[str]) -> None:
-    """Warn of the names that are close to options of an optimiser."""
+    """Log a "did you mean" warning for each `unknown` optimiser option that resembles a `known` one."""
     for name in unknown:
-        if meant := nearest(name, sorted(known)):
-            warn_once(logger, f"the optimiser has no option {name!r}; did you mean {meant!r}?")
+        suggestion = nearest(name, sorted(known))
+        if suggestion:
+            warn_once(logger, f"the optimiser has no option {name!r}; did you mean {suggestion!r}?")
 
 
-def _signature(cls: type[SimpleTorchModel]) -> inspect.Signature:
-    """Return the constructor's signature, with the options of `build_model` if it is the inherited one."""
-    own = list(inspect.signature(cls.__init__).parameters.values())[1:]
+def _constructor_signature(cls: type[SimpleTorchModel]) -> inspect.Signature:
+    """Return a model class's constructor signature, with `**options` expanded to those of `build_model`.
+
+    A class that defines its own `__init__` keeps the signature of that method.
+    """
+    parameters = list(inspect.signature(cls.__init__).parameters.values())[1:]
     if cls.__init__ is not SimpleTorchModel.__init__:
-        return inspect.Signature(own)
-    own = own[:-1]
-    taken = {each.name for each in own}
-    return inspect.Signature(
-        own
-        + [
-            each if each.kind is each.VAR_KEYWORD else each.replace(kind=each.KEYWORD_ONLY)
-            for each in list(inspect.signature(cls.build_model).parameters.values())[1:]
-            if each.kind is not each.VAR_POSITIONAL and each.name not in taken
-        ]
-    )
+        return inspect.Signature(parameters)
+    parameters = parameters[:-1]
+    taken = {parameter.name for parameter in parameters}
+    for option in list(inspect.signature(cls.build_model).parameters.values())[1:]:
+        if option.kind is option.VAR_POSITIONAL or option.name in taken:
+            continue
+        if option.kind is not option.VAR_KEYWORD:
+            option = option.replace(kind=option.KEYWORD_ONLY)
+        parameters.append(option)
+    return inspect.Signature(parameters)

@@ -58,11 +58,11 @@ def as_batch(
 ) -> tuple[torch.Tensor, torch.Tensor]:
     """Return samples and labels as tensors on a device.
 
-    Numbers of 64 bits, which tables have, get the type of the module's parameters. The numbers of classes may
-    have any type.
+    Float64 values get the dtype of the module's parameters. Class indices become int64 if the loss
+    `criterion` needs that.
 
     Raises:
-        TypeError: the samples are the fields of a raw batch.
+        TypeError: `x` is a dict of several inputs.
         ValueError: the loss needs classes, and a label is not a whole number.
     """
     if isinstance(x, dict):
@@ -70,12 +70,17 @@ def as_batch(
             "this model needs batches of one array and one label; for other batches, simulate a plain torch "
             "module with 'model' and 'data', or use a 'script'"
         )
-    x, y = _as_tensor(x), _as_tensor(y)
+    x = _as_tensor(x)
+    y = _as_tensor(y)
     if torch.float64 in (x.dtype, y.dtype):
-        own = next((each.dtype for each in module.parameters() if each.is_floating_point()), torch.float32)
-        x, y = (each.to(own) if each.dtype == torch.float64 else each for each in (x, y))
-    other_type = type(criterion) in OF_CLASSES and y.dtype != torch.int64
-    if other_type and (not y.is_floating_point() or y.shape in {(len(y),), (len(y), 1)}):
+        float_dtypes = (weight.dtype for weight in module.parameters() if weight.is_floating_point())
+        module_dtype = next(float_dtypes, torch.float32)
+        if x.dtype == torch.float64:
+            x = x.to(module_dtype)
+        if y.dtype == torch.float64:
+            y = y.to(module_dtype)
+    needs_int64 = type(criterion) in OF_CLASSES and y.dtype != torch.int64
+    if needs_int64 and (not y.is_floating_point() or y.shape in {(len(y),), (len(y), 1)}):
         classes = y.long()
         if not torch.equal(classes.to(y.dtype), y):
             raise ValueError(
@@ -92,11 +97,14 @@ def as_batch(
 
 
 def _as_tensor(value: Any) -> torch.Tensor:
-    return torch.from_numpy(value) if type(value) is np.ndarray else torch.as_tensor(value)  # twice as fast
+    """Convert a value to a tensor, without a copy where possible."""
+    if type(value) is np.ndarray:
+        return torch.from_numpy(value)  # twice as fast as `as_tensor`
+    return torch.as_tensor(value)
 
 
 def computes_ahead(device: torch.device | str) -> bool:
-    """Tell whether a device has a queue of copies and computations, so that Python need not wait for them."""
+    """Tell whether a device runs operations asynchronously, ahead of Python. Only CUDA counts."""
     return str(device).startswith("cuda")
 
 
@@ -113,10 +121,14 @@ def clear_gradients(optimizer: Optimizer) -> None:
 def loss_of(
     module: nn.Module, criterion: nn.Module, x: torch.Tensor, y: torch.Tensor, before: Batch | None = None
 ) -> tuple[torch.Tensor, torch.Tensor]:
-    """Return the loss of a batch for training, and the labels that it is the mean of: see `outputs_of`."""
+    """Run the module on a training batch. Return the loss, and the labels for which it was computed.
+
+    `before` is the previous batch. If `x` is a single sample that batch normalisation cannot handle, both
+    batches are joined, and so are the returned labels.
+    """
     outputs, y = outputs_of(module, x, y, before)
     labels = fitted(criterion, outputs, y)
-    if type(criterion) in OF_CLASSES or not _are_crossed(outputs, labels):
+    if type(criterion) in OF_CLASSES or not _are_vector_and_column(outputs, labels):
         return criterion(outputs, labels), y
     with BroadcastWatch() as watch:
         loss = criterion(outputs, labels)
@@ -129,14 +141,14 @@ def loss_of(
     return loss, y
 
 
-def _are_crossed(first: Any, second: Any) -> bool:
-    """Tell whether two values are a row and a column of the same length."""
+def _are_vector_and_column(first: Any, second: Any) -> bool:
+    """Tell whether two tensors have the shapes `(n,)` and `(n, 1)`, which broadcast to `(n, n)`."""
     row, column = sorted((tuple(getattr(first, "shape", ())), tuple(getattr(second, "shape", ()))))
     return len(row) == 1 and row[0] > 1 and column == (*row, 1)
 
 
 class BroadcastWatch(TorchFunctionMode):
-    """A check whether a loss of one's own compares each output with the labels of all samples.
+    """A context that detects a user's loss broadcasting the shapes `(n,)` and `(n, 1)` to `(n, n)`.
 
     The labels cannot get another shape instead, since the loss may reshape them itself.
     """
@@ -144,8 +156,13 @@ class BroadcastWatch(TorchFunctionMode):
     has_seen = False
 
     def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        """Run a torch function, and set `has_seen` if it broadcasts `(n,)` and `(n, 1)` to `(n, n)`."""
         result = func(*args, **(kwargs or {}))
-        if len(args) > 1 and _are_crossed(*args[:2]) and getattr(result, "shape", ()) == (len(args[0]),) * 2:
+        if (
+            len(args) > 1
+            and _are_vector_and_column(*args[:2])
+            and getattr(result, "shape", ()) == (len(args[0]),) * 2
+        ):
             self.has_seen = True
         return result
 
@@ -154,6 +171,7 @@ class MeanLoss:
     """The mean of a loss over the samples of several batches."""
 
     def __init__(self, criterion: nn.Module) -> None:
+        """Start an empty running mean. The loss function `criterion` decides how batches are weighted."""
         self._criterion = criterion
         self._sum = self._weight = 0.0
 
@@ -161,7 +179,8 @@ class MeanLoss:
         """Add the loss of a batch, which `criterion` has returned for the labels `y`."""
         weight: float = y.shape[0]
         if type(self._criterion) in OF_CLASSES and not y.is_floating_point():
-            ignored, weights = self._criterion.ignore_index, self._criterion.weight
+            ignored = self._criterion.ignore_index
+            weights = self._criterion.weight
             if isinstance(weights, torch.Tensor):
                 weight = weights[y[y != ignored]].sum().item()
             elif y.dim() == 1:
@@ -169,18 +188,22 @@ class MeanLoss:
             else:
                 weight = torch.as_tensor(y != ignored).sum().item()
         if weight:
-            self._sum += loss if getattr(self._criterion, "reduction", "mean") == "sum" else loss * weight
+            is_summed = getattr(self._criterion, "reduction", "mean") == "sum"
+            self._sum += loss if is_summed else loss * weight
             self._weight += weight
 
     def metrics(self) -> dict[str, float]:
         """Return the mean as `loss`, or `{}` without samples."""
-        return {"loss": self._sum / self._weight} if self._weight else {}
+        if not self._weight:
+            return {}
+        return {"loss": self._sum / self._weight}
 
 
 def count_correct(criterion: nn.Module, outputs: Any, y: torch.Tensor) -> tuple[int, int]:
-    """Return the number of labels that the outputs predict, and of all labels that are classes.
+    """Return `(correct predictions, counted labels)` of a batch, for the accuracy.
 
-    The labels are classes if there is an output for each class, or one output with a loss for two classes.
+    Labels that the loss ignores are not counted. The result is `(0, 0)` unless there is an output for each
+    class, or one output with a binary loss.
     """
     if not isinstance(outputs, torch.Tensor):
         return 0, 0
@@ -198,7 +221,9 @@ def count_correct(criterion: nn.Module, outputs: Any, y: torch.Tensor) -> tuple[
 
 
 def fitted(criterion: nn.Module, outputs: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
-    """Return labels in the form that the loss needs for these outputs.
+    """Return the labels `y` with the shape and dtype that a torch loss needs for these outputs.
+
+    For a user's own loss, the labels are returned as they are.
 
     Raises:
         ValueError: the loss compares each output with a label, and their numbers differ.
@@ -206,7 +231,9 @@ def fitted(criterion: nn.Module, outputs: torch.Tensor, y: torch.Tensor) -> torc
     if type(criterion) in OF_CLASSES:
         if y.is_floating_point():
             return y.to(outputs.dtype)
-        return y[:, 0] if y.shape[1:] == (1,) and outputs.dim() == 2 else y  # such as a column of a table
+        if y.shape[1:] == (1,) and outputs.dim() == 2:  # such as a column of a table
+            return y[:, 0]
+        return y
     if type(criterion) not in OF_NUMBERS:
         return y
     if y.numel() != outputs.numel():

@@ -1,4 +1,4 @@
-"""Names of earlier releases, in which the handlers of many clients met to train. See `stacking`."""
+"""Names that earlier releases offered to train many models at once. `stacking.py` does that work."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ __all__ = ["Batching", "batching", "pays"]
 
 
 def pays(module: nn.Module) -> bool:
-    """Tell whether such modules are small enough for a stack."""
+    """Tell whether a module is small enough that training many copies as one computation is faster."""
     return not is_large(module)
 
 
@@ -21,7 +21,7 @@ class Batching:
     """A trainer of one model at a time."""
 
     def train(self, *arguments: Any) -> dict[str, float]:
-        """Train like `default_xy_train`."""
+        """Train one model for one epoch, by passing all arguments to `default_xy_train`."""
         return default_xy_train(*arguments)
 
 

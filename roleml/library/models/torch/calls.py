@@ -1,4 +1,4 @@
-"""Calls of a user's module and loss with the fields of a batch. Their parameters tell what they take."""
+"""Calls of a user's module and loss, whose signatures decide how the values of a batch are passed."""
 
 from __future__ import annotations
 
@@ -32,35 +32,45 @@ WHOLE = ("batch", "inputs", "features", "sample", "data")
 
 
 class Parameters(NamedTuple):
-    """The parameters of a function, or of a module's `forward`."""
+    """A summary of the signature of a function, or of a module's `forward`."""
 
     names: list[str]
+    #: the number of positional parameters without a default
     required: int
     #: the number of arguments that it takes by position
     most: float
+    #: True if it has `**kwargs`
     takes_any_key: bool
 
     @staticmethod
     def of(function: Any) -> Parameters:
+        """Read the argument names and counts from the signature of a function, or of a module's `forward`."""
         try:
-            every = inspect.signature(getattr(function, "forward", function)).parameters.values()
+            parameters = inspect.signature(getattr(function, "forward", function)).parameters.values()
         except ValueError:  # compiled code
             return Parameters([], 0, torch.inf, False)
-        kinds = [each.kind for each in every]
-        named = [each for each in every if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
-        if not named and isinstance(function, nn.Module) and len(inner := list(function.children())) == 1:
-            return Parameters.of(inner[0])  # a wrapper, such as that of torch.compile
-        placed = [each for each in named if each.kind is not each.KEYWORD_ONLY]
+        kinds = [parameter.kind for parameter in parameters]
+        named = [
+            parameter
+            for parameter in parameters
+            if parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+        ]
+        if not named and isinstance(function, nn.Module):
+            children = list(function.children())
+            if len(children) == 1:  # a wrapper, such as that of torch.compile
+                return Parameters.of(children[0])
+        positional = [parameter for parameter in named if parameter.kind is not parameter.KEYWORD_ONLY]
         return Parameters(
-            [each.name for each in named],
-            sum(each.default is each.empty for each in placed),
-            torch.inf if inspect.Parameter.VAR_POSITIONAL in kinds else len(placed),
+            [parameter.name for parameter in named],
+            sum(parameter.default is parameter.empty for parameter in positional),
+            torch.inf if inspect.Parameter.VAR_POSITIONAL in kinds else len(positional),
             inspect.Parameter.VAR_KEYWORD in kinds,
         )
 
     def fit(self, keys: Any) -> bool:
-        """Tell whether fields with these keys can be passed by name."""
-        keys, names = set(keys), set(self.names)
+        """Tell whether the function can be called with exactly these `keys` as keyword arguments."""
+        keys = set(keys)
+        names = set(self.names)
         if not all(isinstance(key, str) for key in keys) or not keys >= set(self.names[: self.required]):
             return False
         return keys <= names or (self.takes_any_key and bool(keys & names or not names))
@@ -71,20 +81,27 @@ def moved(value: Any, device: torch.device | str) -> Any:
     if hasattr(value, "to"):
         return value.to(device)
     if isinstance(value, NamedPair):
-        return NamedPair.of([moved(each, device) for each in value], value.names)
+        return NamedPair.of([moved(item, device) for item in value], value.names)
     if isinstance(value, Mapping):
-        found = {key: moved(each, device) for key, each in value.items()}
-        return Inputs(found) if isinstance(value, Inputs) else found
+        fields = {key: moved(item, device) for key, item in value.items()}
+        if isinstance(value, Inputs):
+            return Inputs(fields)
+        return fields
     if isinstance(value, tuple | list):
-        parts = [moved(each, device) for each in value]
-        return type(value)(*parts) if hasattr(value, "_fields") else type(value)(parts)
+        items = [moved(item, device) for item in value]
+        if hasattr(value, "_fields"):
+            return type(value)(*items)
+        return type(value)(items)
     return value
 
 
 def unpacked(
     batch: Any, module: nn.Module, criterion: Any, device: torch.device | str
 ) -> tuple[Any, dict[Any, Any], int]:
-    """Return the inputs of a batch for `call`, its targets on the device, and its number of samples."""
+    """Split a batch into `(model inputs, dict of targets on the device, number of samples)`.
+
+    A plain batch `(x, y)` is converted to the dtypes of `module` and `criterion`. Its targets are `{0: y}`.
+    """
     if isinstance(batch, RawBatch):
         return batch[0], moved(batch.targets, device), batch.size
     x, y = as_batch(module, criterion, batch[0], batch[1], device)
@@ -92,36 +109,53 @@ def unpacked(
 
 
 def call(module: nn.Module, x: Any, device: torch.device | str) -> Any:
-    """Return the outputs of a module for a tensor, or for `Inputs`."""
+    """Run a module on the inputs `x` of a batch, and return its outputs.
+
+    `x` is a tensor, or an `Inputs` dict. The values of such a dict are moved to `device`, and are passed by
+    keyword, by position or as one argument, whichever fits the signature of `forward`.
+    """
     if not isinstance(x, Inputs):
         return module(x)
-    takes, fields = Parameters.of(module), moved(x, device)
+    signature = Parameters.of(module)
+    fields = moved(x, device)
     values = list(fields.values())
-    if takes.fit(fields):
+    if signature.fit(fields):
         return module(**fields)
-    if takes.most == 1 and (len(values) > 1 or (takes.names == ["batch"] and 0 not in fields)):
-        return module(dict(fields) if isinstance(next(iter(fields)), str) else values)
-    if len(values) == 1 and isinstance(values[0], Mapping) and takes.fit(values[0]):
+    if signature.most == 1 and (len(values) > 1 or (signature.names == ["batch"] and 0 not in fields)):
+        has_names = isinstance(next(iter(fields)), str)
+        if has_names:
+            return module(dict(fields))
+        return module(values)
+    if len(values) == 1 and isinstance(values[0], Mapping) and signature.fit(values[0]):
         return module(**values[0])
-    if len(values) == 1 and isinstance(values[0], tuple | list) and takes.required > 1:
+    if len(values) == 1 and isinstance(values[0], tuple | list) and signature.required > 1:
         return module(*values[0])
     return module(*values)
 
 
 def prediction_in(outputs: Any) -> torch.Tensor | None:
-    """Return the tensor among a module's outputs that is its prediction, if that is evident."""
+    """Return a module's prediction: `outputs` if it is a tensor, or its `logits` or `out`, or else None."""
+    if isinstance(outputs, Mapping):
+        outputs = outputs.get("logits", outputs.get("out"))  # of transformers, and of torchvision
+    elif not isinstance(outputs, torch.Tensor):
+        outputs = getattr(outputs, "logits", None)
     if not isinstance(outputs, torch.Tensor):
-        named = outputs if isinstance(outputs, Mapping) else {"logits": getattr(outputs, "logits", None)}
-        outputs = named.get("logits", named.get("out"))  # of transformers, and of torchvision
-    return outputs if isinstance(outputs, torch.Tensor) else None
+        return None
+    return outputs
 
 
 def own_loss(outputs: Any) -> torch.Tensor | None:
-    """Return the loss that a module has computed: its result `loss`, or the sum of a dict of losses."""
+    """Return the scalar loss in the outputs of a module that computes its own loss, or None.
+
+    It is the key or attribute `loss`, the output itself, or the sum of a dict of scalar losses.
+    """
     if not isinstance(outputs, Mapping):
         outputs = {"loss": getattr(outputs, "loss", outputs)}
-    terms = [outputs["loss"]] if "loss" in outputs else list(outputs.values())
-    if not terms or not all(isinstance(each, torch.Tensor) and not each.dim() for each in terms):
+    if "loss" in outputs:
+        terms = [outputs["loss"]]
+    else:
+        terms = list(outputs.values())
+    if not terms or not all(isinstance(term, torch.Tensor) and not term.dim() for term in terms):
         return None
     total: torch.Tensor = sum(terms[1:], terms[0])
     return total
@@ -133,12 +167,15 @@ class OwnLoss(nn.Module):
     __name__ = "the model's own loss"
 
     def forward(self, outputs: Any) -> Any:
+        """Return the loss that the module has already computed and put into its `outputs`."""
         return own_loss(outputs)
 
 
 @contextmanager
 def computing_loss(module: nn.Module) -> Iterator[None]:
-    """Let a module that returns its losses only in training do so in a test.
+    """Put a module's containers into training mode within the context, so that it returns its losses.
+
+    This serves to evaluate modules such as torchvision's detectors, which return losses only in training.
 
     Its innermost layers, such as dropout and batch normalisation, stay in evaluation mode.
     """
@@ -152,35 +189,54 @@ def computing_loss(module: nn.Module) -> Iterator[None]:
 
 
 def is_usual(criterion: Any) -> bool:
-    """Tell whether a loss is one of torch's that compare one prediction with one label."""
+    """Tell whether a loss is a built-in torch loss of `(prediction, label)`, such as `nn.MSELoss`."""
     return type(criterion) in OF_CLASSES | OF_NUMBERS
 
 
 def loss_for(criterion: Any, outputs: Any, targets: Mapping[Any, Any], *, classes_last: bool) -> Any:
-    """Return the loss of a batch. A loss gets the outputs and the targets in as many pieces as it takes.
+    """Call the loss function `criterion` on a module's outputs and a batch's targets. Return the loss.
+
+    Several outputs or targets are passed separately or together, whichever fits the loss's signature.
+    `classes_last` says that the class scores are in the last dimension, as in `(batch, tokens, classes)`.
 
     Raises:
         TypeError: the loss is one of torch's, and the outputs or the targets are not one tensor.
     """
-    values, prediction = list(targets.values()), prediction_in(outputs)
+    values = list(targets.values())
+    prediction = prediction_in(outputs)
     if is_usual(criterion):
-        if prediction is None or len(values) != 1 or not isinstance(y := values[0], torch.Tensor):
+        y = values[0] if len(values) == 1 else None
+        if prediction is None or not isinstance(y, torch.Tensor):
             raise TypeError(
                 f"{type(criterion).__name__} compares two tensors, but the model returns a "
-                f"{type(outputs).__name__}, and the target is {[type(each).__name__ for each in values]}"
+                f"{type(outputs).__name__}, and the target is {[type(value).__name__ for value in values]}"
             )
         if type(criterion) in OF_CLASSES and y.shape != prediction.shape:
             if classes_last:
-                prediction, y = prediction.flatten(0, -2), y.flatten()
+                prediction = prediction.flatten(0, -2)
+                y = y.flatten()
             y = y.long()
         return criterion(prediction, fitted(criterion, prediction, y))
-    takes = Parameters.of(criterion)
-    values = values if takes.most > 1 else []
-    if isinstance(outputs, tuple | list) and 1 + len(values) < takes.required == len(outputs) + len(values):
+    signature = Parameters.of(criterion)
+    if signature.most <= 1:
+        values = []
+    if isinstance(outputs, tuple | list) and 1 + len(values) < signature.required == len(outputs) + len(
+        values
+    ):
         # such as loss(reconstruction, x, mu, logvar)
-        places = [at for at, name in enumerate(takes.names[: len(outputs) + 1]) if name in (*LABELS, "x")]
-        at = places[-1] if places else len(outputs)
-        return criterion(*outputs[:at], *values, *outputs[at:])
-    if len(values) >= takes.most:
-        values = [dict(targets) if isinstance(next(iter(targets)), str) else values]
+        target_positions = [
+            position
+            for position, name in enumerate(signature.names[: len(outputs) + 1])
+            if name in (*LABELS, "x")
+        ]
+        if target_positions:
+            position = target_positions[-1]
+        else:
+            position = len(outputs)
+        return criterion(*outputs[:position], *values, *outputs[position:])
+    if len(values) >= signature.most:
+        has_names = isinstance(next(iter(targets)), str)
+        if has_names:
+            return criterion(outputs, dict(targets))
+        return criterion(outputs, values)
     return criterion(outputs, *values)

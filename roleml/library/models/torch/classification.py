@@ -35,10 +35,11 @@ class SimpleTorchXYTestableModel(SimpleTorchModel):
     """The metrics that `test` returns, for `roleml check`. A regression has no accuracy."""
 
     def test(self, data: Iterable[Batch]) -> dict[str, float]:
+        """Evaluate on batches `(x, y)`. Return the mean `loss`, and the `accuracy` of a classifier."""
         return default_xy_test(self.module, self.criterion, data, self.device)
 
     def scores(self, x: Any) -> torch.Tensor:
-        """Return probabilities or predicted numbers for a batch: see `default_xy_scores`."""
+        """Return the class probabilities for a batch, or the predicted values of a regression."""
         return default_xy_scores(self.module, self.criterion, x, self.device)
 
 
@@ -53,10 +54,14 @@ class SimpleTorchXYTrainableModel(SimpleTorchModel):
 
     @property
     def trains_in_stacks(self) -> bool:
-        """True if a simulation with `stack` may do the work of `default_xy_train`, and not call `train`."""
+        """True if a simulation may train many such models as one computation, without calling `train`.
+
+        The setting `stack` turns that on. The computation does the work of `default_xy_train`.
+        """
         return True
 
     def train(self, data: Iterable[Batch], **options: Any) -> dict[str, float]:
+        """Train for one epoch, and return the mean `loss`. `options` such as `lr` go to the optimiser."""
         with self.adjusted(**options):
             return default_xy_train(self.module, self.optimizer, self.criterion, data, self.device)
 
@@ -68,10 +73,12 @@ class SimpleTorchGradientsOperableModel(SimpleTorchModel):
     """
 
     def compute_gradients(self, data: Batch, **_: Any) -> tuple[dict[str, float], list[torch.Tensor]]:
+        """Return the `loss` of one batch as metrics, and a flat gradient for each parameter."""
         x, y = data
         return default_xy_compute_gradients(self.module, self.optimizer, self.criterion, x, y, self.device)
 
     def apply_gradients(self, gradients: Sequence[torch.Tensor]) -> None:
+        """Make one optimiser step with `gradients`, one for each parameter of the module, in order."""
         default_xy_apply_gradients(self.module, self.optimizer, gradients)
 
 

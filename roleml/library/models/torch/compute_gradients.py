@@ -19,7 +19,7 @@ def default_xy_compute_gradients(
     y: torch.Tensor,
     device: torch.device | str,
 ) -> tuple[dict[str, float], list[torch.Tensor]]:
-    """Return the metrics and the gradients of one batch: see the two functions below."""
+    """Backpropagate one batch. Return `{"loss": ...}`, and a flat copy of each parameter's gradient."""
     metrics = default_xy_compute_gradients_impl(module, optimizer, criterion, x, y, device)
     return metrics, retrieve_gradients(module)
 
@@ -32,7 +32,7 @@ def default_xy_compute_gradients_impl(
     y: torch.Tensor,
     device: torch.device | str,
 ) -> dict[str, float]:
-    """Store the gradients in the parameters' `grad`, and return metrics such as ``{'loss': 0.69}``."""
+    """Backpropagate one batch into the parameters' `grad`. Return metrics such as `{'loss': 0.69}`."""
     module.train()
     optimizer.zero_grad()
     loss, _ = loss_of(module, criterion, *as_batch(module, criterion, x, y, device))
@@ -45,9 +45,10 @@ def retrieve_gradients(module: nn.Module) -> list[torch.Tensor]:
 
     If the loss does not depend on a parameter, its gradient is zero.
     """
-    return [
-        torch.zeros_like(parameter).flatten()
-        if parameter.grad is None
-        else parameter.grad.detach().clone().flatten()
-        for parameter in module.parameters()
-    ]
+    gradients = []
+    for parameter in module.parameters():
+        if parameter.grad is None:
+            gradients.append(torch.zeros_like(parameter).flatten())
+        else:
+            gradients.append(parameter.grad.detach().clone().flatten())
+    return gradients

@@ -39,23 +39,25 @@ def copy_module(module: T, shared: Iterable[torch.Tensor] = ()) -> T:
     `module` may also be a tuple, such as a module and its loss. The copy has the `shared` tensors themselves.
     A function that finds a layer in a global variable still finds that of the original: see `rehearsal.py`.
     """
-    kept = {id(tensor): tensor for tensor in shared}
-    modules = [each for each in leaves(module) if isinstance(each, nn.Module)]
-    whole = _Whole(module, [repair for each in modules for repair in _repairs_of(each, without=kept)])
-    memo: dict[int, Any] = dict(kept)
+    shared_by_id = {id(tensor): tensor for tensor in shared}
+    modules = [member for member in leaves(module) if isinstance(member, nn.Module)]
+    original = _ModuleWithRepairs(
+        module, [repair for member in modules for repair in _repairs_of(member, without=shared_by_id)]
+    )
+    memo: dict[int, Any] = dict(shared_by_id)
     with _DetachingCopies():
-        made = copy.deepcopy(whole, memo)
-        parts = memo.keys() - kept.keys() - {id(memo)}
-        functions = _functions_that_reach(parts, _functions_in(memo.values()))
+        duplicate = copy.deepcopy(original, memo)
+        copied_ids = memo.keys() - shared_by_id.keys() - {id(memo)}
+        functions = _functions_that_reach(copied_ids, _functions_in(memo.values()))
         if functions:
-            del made, memo  # the second copy may use their memory
-            made = _copy_with_functions(whole, functions, parts, dict(kept))
-    copied: T = _repaired(made.module, made.repairs)
+            del duplicate, memo  # the second copy may use their memory
+            duplicate = _copy_with_functions(original, functions, copied_ids, dict(shared_by_id))
+    copied: T = _repaired(duplicate.module, duplicate.repairs)
     return copied
 
 
 def copy_error(reason: str) -> Exception:
-    """Return the error for a user's module that has no faithful copy."""
+    """Return the error for a user's module that cannot be copied correctly for each client."""
     return option_error(
         "model",
         f"is a module, of which each client needs a copy, but {reason}; pass its class, or a function that "
@@ -64,7 +66,9 @@ def copy_error(reason: str) -> Exception:
 
 
 def first_difference(module: nn.Module, copied: nn.Module) -> str | None:
-    """Return the name of a layer or function that a copy lacks, or of a tensor with other values there.
+    """Compare a module with its copy. Return the name of the first difference, or None if there is none.
+
+    A difference is a missing layer or function, or a parameter or buffer with other values.
 
     Other attributes may be missing, since a module may leave its caches out of its copies.
     """
@@ -73,7 +77,7 @@ def first_difference(module: nn.Module, copied: nn.Module) -> str | None:
         if path not in layers:
             return str(path)
         for name, value in vars(layer).items():
-            if _is_own_function(name, value) and getattr(layers[path], name, None) is None:
+            if _is_user_callable(name, value) and getattr(layers[path], name, None) is None:
                 return f"{path}.{name}".lstrip(".")
     tensors = {**dict(copied.named_parameters()), **dict(copied.named_buffers())}
     for name, tensor in (*module.named_parameters(), *module.named_buffers()):
@@ -93,13 +97,14 @@ def have_common_state(first: nn.Module, second: nn.Module) -> bool:
 
 
 def _ids_of_state(module: nn.Module) -> set[int]:
+    """Return the `id` of each trainable parameter of a module, and of each layer that has buffers."""
     trainable = [weight for weight in module.parameters() if weight.requires_grad]
     with_buffers = [layer for layer in module.modules() if list(layer.buffers(recurse=False))]
     return set(map(id, [*trainable, *with_buffers]))
 
 
-def _is_own_function(name: str, value: Any) -> bool:
-    """Tell whether an attribute can be called, and is not one of the helpers that `torch.compile` adds."""
+def _is_user_callable(name: str, value: Any) -> bool:
+    """Tell whether a layer's attribute is public and callable, and was not added by `torch.compile`."""
     if name.startswith("_"):
         return False
     return callable(value) and not str(getattr(value, "__module__", "")).startswith("torch._")
@@ -108,7 +113,9 @@ def _is_own_function(name: str, value: Any) -> bool:
 # what torch leaves out of a copy
 
 
-class _Whole(NamedTuple):
+class _ModuleWithRepairs(NamedTuple):
+    """A module, with the functions that restore what `deepcopy` and `pickle` lose of it."""
+
     module: Any
     #: functions that complete a copy; their arguments are copied together with the module
     repairs: list[Callable[[], object]]
@@ -117,27 +124,40 @@ class _Whole(NamedTuple):
 class _Pickled:
     """A module that is repaired when it is unpickled."""
 
-    def __init__(self, whole: _Whole) -> None:
+    def __init__(self, whole: _ModuleWithRepairs) -> None:
+        """Hold a module, and the functions that restore its hooks and tied weights after unpickling."""
         self._whole = whole
 
     def __reduce__(self) -> tuple[Any, ...]:
+        """Make unpickling return the module itself, with its hooks and tied weights restored."""
         return _repaired, tuple(self._whole)
 
 
 @for_pickling.register
 def _module_for_pickling(module: nn.Module) -> Any:
+    """Return the object to pickle for a module, so that its gradient hooks and tied weights survive.
+
+    That is a wrapper which restores them, or the module itself if nothing would be lost.
+    """
     repairs = _repairs_of(module, without=())
-    return _Pickled(_Whole(module, repairs)) if repairs else module
+    if repairs:
+        return _Pickled(_ModuleWithRepairs(module, repairs))
+    return module
 
 
 def _repaired(module: Any, repairs: Iterable[Callable[[], object]]) -> Any:
+    """Call the `repairs`, which restore hooks and tied weights in a copied module. Return the module."""
     for repair in repairs:
         repair()
     return module
 
 
 def _repairs_of(module: nn.Module, without: Collection[int]) -> list[Callable[[], object]]:
-    """Return the repairs for a copy of a module, except for the tensors with the ids in `without`."""
+    """Return functions that restore what copying a module loses: views, gradient hooks and attributes.
+
+    Copy the functions together with the module, and then call the copies. Tensors whose `id` is in `without`
+    are skipped.
+    """
     repairs: list[Callable[[], object]] = []
     for alias in aliases_in(module):
         if id(alias.tensor) not in without and id(alias.base) not in without:
@@ -150,7 +170,11 @@ def _repairs_of(module: nn.Module, without: Collection[int]) -> list[Callable[[]
         if id(weight) in without or nn.parameter.is_lazy(weight):
             continue
         with _READING_HOOKS:
-            hooks = [list(each.values()) for each in tensor_hooks(weight) if isinstance(each, Mapping)]
+            hooks = [
+                list(registered.values())
+                for registered in tensor_hooks(weight)
+                if isinstance(registered, Mapping)
+            ]
         if any(hooks):
             repairs.append(partial(_add_hooks, weight, *hooks))
         if type(weight) is nn.Parameter and vars(weight):
@@ -159,7 +183,10 @@ def _repairs_of(module: nn.Module, without: Collection[int]) -> list[Callable[[]
 
 
 def _tie(layer: nn.Module, name: str, base: torch.Tensor, view: tuple[Any, Any, int], is_leaf: bool) -> None:
-    """Make a layer's tensor a view of another tensor again."""
+    """Make the tensor `layer.<name>` a view of `base` again, after copying has separated them.
+
+    `view` is its `(shape, stride, offset)`. Unless it `is_leaf`, its gradient flows to `base`.
+    """
     shape, stride, offset = view
     if is_leaf:
         getattr(layer, name).data = base.data.as_strided(shape, stride, base.storage_offset() + offset)
@@ -169,13 +196,14 @@ def _tie(layer: nn.Module, name: str, base: torch.Tensor, view: tuple[Any, Any, 
 
 
 def _detach_parameters(module: nn.Module) -> None:
-    """Make the parameters of copied TorchScript trainable. Their gradients would go to the original."""
+    """Detach the parameters of a copied TorchScript module, whose gradients would go to the original."""
     for weight in module.parameters():
         if not weight.is_leaf:
             weight.detach_().requires_grad_()
 
 
 def _add_hooks(weight: Any, before_accumulation: Iterable[Any], after_accumulation: Iterable[Any]) -> None:
+    """Register hooks on a parameter, to run before and after its gradient is accumulated."""
     for hook in before_accumulation:
         weight.register_hook(hook)
     for hook in after_accumulation:
@@ -183,6 +211,7 @@ def _add_hooks(weight: Any, before_accumulation: Iterable[Any], after_accumulati
 
 
 def _add_attributes(weight: nn.Parameter, attributes: Mapping[str, Any]) -> None:
+    """Set a user's custom attributes on a copied parameter, since `deepcopy` drops them."""
     vars(weight).update(attributes)
 
 
@@ -192,6 +221,7 @@ class _DetachingCopies(TorchFunctionMode):
     def __torch_function__(
         self, func: Any, types: Any, args: Any = (), kwargs: Mapping[str, Any] | None = None
     ) -> Any:
+        """Run a torch function, but handle `deepcopy` of lazy buffers and non-leaf tensors, which fails."""
         if func is torch.Tensor.__deepcopy__:
             tensor = args[0]
             if isinstance(tensor, nn.UninitializedBuffer):
@@ -206,70 +236,95 @@ class _DetachingCopies(TorchFunctionMode):
 
 
 def _copy_with_functions(
-    whole: _Whole, functions: Iterable[FunctionType], parts: Collection[int], memo: dict[int, Any]
-) -> _Whole:
-    """Copy a module together with some functions. Their variables get the copies of the module's `parts`."""
+    original: _ModuleWithRepairs,
+    functions: Iterable[FunctionType],
+    copied_ids: Collection[int],
+    memo: dict[int, Any],
+) -> _ModuleWithRepairs:
+    """Deep-copy a module together with `functions`, so that their closures refer to the copy's layers.
+
+    Args:
+        functions: functions that refer to the module, such as a lambda that calls one of its layers.
+        copied_ids: the `id` of each object that a deep copy of the module duplicates.
+        memo: the memo for `copy.deepcopy`.
+    """
     cells: dict[int, tuple[CellType, CellType]] = {}
     for function in functions:  # `deepcopy` finds these empty functions in `memo`
         closure = [cells.setdefault(id(cell), (cell, CellType()))[1] for cell in function.__closure__ or ()]
-        made = FunctionType(function.__code__, function.__globals__, function.__name__, None, tuple(closure))
-        made.__qualname__ = function.__qualname__
-        memo[id(function)] = made
-    copied = copy.deepcopy(whole, memo)
+        new_function = FunctionType(
+            function.__code__, function.__globals__, function.__name__, None, tuple(closure)
+        )
+        new_function.__qualname__ = function.__qualname__
+        memo[id(function)] = new_function
+    copied = copy.deepcopy(original, memo)
 
     def copy_if_needed(value: Any) -> Any:
-        return copy.deepcopy(value, memo) if _reaches(value, parts, set()) else value
+        """Deep-copy a function's variable if it refers to the module being copied. Otherwise, return it."""
+        if _reaches(value, copied_ids, set()):
+            return copy.deepcopy(value, memo)
+        return value
 
     for cell, new_cell in cells.values():
-        for value in _contents([cell]):
+        for value in _cell_values([cell]):
             new_cell.cell_contents = copy_if_needed(value)
     for function in functions:
-        made = memo[id(function)]
-        made.__defaults__ = tuple(map(copy_if_needed, function.__defaults__ or ())) or None
-        made.__kwdefaults__ = {
+        new_function = memo[id(function)]
+        new_function.__defaults__ = tuple(map(copy_if_needed, function.__defaults__ or ())) or None
+        new_function.__kwdefaults__ = {
             name: copy_if_needed(value) for name, value in (function.__kwdefaults__ or {}).items()
         }
-        vars(made).update({name: copy_if_needed(value) for name, value in vars(function).items()})
+        vars(new_function).update({name: copy_if_needed(value) for name, value in vars(function).items()})
     return copied
 
 
 def _functions_in(values: Iterable[Any]) -> Iterator[FunctionType]:
-    """Yield the functions that the copied containers hold. `deepcopy` does not record tuples of functions."""
+    """Yield the functions held by the dicts, lists, tuples and partials among `values`.
+
+    Nested tuples are searched too, since the memo of `deepcopy` does not record tuples of functions.
+    """
     for value in values:
         if isinstance(value, dict | list | tuple | partial):
-            for each in _referents(value):
-                if isinstance(each, FunctionType):
-                    yield each
-                elif isinstance(each, tuple):
-                    yield from _functions_in([each])
+            for item in _referents(value):
+                if isinstance(item, FunctionType):
+                    yield item
+                elif isinstance(item, tuple):
+                    yield from _functions_in([item])
 
 
-def _functions_that_reach(parts: Collection[int], functions: Iterable[FunctionType]) -> list[FunctionType]:
-    """Return the functions that refer to one of the parts, and the functions through which they do so."""
-    found = []
+def _functions_that_reach(
+    target_ids: Collection[int], functions: Iterable[FunctionType]
+) -> list[FunctionType]:
+    """Return the `functions` that refer to an object whose `id` is in `target_ids`, even indirectly.
+
+    Further functions on the way to such an object, as in a closure, are included.
+    """
+    reaching = []
     waiting: list[Any] = list(functions)
     seen: set[int] = set()
     while waiting:
         value = waiting.pop()
-        if id(value) in seen or id(value) in parts or not _reaches(value, parts, set()):
+        if id(value) in seen or id(value) in target_ids or not _reaches(value, target_ids, set()):
             continue
         seen.add(id(value))
         waiting.extend(_referents(value))
         if isinstance(value, FunctionType):
-            found.append(value)
-    return found
+            reaching.append(value)
+    return reaching
 
 
-def _reaches(value: Any, parts: Collection[int], seen: set[int]) -> bool:
-    """Tell whether a value is one of the parts, or refers to one."""
+def _reaches(value: Any, target_ids: Collection[int], seen: set[int]) -> bool:
+    """Tell whether an object whose `id` is in `target_ids` is reachable from `value` by references.
+
+    `seen` has the ids of objects to skip, and gets those that are visited.
+    """
     waiting = [value]
     while waiting:
-        each = waiting.pop()
-        if id(each) in parts:
+        current = waiting.pop()
+        if id(current) in target_ids:
             return True
-        if id(each) not in seen:
-            seen.add(id(each))
-            waiting.extend(_referents(each))
+        if id(current) not in seen:
+            seen.add(id(current))
+            waiting.extend(_referents(current))
     return False
 
 
@@ -277,7 +332,7 @@ def _referents(value: Any) -> list[Any]:
     """Return the objects that a value holds. Classes, Python modules and global variables are left out."""
     if isinstance(value, FunctionType):
         defaults = (*(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values())
-        return [*_contents(value.__closure__ or ()), *defaults, *vars(value).values()]
+        return [*_cell_values(value.__closure__ or ()), *defaults, *vars(value).values()]
     if isinstance(value, partial):
         return [value.func, *value.args, *value.keywords.values()]
     if isinstance(value, MethodType):
@@ -291,7 +346,8 @@ def _referents(value: Any) -> list[Any]:
     return list(getattr(value, "__dict__", {}).values())
 
 
-def _contents(cells: Iterable[CellType]) -> Iterator[Any]:
+def _cell_values(cells: Iterable[CellType]) -> Iterator[Any]:
+    """Yield the values of a closure's cells, and skip the empty ones."""
     for cell in cells:
         with suppress(ValueError):  # the variable has no value yet
             yield cell.cell_contents

@@ -28,7 +28,7 @@ ACCELERATORS = ("cuda", "mps", "xpu")
 
 
 def choose_device(device: str | None) -> torch.device:
-    """Return the device for a model that was configured like this.
+    """Resolve a model's option `device` to a torch device that this machine has.
 
     `device` is a torch device, or several with commas between them, which workers use in turn. By default,
     it is the environment variable `ROLEML_DEVICE`, or else the CPU. `auto` is an accelerator of this machine
@@ -42,7 +42,7 @@ def choose_device(device: str | None) -> torch.device:
     name = names[worker % len(names)].strip()
     if name == "auto":
         chosen = torch.device(_accelerator() or "cpu")
-        _tell_auto(chosen.type)
+        _log_auto_device(chosen.type)
     else:
         chosen = torch.device(name)
     if chosen.type not in ACCELERATORS:
@@ -54,29 +54,42 @@ def choose_device(device: str | None) -> torch.device:
         )
         return torch.device("cpu")
     index: int | None = chosen.index  # torch's annotation lacks None
-    count = (torch.cuda if chosen.type == "cuda" else torch.accelerator).device_count()
+    if chosen.type == "cuda":
+        count = torch.cuda.device_count()
+    else:
+        count = torch.accelerator.device_count()
     if index is None:
-        return torch.device(chosen.type, worker % count) if count > 1 else chosen
+        if count > 1:
+            return torch.device(chosen.type, worker % count)
+        return chosen
     if index >= count:
-        other = torch.device(chosen.type, index % count)
-        warn_once(logger, f"models with the device '{chosen}' use {other}, as torch finds only {count}")
-        return other
+        fallback = torch.device(chosen.type, index % count)
+        warn_once(logger, f"models with the device '{chosen}' use {fallback}, as torch finds only {count}")
+        return fallback
     return chosen
 
 
 @cache
-def _tell_auto(kind: str) -> None:
-    logger.info("models with the device 'auto' use %s", kind)
+def _log_auto_device(device_type: str) -> None:
+    """Log once which type of device, such as `cuda`, the setting `auto` has chosen."""
+    logger.info("models with the device 'auto' use %s", device_type)
 
 
 def _accelerator() -> str | None:
     """Return the type of this machine's accelerator, such as `cuda`, or None."""
-    found = torch.accelerator.current_accelerator() if torch.accelerator.is_available() else None
-    return None if found is None else found.type
+    if not torch.accelerator.is_available():
+        return None
+    accelerator = torch.accelerator.current_accelerator()
+    if accelerator is None:
+        return None
+    return accelerator.type
 
 
-def _is_available(kind: str) -> bool:
-    return torch.cuda.is_available() if kind == "cuda" else kind == _accelerator()
+def _is_available(device_type: str) -> bool:
+    """Tell whether this machine has an accelerator of a type such as `cuda` or `mps`."""
+    if device_type == "cuda":
+        return torch.cuda.is_available()
+    return device_type == _accelerator()
 
 
 def move(
@@ -87,30 +100,33 @@ def move(
     `module.to` makes new buffers, and on devices such as `xla` also new parameters. This function keeps
     shared ones shared, and gives the new parameters to the optimisers.
     """
-    modules = [each for each in (module, loss) if isinstance(each, nn.Module)]
+    modules = [owner for owner in (module, loss) if isinstance(owner, nn.Module)]
     if not isinstance(loss, nn.Module) and hasattr(loss, "to"):
         loss.to(device)
     before = [
-        (each, name, tensor)
-        for each in modules
-        for named in (each.named_parameters, each.named_buffers)
+        (owner, name, tensor)
+        for owner in modules
+        for named in (owner.named_parameters, owner.named_buffers)
         for name, tensor in named(remove_duplicate=False)
     ]
     if all(tensor.device == device for _, _, tensor in before):
         return
-    for each in modules:
-        each.to(device)
+    for owner in modules:
+        owner.to(device)
     moved: dict[torch.Tensor, torch.Tensor] = {}
-    for each, name, tensor in before:
+    for owner, name, tensor in before:
         *path, attribute = name.split(".")
-        layer = reduce(getattr, path, each)
-        if moved.setdefault(tensor, new := getattr(layer, attribute)) is not new:
+        layer = reduce(getattr, path, owner)
+        new_tensor = getattr(layer, attribute)
+        if moved.setdefault(tensor, new_tensor) is not new_tensor:
             setattr(layer, attribute, moved[tensor])
     for optimizer in optimizers:
-        state = optimizer.state_dict() if optimizer.state else None  # Adagrad has one before its first step
+        state = None
+        if optimizer.state:  # Adagrad has one before its first step
+            state = optimizer.state_dict()
         for group in optimizer.param_groups:
             # in place, since LBFGS also holds this list
-            group["params"][:] = [moved.get(each, each) for each in group["params"]]
+            group["params"][:] = [moved.get(weight, weight) for weight in group["params"]]
         if state is not None:
             optimizer.load_state_dict(state)  # this moves the state to the device of the parameters
 
@@ -128,7 +144,13 @@ def check_devices(devices: str) -> None:
             ) from error
         if device.type != "cuda":
             continue
-        count = torch.cuda.device_count() if torch.cuda.is_available() else 0
+        if torch.cuda.is_available():
+            count = torch.cuda.device_count()
+        else:
+            count = 0
         if (device.index or 0) >= count:
-            seen = f"only {count}, from cuda:0" if count else "none"
+            if count:
+                seen = f"only {count}, from cuda:0"
+            else:
+                seen = "none"
             raise ValueError(f"there is no {device}: of the GPUs of this machine, torch sees {seen}")

@@ -35,18 +35,24 @@ class FrozenRecord:
 
 
 class FrozenWeights:
-    """The frozen parameters of a module. With `skips`, a model leaves out those that have never changed.
+    """A tracker of a module's frozen parameters, which a model need not send until they change.
 
     A tied parameter is recorded under each of its names.
     """
 
     def __init__(self, module: nn.Module, record: FrozenRecord, *, skips: bool) -> None:
+        """Track the parameters of `module` that have `requires_grad=False`.
+
+        Args:
+            record: the history of frozen and unfrozen parameters, which this object updates.
+            skips: True if the model omits unchanged frozen parameters from `get_params`.
+        """
         self._module = module
         self.record = record
         self._skips = skips
 
     def skipped(self) -> dict[str, nn.Parameter]:
-        """Return the parameters that the model leaves out."""
+        """Return the frozen, never changed parameters that the model omits from `get_params`, by name."""
         if not self._skips:
             return {}
         sent = self.record.changing | self.record.frozen_later
@@ -57,18 +63,24 @@ class FrozenWeights:
         }
 
     def first_values(self) -> dict[str, torch.Tensor]:
-        """Return the known values with which the frozen parameters began. Do not modify them.
+        """Return the initial values of the frozen parameters by name, where known. Do not modify them.
 
         The names of a tied parameter have the same tensor.
         """
         return {**self.skipped(), **self.record.first_values}
 
     def include(self, names: Iterable[str]) -> None:
-        """Stop leaving out these parameters. Other names are ignored."""
+        """Mark frozen parameters as changing, so that `get_params` includes them from now on.
+
+        Names of parameters that are not omitted are ignored.
+        """
         self.record.changing.update(self._skipped_among(set(names)))
 
     def prepare_to_load(self, params: Mapping[str, Any], without: Collection[str] = ()) -> Mapping[str, Any]:
-        """Include the skipped parameters that `params` has, and return `params` with all changing ones.
+        """Return the `params` to load, completed with each frozen parameter that is known to change.
+
+        A frozen parameter in `params` that the model has omitted so far is marked as changing, and its
+        initial value is kept.
 
         If `params` lacks a changing parameter, it is from before the change, as a run's best model may be.
         That parameter gets its first value again. If that value is unknown, it keeps its present one.
@@ -85,8 +97,8 @@ class FrozenWeights:
             return params
         record.unreported.difference_update(params)
         weights = self._parameters()
-        lacking = record.changing.difference(params, without)
-        return {**params, **{name: record.first_values.get(name, weights[name]) for name in lacking}}
+        missing = record.changing.difference(params, without)
+        return {**params, **{name: record.first_values.get(name, weights[name]) for name in missing}}
 
     @contextmanager
     def watching(self) -> Iterator[None]:
@@ -99,6 +111,12 @@ class FrozenWeights:
             self._record_changes(trainable, checksums)
 
     def _record_changes(self, trainable: Mapping[str, nn.Parameter], checksums: Mapping[str, int]) -> None:
+        """Record which parameters a training has frozen, unfrozen, or modified while they were frozen.
+
+        Args:
+            trainable: the parameters that had `requires_grad` before the training.
+            checksums: the checksums of the frozen parameters before the training.
+        """
         record = self.record
         for name, weight in trainable.items():
             if not weight.requires_grad and name not in record.changing:
@@ -127,14 +145,14 @@ class FrozenWeights:
         return {name: 0 if id(weight) in shortened else checksum(weight) for name, weight in weights.items()}
 
     def state_dict(self, optimizer: Optimizer) -> dict[str, Any]:
-        """Return the record for a checkpoint, or an empty dict if nothing unusual has happened."""
+        """Return for a checkpoint which parameters were frozen, unfrozen or changed; `{}` if none were."""
         record = self.record
         names = sorted(record.changing | record.frozen_later)
         if not names and not record.added_to_optimizer:
             return {}
         weights = self._parameters()
         name_of = {id(weight): name for name, weight in weights.items()}
-        groups = [[name_of.get(id(each)) for each in group["params"]] for group in optimizer.param_groups]
+        groups = [[name_of.get(id(weight)) for weight in group["params"]] for group in optimizer.param_groups]
         return {
             "changing": sorted(record.changing),
             "unreported": sorted(record.unreported),
@@ -147,7 +165,9 @@ class FrozenWeights:
     def load_state_dict(
         self, state_dict: Mapping[str, Any], optimizer: Optimizer, optimizer_state: Mapping[str, Any]
     ) -> None:
-        """Go back or forward to a `state_dict`. Call this before the optimiser loads its own state.
+        """Restore from a checkpoint which parameters are frozen, and which ones the optimiser trains.
+
+        Call this before the optimiser loads its own state, `optimizer_state`.
 
         A parameter that is sent stays so, since the model may have a server's values for it.
         The optimiser gets the parameter groups of `optimizer_state`, since a training that unfreezes a layer
@@ -176,10 +196,14 @@ class FrozenWeights:
             optimizer.add_param_group({"params": [weights[name] for name in names if name is not None]})
 
     def _parameters(self) -> dict[str, nn.Parameter]:
+        """Return all parameters of the module by name. A tied parameter appears under each of its names."""
         return dict(self._module.named_parameters(remove_duplicate=False))
 
     def _skipped_among(self, names: Collection[str]) -> dict[str, nn.Parameter]:
-        """Return the skipped parameters that have one of these names, under all of their names."""
+        """Return those frozen parameters among `names` that the model omits from `get_params`.
+
+        A tied parameter is returned under all of its names, even if only one was asked for.
+        """
         skipped = self.skipped()
         named = {id(weight) for name, weight in skipped.items() if name in names}
         return {name: weight for name, weight in skipped.items() if id(weight) in named}
@@ -187,8 +211,11 @@ class FrozenWeights:
 
 @contextmanager
 def training_unfrozen(module: nn.Module, optimizer: Optimizer, record: FrozenRecord) -> Iterator[None]:
-    """Add each parameter that was frozen at first to an optimiser, as soon as it has a gradient."""
-    optimized = _optimized(optimizer)
+    """Let the optimiser also train the parameters that the user's code unfreezes, within the context.
+
+    Each is added at the first step at which it has a gradient, and its name is noted in `record`.
+    """
+    optimized = _optimized_ids(optimizer)
     waiting = {
         name: weight
         for name, weight in module.named_parameters()
@@ -196,9 +223,10 @@ def training_unfrozen(module: nn.Module, optimizer: Optimizer, record: FrozenRec
     }
 
     def add_unfrozen(*_: Any) -> None:
+        """Before an optimiser step, add the formerly frozen parameters that have a gradient to it."""
         for name in [name for name, weight in waiting.items() if weight.grad is not None]:
             weight = waiting.pop(name)
-            if id(weight) not in _optimized(optimizer):  # the training may have added it itself
+            if id(weight) not in _optimized_ids(optimizer):  # the training may have added it itself
                 optimizer.param_groups[0]["params"].append(weight)
                 record.added_to_optimizer.append(name)
 
@@ -236,5 +264,6 @@ def checksum(weight: torch.Tensor) -> int:
     return result
 
 
-def _optimized(optimizer: Optimizer) -> set[int]:
+def _optimized_ids(optimizer: Optimizer) -> set[int]:
+    """Return the `id` of each parameter that an optimiser updates."""
     return {id(weight) for group in optimizer.param_groups for weight in group["params"]}

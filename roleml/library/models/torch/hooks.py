@@ -1,4 +1,7 @@
-"""The hooks at the parts of a model. Torch tells them only through the handle of a new one."""
+"""Access to the hooks of layers, tensors and optimisers.
+
+Torch's public interface reveals existing hooks only through the handle of a new one.
+"""
 
 from __future__ import annotations
 
@@ -17,30 +20,42 @@ _UNKNOWN = (None,)
 
 
 def hooks_at(register: Callable[[Any], RemovableHandle]) -> Sized:
-    """Return the collection to which a function adds hooks. It changes with them."""
+    """Return torch's live collection of the hooks added by a method such as `register_forward_hook`.
+
+    It is found by registering a dummy hook, and removing it again. If that fails, the result is a non-empty
+    placeholder, since there may be hooks.
+    """
     try:
         handle = register(lambda *_: None)
     except RuntimeError:  # a TorchScript module, or one with the older kind of backward hooks
         return _UNKNOWN
     handle.remove()
-    found = handle.hooks_dict_ref() if hasattr(handle, "hooks_dict_ref") else None
-    return _UNKNOWN if found is None else cast("Sized", found)
+    if hasattr(handle, "hooks_dict_ref"):
+        hooks = handle.hooks_dict_ref()
+    else:
+        hooks = None
+    if hooks is None:
+        return _UNKNOWN
+    return cast("Sized", hooks)
 
 
 def step_hooks(optimizer: Optimizer) -> tuple[Sized, ...]:
-    """Return the hooks before and after a step."""
+    """Return two live collections: an optimiser's pre-step hooks, and its post-step hooks."""
     return hooks_at(optimizer.register_step_pre_hook), hooks_at(optimizer.register_step_post_hook)
 
 
 def tensor_hooks(tensor: torch.Tensor) -> tuple[Sized, ...]:
-    """Return the hooks for the gradient of a parameter. Other tensors have none that last."""
+    """Return a trainable parameter's gradient hooks: those before accumulation, and those after it.
+
+    For other tensors, which have no lasting hooks, return `()`.
+    """
     if not (tensor.requires_grad and tensor.is_leaf):
         return ()
     return hooks_at(tensor.register_hook), hooks_at(tensor.register_post_accumulate_grad_hook)
 
 
 def layer_has_hooks(layer: nn.Module) -> bool:
-    """Tell whether a layer has hooks for training.
+    """Tell whether a layer has any forward or backward hooks.
 
     Pass a copy, since the layer refuses `register_backward_hook` afterwards.
     """

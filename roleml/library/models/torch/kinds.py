@@ -1,4 +1,4 @@
-"""The kinds of the entries of torch modules, also in models that do not describe them."""
+"""Classification of the entries of torch state dicts as trained weights, statistics or other values."""
 
 from __future__ import annotations
 
@@ -30,63 +30,90 @@ class Origin(NamedTuple):
 
 
 def module_kinds(module: nn.Module) -> dict[str, Kind]:
-    """Return the kind of each entry of `module.state_dict()`: see `ParametersDescribed`."""
+    """Map each name in `module.state_dict()` to "trained", "statistics", "other" or "tied".
+
+    `ParametersDescribed` defines these categories.
+    """
     seen: set[int] = set()
     kinds: dict[str, Kind] = {}
     for name, value in module.state_dict(keep_vars=True).items():
-        kinds[name] = "tied" if id(value) in seen and not is_extra(name) else _kind(name, value)
+        if id(value) in seen and not is_extra(name):
+            kinds[name] = "tied"
+        else:
+            kinds[name] = _classify_entry(name, value)
         seen.add(id(value))
     return kinds
 
 
 def modules_of(model: Any) -> dict[str, nn.Module]:
-    """Return a model that is a module, or else the modules in its attributes, also in lists and dicts."""
+    """Return the torch modules in a model's attributes, also within lists and dicts, by attribute name.
+
+    A model that is a module itself gives `{"": model}`.
+    """
     if isinstance(model, nn.Module):
         return {"": model}
-    found = {}
+    modules = {}
     for name, value in getattr(model, "__dict__", {}).items():
         if isinstance(value, nn.Module):
-            found[name] = value
+            modules[name] = value
         elif isinstance(value, dict | list | tuple):
-            items = value.items() if isinstance(value, dict) else enumerate(value)
-            found |= {f"{name}.{key}": each for key, each in items if isinstance(each, nn.Module)}
-    return found
+            if isinstance(value, dict):
+                items = value
+            else:
+                items = dict(enumerate(value))
+            modules |= {f"{name}.{key}": item for key, item in items.items() if isinstance(item, nn.Module)}
+    return modules
 
 
 def origins(model: Any, params: Mapping[Any, Any]) -> dict[Any, Origin]:
-    """Return the entry of a module that each of a model's parameters is, as far as there is one.
+    """Match each name in a model's `params` with an entry in the state dict of one of its torch modules.
+
+    The match tells whether the parameter is trained. Names without a match are left out.
 
     Names may have a prefix, and other separators than dots. Numbered parameters are those of a module that
     has the same shapes in the same order. If several modules fit, such as a network and a frozen copy of it,
     the prefix decides. Otherwise, it is the one that is trained.
     """
-    modules = [list(_entries(owner, module)) for owner, module in modules_of(model).items()]
-    known: dict[tuple[str, ...], list[Origin]] = {}
+    modules = [list(_describe_state_dict(owner, module)) for owner, module in modules_of(model).items()]
+    by_words: dict[tuple[str, ...], list[Origin]] = {}
     for entries in modules:
         for entry in entries:
-            known.setdefault(_words(entry.name), []).append(entry)
-    found = {name: origin for name in params if (origin := _by_name(_words(name), known))}
+            by_words.setdefault(_split_name(entry.name), []).append(entry)
+    matched = {}
+    for name in params:
+        origin = _match_by_suffix(_split_name(name), by_words)
+        if origin is not None:
+            matched[name] = origin
     shapes = [_shape(value) for value in params.values()]
-    alike = [entries for entries in modules if [entry.shape for entry in entries] == shapes]
-    if found or not alike:
-        return found
-    trained = max(alike, key=lambda entries: sum(entry.kind == "trained" for entry in entries))
+    same_shapes = [entries for entries in modules if [entry.shape for entry in entries] == shapes]
+    if matched or not same_shapes:
+        return matched
+    trained = max(same_shapes, key=lambda entries: sum(entry.kind == "trained" for entry in entries))
     return dict(zip(params, trained, strict=True))
 
 
-def _by_name(words: tuple[str, ...], known: Mapping[tuple[str, ...], list[Origin]]) -> Origin | None:
-    """Return the entry whose name is the longest end of these words."""
+def _match_by_suffix(words: tuple[str, ...], known: Mapping[tuple[str, ...], list[Origin]]) -> Origin | None:
+    """Return the state dict entry whose name is the longest suffix of a parameter's name, or None.
+
+    Args:
+        words: the parameter's name in words, such as `("net", "fc", "weight")`.
+        known: the entries of all modules of the model, by the words of their names.
+    """
     start = next((i for i in range(len(words)) if words[i:] in known), None)
     if start is None:
         return None
     prefix = set(words[:start])
     return max(
         known[words[start:]],
-        key=lambda entry: (len(prefix.intersection(_words(entry.owner))), entry.kind == "trained"),
+        key=lambda entry: (len(prefix.intersection(_split_name(entry.owner))), entry.kind == "trained"),
     )
 
 
-def _entries(owner: str, module: nn.Module) -> Iterator[Origin]:
+def _describe_state_dict(owner: str, module: nn.Module) -> Iterator[Origin]:
+    """Yield the name, shape and category of each entry in a module's state dict.
+
+    `owner` is the name of the model's attribute that holds the module.
+    """
     norms = {
         path
         for path, layer in module.named_modules(remove_duplicate=False)
@@ -94,20 +121,31 @@ def _entries(owner: str, module: nn.Module) -> Iterator[Origin]:
         if isinstance(layer, BATCH_NORM) or getattr(layer, "running_mean", None) is not None
     }
     for name, value in module.state_dict(keep_vars=True).items():
-        yield Origin(owner, name, _shape(value), _kind(name, value), name.rpartition(".")[0] in norms)
+        yield Origin(
+            owner, name, _shape(value), _classify_entry(name, value), name.rpartition(".")[0] in norms
+        )
 
 
-def _kind(name: str, value: Any) -> Kind:
+def _classify_entry(name: str, value: Any) -> Kind:
+    """Classify a state dict entry: "trained" (trainable), "statistics" (float buffer) or "other"."""
     if is_extra(name) or not isinstance(value, Tensor):
         return "other"
     if isinstance(value, nn.Parameter):
-        return "trained" if value.requires_grad else "other"
-    return "statistics" if value.is_floating_point() else "other"
+        if value.requires_grad:
+            return "trained"
+        return "other"
+    if value.is_floating_point():
+        return "statistics"
+    return "other"
 
 
 def _shape(value: Any) -> tuple[int, ...]:
-    return () if nn.parameter.is_lazy(value) else tuple(getattr(value, "shape", ()))
+    """Return a tensor's shape, or `()` for an uninitialised lazy parameter or a value without a shape."""
+    if nn.parameter.is_lazy(value):
+        return ()
+    return tuple(getattr(value, "shape", ()))
 
 
-def _words(name: Any) -> tuple[str, ...]:
+def _split_name(name: Any) -> tuple[str, ...]:
+    """Split a name at dots, underscores and other separators: "fc_1.bias" gives `("fc", "1", "bias")`."""
     return tuple(re.findall(r"[^\W_]+", str(name)))

@@ -18,23 +18,29 @@ _expecting: WeakSet[Optimizer] = WeakSet()
 
 @contextmanager
 def expecting_term(optimizer: Optimizer) -> Iterator[None]:
-    """Tell `backward` that a term needs the graph of each loss of this optimiser."""
-    outer = optimizer in _expecting
+    """Make this file's `backward` retain the autograd graph for `optimizer`, within the context.
+
+    An algorithm's extra loss term needs that graph if it uses the outputs of layers.
+    """
+    is_nested = optimizer in _expecting
     _expecting.add(optimizer)
     try:
         yield
     finally:
-        if not outer:
+        if not is_nested:
             _expecting.discard(optimizer)
 
 
 def backward(loss: torch.Tensor, optimizer: Optimizer) -> None:
-    """Compute the gradients of a loss. Keep its graph if a term needs it."""
+    """Backpropagate a loss. Within `expecting_term(optimizer)`, retain its graph for an extra loss term."""
     torch.autograd.backward(loss, retain_graph=optimizer in _expecting)
 
 
 def add_gradients(term: object) -> None:
-    """Add the gradients of what a `loss_term` has returned. 0 means that this batch has no term."""
+    """Backpropagate an algorithm's extra loss term, which adds to the parameters' gradients.
+
+    `term` must be a scalar tensor with a gradient, or 0 if this batch has no term.
+    """
     if isinstance(term, int | float) and term == 0:
         return
     if not isinstance(term, torch.Tensor):

@@ -45,6 +45,7 @@ class CrossEntropyOfProbabilities(nn.Module):
     ignore_index = -100
 
     def forward(self, outputs: Any, y: Any) -> Any:
+        """Return the mean cross entropy of probabilities `outputs`, for class indices or soft labels `y`."""
         logs = outputs.clamp_min(torch.finfo(outputs.dtype).tiny).log()
         if y.shape == outputs.shape and y.is_floating_point():  # a probability for each class
             return -(logs * y).sum(dim=1).mean()
@@ -52,7 +53,11 @@ class CrossEntropyOfProbabilities(nn.Module):
 
 
 def by_name(value: Any, known: Mapping[str, Any], option: str) -> Any:
-    """Return the object for the value of an option: a short name, a dotted name, or the object."""
+    """Resolve an option's value, such as "adam" or "torch.optim.Adam", to the object that it names.
+
+    A name without dots is looked up in `known`, and a dotted name is imported. Other values are returned as
+    they are. An unknown name raises an error that mentions `option`.
+    """
     if type(value) is not str or "." in value:
         return as_definition(value)
     if value.lower() not in known:
@@ -61,24 +66,37 @@ def by_name(value: Any, known: Mapping[str, Any], option: str) -> Any:
 
 
 def criterion_of(loss: Any, last: str = "", ignore_index: int | None = None) -> Any:
-    """Return a loss. That of a name does not repeat the sigmoid or softmax with which the module ends."""
+    """Build the loss function for the option `loss`: a name such as "mse", a class, function or object.
+
+    Args:
+        last: the module's last operation. After "Sigmoid" or "Softmax", the names "binary" and
+            "cross-entropy" give a loss that does not apply this activation again.
+        ignore_index: the label to ignore, if the loss is constructed here and supports that.
+    """
     if loss == OWN:
         return OwnLoss()
     if type(loss) is str and (loss.lower(), last) in (("binary", "Sigmoid"), ("cross-entropy", "Softmax")):
-        found: Any = nn.BCELoss if last == "Sigmoid" else CrossEntropyOfProbabilities
+        definition: Any = nn.BCELoss if last == "Sigmoid" else CrossEntropyOfProbabilities
     else:
-        found = by_name(loss, LOSSES, "loss")
-    found = _CLASSES.get(found, found) if inspect.isfunction(found) else found
-    if not isinstance(found, type):
-        return found
-    made = found()
-    if ignore_index is not None and hasattr(made, "ignore_index"):
-        made.ignore_index = ignore_index
-    return made
+        definition = by_name(loss, LOSSES, "loss")
+    if inspect.isfunction(definition):
+        definition = _CLASSES.get(definition, definition)
+    if not isinstance(definition, type):
+        return definition
+    criterion = definition()
+    if ignore_index is not None and hasattr(criterion, "ignore_index"):
+        criterion.ignore_index = ignore_index
+    return criterion
 
 
 def usual_loss(result: Any, task: str, outputs: int, match: str | None) -> str:
-    """Return the name of the loss for a module's result. For `match`, see `match_of`.
+    """Choose the default loss for a task and a module's output: "cross-entropy", "binary" or "mse".
+
+    Args:
+        result: the module's output for one batch.
+        outputs: the number of classes or regression targets in the data.
+        match: the layout of the output: "each" (one value per label), "classes" or "classes-last" (class
+            scores in the second or the last dimension), or None if it is unknown.
 
     Raises:
         TypeError, ValueError: there is no such loss.
@@ -89,20 +107,31 @@ def usual_loss(result: Any, task: str, outputs: int, match: str | None) -> str:
         raise option_error(
             "loss", "is missing, and the target is not one field of classes or numbers; add one"
         )
-    usual = {"classification": "cross-entropy", "multilabel": "binary"}.get(task, "mse")
+    default = {"classification": "cross-entropy", "multilabel": "binary"}.get(task, "mse")
     if match == "each":
-        return "binary" if task == "classification" and outputs == 2 else usual
+        if task == "classification" and outputs == 2:
+            return "binary"
+        return default
     if match is not None and (result.dim() > 2 or match == "classes-last"):
-        return usual
-    of_pixels = task == "classification" and result.dim() > 2
-    found = result.shape[1] if of_pixels else result[0].numel()
-    if task == "classification" and (found, outputs) == (1, 2):
+        return default
+    is_segmentation = task == "classification" and result.dim() > 2
+    if is_segmentation:
+        model_outputs = result.shape[1]
+    else:
+        model_outputs = result[0].numel()
+    if task == "classification" and (model_outputs, outputs) == (1, 2):
         return "binary"
-    if found != outputs and not (task == "multilabel" and result.dim() > 2):
-        what = "classes" if task == "classification" else "values to predict"
-        other = ", or list all 'classes'" if task == "classification" and found > outputs else ""
+    if model_outputs != outputs and not (task == "multilabel" and result.dim() > 2):
+        if task == "classification":
+            what = "classes"
+        else:
+            what = "values to predict"
+        if task == "classification" and model_outputs > outputs:
+            alternative = ", or list all 'classes'"
+        else:
+            alternative = ""
         raise ValueError(
-            f"the model has {found} outputs, and the data have {outputs} {what}; give its last layer "
-            f"{outputs} outputs{other}"
+            f"the model has {model_outputs} outputs, and the data have {outputs} {what}; give its last layer "
+            f"{outputs} outputs{alternative}"
         )
-    return usual
+    return default

@@ -26,7 +26,7 @@ class FreeableModel:
 
     @property
     def module(self) -> nn.Module:
-        """The module. Raises RuntimeError if parameters of it were dropped, until there are new ones."""
+        """The torch module. Raises RuntimeError while parameters that `free` has discarded are missing."""
         if self._dropped:
             raise RuntimeError(
                 "the parameters of this model were dropped while its client was idle, because its server "
@@ -37,19 +37,20 @@ class FreeableModel:
 
     @module.setter
     def module(self, module: nn.Module) -> None:
+        """Replace the torch module."""
         self._module = module
 
     def nbytes(self) -> int:
-        """The size of all tensors that `free` would free, if each trained parameter has a gradient."""
+        """Return the bytes that `free` would release, assuming that each trained parameter has a gradient."""
         # does not read gradients, as another thread may be training
-        own = {id(tensor): tensor for tensor in self._tensors_by_name().values()}
-        sizes = [(1 + tensor.requires_grad) * tensor.nbytes for tensor in own.values()]
-        return sum([*sizes, *(tensor.nbytes for tensor in self._further_tensors())])
+        unique = {id(tensor): tensor for tensor in self._tensors_by_name().values()}
+        sizes = [(1 + tensor.requires_grad) * tensor.nbytes for tensor in unique.values()]
+        return sum([*sizes, *(tensor.nbytes for tensor in self._optimizer_and_average_tensors())])
 
     def free(
         self, *, replaced: Collection[str] = ()
     ) -> tuple[list[torch.Tensor], Callable[[Sequence[torch.Tensor]], None]]:
-        """Free the memory of all tensors. Return their values, and the function that puts them back.
+        """Take all tensors out of an idle model. Return their values, and a function that puts them back.
 
         The parameters named in `replaced` are dropped instead. The model then needs new ones first.
         Tensors that are views of each other keep their memory, since new memory would separate them.
@@ -57,9 +58,11 @@ class FreeableModel:
         self._drop(replaced)
         aliased = aliased_ids(self._module)
         tensors = [tensor for tensor in self._tensors() if id(tensor) not in aliased]
-        values, strides = [tensor.data for tensor in tensors], [tensor.stride() for tensor in tensors]
+        values = [tensor.data for tensor in tensors]
+        strides = [tensor.stride() for tensor in tensors]
 
         def fill(values: Sequence[torch.Tensor]) -> None:
+            """Allocate memory for the emptied tensors again, and copy their saved `values` into it."""
             for tensor, value, stride in zip(tensors, values, strides, strict=True):
                 tensor.data = torch.empty_strided(
                     value.size(), stride, dtype=tensor.dtype, device=tensor.device
@@ -75,42 +78,48 @@ class FreeableModel:
             parameter.grad = None
 
     def _drop(self, names: Collection[str]) -> None:
-        """Drop parameters. Tied weights are dropped under each of their names."""
+        """Discard the values and gradients of the named parameters to save memory, but note their shapes.
+
+        Tied weights are noted under each of their names. Views of other tensors keep their values.
+        """
         tensors = self._tensors_by_name() if names else {}
-        given = {id(tensors[name]) for name in names if name in tensors}
-        if given:
-            given -= aliased_ids(self._module)
+        dropped_ids = {id(tensors[name]) for name in names if name in tensors}
+        if dropped_ids:
+            dropped_ids -= aliased_ids(self._module)
         for name, tensor in tensors.items():
-            if id(tensor) in given and name not in self._dropped:
+            if id(tensor) in dropped_ids and name not in self._dropped:
                 self._dropped[name] = tensor, tensor.size(), tensor.stride()
         for tensor, _, _ in self._dropped.values():
             tensor.grad = None
             tensor.data = tensor.new_empty(0)
 
     def _allocate(self, names: Collection[str]) -> None:
-        """Give dropped parameters memory for new values."""
+        """Allocate uninitialised memory for those of the named parameters whose values were discarded."""
         for name in [name for name in self._dropped if name in names]:
             tensor, size, stride = self._dropped.pop(name)
             tensor.data = torch.empty_strided(size, stride, dtype=tensor.dtype, device=tensor.device)
 
     def _tensors(self) -> list[torch.Tensor]:
-        """Return all tensors with values: parameters, buffers, gradients, and the further ones."""
-        own = list(self._tensors_by_name().values())
-        gradients = [tensor.grad for tensor in own if tensor.grad is not None]
-        found = [*own, *gradients, *self._further_tensors()]
-        return list({id(tensor): tensor for tensor in found if tensor.numel()}.values())
+        """Return each non-empty tensor once: parameters, buffers, gradients, optimiser states, averages."""
+        in_module = list(self._tensors_by_name().values())
+        gradients = [tensor.grad for tensor in in_module if tensor.grad is not None]
+        tensors = [*in_module, *gradients, *self._optimizer_and_average_tensors()]
+        return list({id(tensor): tensor for tensor in tensors if tensor.numel()}.values())
 
-    def _further_tensors(self) -> Iterator[torch.Tensor]:
-        """Return the tensors of optimisers and averaged copies. Others may belong to several models."""
-        for part in list(vars(self).values()):
-            if isinstance(part, AveragedModel):
-                yield from (*part.parameters(), *part.buffers())
-            elif isinstance(part, Optimizer):
-                states = [value for state in list(part.state.values()) for value in list(state.values())]
+    def _optimizer_and_average_tensors(self) -> Iterator[torch.Tensor]:
+        """Yield the state tensors of the model's optimisers, and the weights of its `AveragedModel`s.
+
+        Tensors in other attributes are left out, since they may belong to several models.
+        """
+        for attribute in list(vars(self).values()):
+            if isinstance(attribute, AveragedModel):
+                yield from (*attribute.parameters(), *attribute.buffers())
+            elif isinstance(attribute, Optimizer):
+                states = [value for state in list(attribute.state.values()) for value in list(state.values())]
                 yield from (value for value in states if isinstance(value, torch.Tensor))
 
     def _tensors_by_name(self) -> dict[str, torch.Tensor]:
-        """Return the parameters and buffers of the state dict, without extra state. They may lack values."""
+        """Return the module's own parameter and buffer tensors by name. Freed ones are empty."""
         state = self._module.state_dict(keep_vars=True)
         return {name: value for name, value in state.items() if not is_extra(name)}
 

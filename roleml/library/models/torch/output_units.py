@@ -38,9 +38,10 @@ class OutputUnit(NamedTuple):
 
 
 def measure_output_unit(model: ModuleModel, batches: Sequence[Any]) -> OutputUnit | None:
-    """Measure the conversion on batches of inputs. Return None if the module needs its layers' real results.
+    """Measure the offset and the factor with which a regression module scales its last layer's output.
 
-    The module is the same afterwards.
+    For `forward(x) = 100 + 20 * linear(x)`, they are 100 and 20. The module runs on `batches` of inputs while
+    its layers return constants. Return None if it fails then. The module is the same afterwards.
     """
     try:
         with _without_loose_weights(model.module):
@@ -56,9 +57,18 @@ def measure_output_unit(model: ModuleModel, batches: Sequence[Any]) -> OutputUni
 def _measure_factor(
     model: ModuleModel, batch: Any, offsets: npt.NDArray[np.float64], called: Sequence[nn.Module]
 ) -> float:
-    """Return the `factor` of an `OutputUnit`. `called` has the layers in the order of their calls."""
+    """Return by how much a module's outputs change if its layers return 1 instead of 0.
+
+    Args:
+        offsets: the outputs for `batch` if all layers return 0.
+        called: the layers in the order of their calls.
+    """
 
     def changes(layers: Sequence[nn.Module], fill: _Fill) -> npt.NDArray[np.float64]:
+        """Return the absolute change of the module's outputs if `fill` puts ones into those of `layers`.
+
+        The baseline is the module's outputs when all layers return zeros.
+        """
         outputs, _ = _outputs_with_constant_layers(model, [batch], set(layers), fill)
         return abs(outputs - offsets)
 
@@ -75,27 +85,32 @@ def _measure_factor(
 
 
 def _set_all(result: torch.Tensor) -> None:
+    """Set all elements of a layer's output to 1, in place."""
     result.fill_(1)
 
 
 def _set_first_feature(result: torch.Tensor) -> None:
+    """Set index 0 of the last dimension of a layer's output to 1, in place."""
     result[..., 0] = 1
 
 
 def _set_first_number(result: torch.Tensor) -> None:
+    """Set only the very first element of a layer's output to 1, in place."""
     result[(0,) * result.dim()] = 1
 
 
 def _outputs_with_constant_layers(
     model: ModuleModel, batches: Sequence[Any], filled: Collection[nn.Module] = (), fill: _Fill = _set_all
 ) -> tuple[npt.NDArray[np.float64], list[nn.Module]]:
-    """Let all layers return zeros, among which `fill` writes ones for the `filled` layers.
+    """Run a model on batches while its linear, convolution and embedding layers return zeros.
 
-    Return the outputs, and the layers in the order of their calls.
+    For the layers in `filled`, the function `fill` sets some of these zeros to 1. Return the model's outputs,
+    and the layers in the order of their calls.
     """
     called = []
 
     def replace_result(layer: nn.Module, _: Any, result: torch.Tensor) -> torch.Tensor:
+        """Record a layer's call, and replace its output with zeros, or with ones where asked (a hook)."""
         called.append(layer)
         constant = torch.zeros_like(result)
         if layer in filled:
@@ -112,9 +127,10 @@ def _outputs_with_constant_layers(
 
 @contextmanager
 def _without_loose_weights(module: nn.Module) -> Iterator[None]:
-    """Set the random weights outside of the known layers to 0 for a while, such as `w` in `features @ w`.
+    """Zero the trainable parameters outside of standard layers, such as `w` in `x @ w`, in the context.
 
-    They are learnt like a layer, so their size is not a unit. A scale differs from them by having one sign.
+    They are learnt like a layer, so they must not be taken for a scaling of the output. A parameter whose
+    values all have one sign may be such a scaling, and stays.
     """
     with ExitStack() as restoring:
         for layer in module.modules():

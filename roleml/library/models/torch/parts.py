@@ -1,4 +1,4 @@
-"""The parts that a torch model holds besides its module and optimiser, such as a scheduler or a counter."""
+"""Checkpoints of a torch model's attributes besides its module and optimiser, such as a scheduler."""
 
 from __future__ import annotations
 
@@ -34,7 +34,11 @@ Access = tuple[Callable[[], Any], Callable[[Any], object]]
 
 
 class Part(NamedTuple):
-    """An object with a state, or data. A list, tuple or dict is one part if it has only data."""
+    """An attribute of a model, with the functions that read it for a checkpoint and restore it.
+
+    It is a stateful object such as a scheduler, or plain data such as a counter. A list, tuple or dict is one
+    `Part` if it has only plain data. Otherwise, each item is one.
+    """
 
     #: such as `scheduler`, or `schedulers.0` in a list
     name: str
@@ -47,23 +51,29 @@ class Part(NamedTuple):
 def parts_in(
     values: Mapping[str, Any], replace: Callable[[str, Any], object], known: Collection[int]
 ) -> Iterator[Part]:
-    """Return the parts in `values`, in their order.
+    """Yield a reader and writer (`Part`) for each of a model's attributes that a checkpoint stores.
 
     Args:
-        replace: puts other data in the place of the value with this name.
-        known: the ids of objects that are not parts, such as the tensors of the model's module.
+        values: the attributes by name, such as a scheduler or a counter.
+        replace: sets the attribute of a name to a restored value.
+        known: the ids of objects to skip, such as the tensors of the model's module.
     """
     for name, value in values.items():
         yield from _parts_of(name, value, partial(replace, name), known)
 
 
 def save(parts: Iterable[Part], owner: str) -> dict[str, dict[str, Any]]:
-    """Return the state or the data of each part. The first time that one cannot be saved, warn."""
-    saved, lost = {}, []
+    """Return the checkpoint entries of a model's extra attributes, such as a scheduler, by name.
+
+    Attributes that cannot be serialised are left out, with one warning that names the model class `owner`.
+    """
+    saved = {}
+    lost = []
     for part in parts:
         try:
-            if found := _saved(part):
-                saved[part.name] = found
+            entry = _checkpoint_entry(part)
+            if entry:
+                saved[part.name] = entry
         except EncodeError:
             lost.append(part.name)
     if lost:
@@ -79,26 +89,34 @@ def save(parts: Iterable[Part], owner: str) -> dict[str, dict[str, Any]]:
 def restore(
     parts: Iterable[Part], saved: Mapping[str, Mapping[str, Any]] | None, owner: str, device: Any
 ) -> None:
-    """Continue from what `save` returned. Other parts stay as they are, with a warning.
+    """Restore a model's extra attributes, such as a scheduler, from a checkpoint.
+
+    Attributes that the checkpoint lacks stay as they are, with a warning.
 
     Args:
-        saved: None if an earlier version saved the model without its parts.
+        saved: the result of `save`, or None if an earlier version saved the model without its attributes.
+        owner: the name of the model's class, for warnings.
         device: the device for data that was on an accelerator.
     """
-    new, unused = [], dict(saved or {})
+    not_restored = []
+    unused = dict(saved or {})
     for part in parts:
         if part.is_data and "state" in unused.get(part.name, {}):
             continue  # such as None, until the first training makes a scheduler
-        found = unused.pop(part.name, {})
-        if part.is_data and "data" in found:
-            data = copied(found["data"])
-            part.write(_moved(data, device) if found["accelerated"] else data)
-        elif not part.is_data and "state" in found:
-            part.write(copied(found["state"]))
-        elif found or ((saved is None or not part.is_data) and _is_saved(part)):
-            new.append(part.name)
-    if new:
-        warn_once(logger, f"the saved state of {owner} has nothing for {', '.join(new)}, which is new")
+        entry = unused.pop(part.name, {})
+        if part.is_data and "data" in entry:
+            data = copied(entry["data"])
+            if entry["accelerated"]:
+                data = _to_device(data, device)
+            part.write(data)
+        elif not part.is_data and "state" in entry:
+            part.write(copied(entry["state"]))
+        elif entry or ((saved is None or not part.is_data) and _is_saved(part)):
+            not_restored.append(part.name)
+    if not_restored:
+        warn_once(
+            logger, f"the saved state of {owner} has nothing for {', '.join(not_restored)}, which is new"
+        )
     if unused:
         warn_once(
             logger,
@@ -112,22 +130,28 @@ def copied(value: Any) -> Any:
     if isinstance(value, torch.Tensor):
         return value.detach().clone()
     if type(value) is dict:
-        return {key: copied(each) for key, each in value.items()}
-    return value if type(value) in SIMPLE else copy.deepcopy(value)
+        return {key: copied(item) for key, item in value.items()}
+    if type(value) in SIMPLE:
+        return value
+    return copy.deepcopy(value)
 
 
-def _saved(part: Part) -> dict[str, Any]:
-    """Return what to save; nothing for an empty state, or a constant. Raises EncodeError."""
+def _checkpoint_entry(part: Part) -> dict[str, Any]:
+    """Return the checkpoint entry of one model attribute: a dict with its `state`, or its plain `data`.
+
+    It is `{}` for an empty state, and for a constant such as a device. Raises EncodeError if the attribute
+    has a state that cannot be serialised.
+    """
     state = part.read()
     if part.is_data:
-        found = {"data": state, "accelerated": any(each.device.type != "cpu" for each in _tensors(state))}
+        entry = {"data": state, "accelerated": any(tensor.device.type != "cpu" for tensor in _tensors(state))}
     elif isinstance(state, Mapping) and not state:
         return {}
     else:
-        found = {"state": state}
+        entry = {"state": state}
     if not isinstance(part.value, nn.Module | Optimizer):  # whose states are tensors
         try:
-            Codec().encode(found)
+            Codec().encode(entry)
         except EncodeError:
             if (
                 hasattr(part.value, "__dict__")
@@ -136,12 +160,13 @@ def _saved(part: Part) -> dict[str, Any]:
             ):
                 raise
             return {}  # such as a torch device, or a lock
-    return found
+    return entry
 
 
 def _is_saved(part: Part) -> bool:
+    """Tell whether a model attribute has a state or data that a checkpoint can store."""
     try:
-        return bool(_saved(part))
+        return bool(_checkpoint_entry(part))
     except EncodeError:
         return False
 
@@ -149,28 +174,41 @@ def _is_saved(part: Part) -> bool:
 def _parts_of(
     name: str, value: Any, replace: Callable[[Any], object], known: Collection[int]
 ) -> Iterator[Part]:
+    """Yield the checkpoint readers and writers (`Part`) for one attribute of a model.
+
+    A container of stateful objects gives one for each item. `replace` sets the attribute to a restored value.
+    Functions, classes and objects whose `id` is in `known` give none.
+    """
     if isinstance(value, MethodType) and isinstance(value.__self__, LRScheduler | Optimizer):
         value = value.__self__  # a model may hold only `scheduler.step`
     if id(value) in known or isinstance(value, CODE):
         return
-    if (access := _access(value, known)) is not None:
+    access = _state_accessors(value, known)
+    if access is not None:
         yield Part(name, value, False, *access)
         return
     items = _items(value)
+    if SIMPLE.issuperset(type(item) for _, item in items):
+        items = []  # numbers and strings need no closer look
     inner = [
-        list(_parts_of(f"{name}.{key}", each, partial(_set_item, value, key), known))
-        for key, each in ([] if SIMPLE.issuperset(type(each) for _, each in items) else items)
+        list(_parts_of(f"{name}.{key}", item, partial(_set_item, value, key), known)) for key, item in items
     ]
     if all(len(parts) == 1 and parts[0].is_data for parts in inner):
-        data = dict(value) if isinstance(value, defaultdict) else value
-        yield Part(name, value, True, lambda: data, partial(_put, value, replace))
+        if isinstance(value, defaultdict):
+            data = dict(value)
+        else:
+            data = value
+        yield Part(name, value, True, lambda: data, partial(_restore_data, value, replace))
     else:
         for parts in inner:
             yield from parts
 
 
-def _access(value: Any, known: Collection[int]) -> Access | None:
-    """Return the functions that read and replace the state of an object. Data has none."""
+def _state_accessors(value: Any, known: Collection[int]) -> Access | None:
+    """Return `(get state, set state)` functions of an object such as a scheduler; None for plain data.
+
+    The state of a module leaves out the tensors whose `id` is in `known`.
+    """
     if type(value) in SIMPLE:
         return None
     if isinstance(value, nn.Parameter):  # an optimiser may refer to it
@@ -187,7 +225,10 @@ def _access(value: Any, known: Collection[int]) -> Access | None:
 
 
 def _module_state(module: nn.Module, known: Collection[int]) -> dict[str, Any]:
-    """Return a state dict without the tensors that are known, such as those of a compiled module."""
+    """Return a module's state dict without the tensors whose `id` is in `known`, as they are saved anyway.
+
+    For example, a compiled module has the tensors of the model's main module.
+    """
     state = module.state_dict(keep_vars=True)
     return {
         name: value.detach() if isinstance(value, torch.Tensor) else value
@@ -197,20 +238,26 @@ def _module_state(module: nn.Module, known: Collection[int]) -> dict[str, Any]:
 
 
 def _load_module(module: nn.Module, state: Mapping[str, Any]) -> None:
+    """Load a partial state dict into a module. Missing entries keep their values."""
     module.load_state_dict({**module.state_dict(), **state})
 
 
 def _set_data(parameter: nn.Parameter, data: torch.Tensor) -> None:
+    """Replace a parameter's values, but keep the parameter object and its device."""
     parameter.data = data.to(parameter.device)
 
 
 def _set_item(container: Any, key: Any, value: Any) -> None:
+    """Set `container[key] = value`. Do nothing if the container is a tuple."""
     if not isinstance(container, tuple):
         container[key] = value
 
 
-def _put(value: Any, replace: Callable[[Any], object], data: Any) -> None:
-    """Put data in the place of a value. A dict stays the same object, as it may be a defaultdict."""
+def _restore_data(value: Any, replace: Callable[[Any], object], data: Any) -> None:
+    """Overwrite an attribute's current `value` with `data` from a checkpoint, by calling `replace(data)`.
+
+    A dict is refilled in place instead, as it may be a defaultdict.
+    """
     if isinstance(value, dict) and isinstance(data, dict):
         value.clear()
         value.update(data)
@@ -219,21 +266,28 @@ def _put(value: Any, replace: Callable[[Any], object], data: Any) -> None:
 
 
 def _items(value: Any) -> list[tuple[Any, Any]]:
+    """Return a dict's `(key, item)` pairs, a list's or tuple's `(index, item)` pairs, or else `[]`."""
     if isinstance(value, dict):
         return list(value.items())
-    return list(enumerate(value)) if isinstance(value, list | tuple) else []
+    if not isinstance(value, list | tuple):
+        return []
+    return list(enumerate(value))
 
 
 def _tensors(data: Any) -> Iterator[torch.Tensor]:
+    """Yield all tensors in nested dicts, lists and tuples."""
     if isinstance(data, torch.Tensor):
         yield data
-    for _, each in _items(data):
-        yield from _tensors(each)
+    for _, item in _items(data):
+        yield from _tensors(item)
 
 
-def _moved(data: Any, device: Any) -> Any:
+def _to_device(data: Any, device: Any) -> Any:
+    """Return nested dicts, lists and tuples with all their tensors on `device`."""
     if isinstance(data, dict):
-        return {key: _moved(each, device) for key, each in data.items()}
+        return {key: _to_device(item, device) for key, item in data.items()}
     if isinstance(data, list | tuple):
-        return type(data)(_moved(each, device) for each in data)
-    return data.to(device) if isinstance(data, torch.Tensor) else data
+        return type(data)(_to_device(item, device) for item in data)
+    if isinstance(data, torch.Tensor):
+        return data.to(device)
+    return data

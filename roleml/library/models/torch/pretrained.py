@@ -75,7 +75,8 @@ class PretrainedModel(SimpleTorchModel):
         lr: float | None = None,
         images: bool = False,
     ) -> tuple[nn.Module, Optimizer, nn.Module]:
-        """
+        """Load a pretrained model and add LoRA adapters. Return the module, its optimiser and the loss.
+
         Args:
             name: a name on the Hugging Face Hub, or a folder.
             module: instead of a name, a model of transformers or peft, or a function that makes one.
@@ -88,74 +89,105 @@ class PretrainedModel(SimpleTorchModel):
             optimizer: see `make_optimizer`.
             images: the samples are images `(channels, height, width)` from 0 to 1.
         """
-        self.skip_frozen, self._task = True, task
-        key = (name, module.token if isinstance(module, Named) else module, task, outputs, dtype, self.device)
-        load = _load_for_images if images else _load
-        with _loading, torch.random.fork_rng(devices=[]), _quiet():
+        self.skip_frozen = True
+        self._task = task
+        if isinstance(module, Named):
+            module_key = module.token
+        else:
+            module_key = module
+        key = (name, module_key, task, outputs, dtype, self.device)
+        if images:
+            load = _load_for_images
+        else:
+            load = _load_for_texts
+        with _loading, torch.random.fork_rng(devices=[]), _silence_transformers():
             torch.default_generator.manual_seed(0)  # the same for the first model as for later ones
             self._base = _bases[key] = _bases.get(key) or load(name, module, task, outputs, dtype)
-        self._max_tokens = 0 if images else min(max_tokens, self._base.tokenizer.model_max_length)
-        frozen = [each for each in self._base.module.parameters() if not each.requires_grad]
-        made = copy_module(self._base.module, shared=frozen)
-        if not hasattr(made, "peft_config"):
-            layers = layers or (_layers_for_images(made) if images else None)
+        if images:
+            self._max_tokens = 0
+        else:
+            self._max_tokens = min(max_tokens, self._base.tokenizer.model_max_length)
+        frozen = [weight for weight in self._base.module.parameters() if not weight.requires_grad]
+        network = copy_module(self._base.module, shared=frozen)
+        if not hasattr(network, "peft_config"):
+            if images:
+                task_type = None
+                layers = layers or _layers_for_images(network)
+            else:
+                if task == "text":
+                    task_type = "CAUSAL_LM"
+                else:
+                    task_type = "SEQ_CLS"
+                layers = layers or None
+            if not isinstance(layers, str | None):
+                layers = list(layers)
             adapters = peft.LoraConfig(
-                task_type=None if images else "CAUSAL_LM" if task == "text" else "SEQ_CLS",
+                task_type=task_type,
                 r=rank,
                 lora_alpha=2 * rank,
-                target_modules=layers if isinstance(layers, str | None) else list(layers),
+                target_modules=layers,
                 modules_to_save=list(self._base.new) or None,
-                fan_in_fan_out=any(isinstance(each, transformers.Conv1D) for each in made.modules()),
+                fan_in_fan_out=any(isinstance(layer, transformers.Conv1D) for layer in network.modules()),
             )
             try:
-                made = peft.get_peft_model(made, adapters)
+                network = peft.get_peft_model(network, adapters)
             except ValueError as error:
                 raise ValueError(
                     f"cannot add adapters: {error}; try 'model_args: {{layers: all-linear}}'"
                 ) from error
-        train_in_float32(made)
+        train_in_float32(network)
         return (
-            made,
-            make_optimizer(made, optimizer, optimizer_args, lr),
+            network,
+            make_optimizer(network, optimizer, optimizer_args, lr),
             LOSSES.get(task, nn.CrossEntropyLoss)(),
         )
 
     @staticmethod
     def implied_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the learning rate that these arguments stand for: see `roleml.runs.defaults`."""
+        """Return `{"lr": the optimiser's default}` if the model's `arguments` set no `lr`, or else `{}`.
+
+        `roleml.runs.defaults` records it among the settings of a run.
+        """
         return implied_lr(arguments)
 
     def train(self, data: Iterable[Any], **options: Any) -> dict[str, float]:
         """Make one step for each batch. Return the mean `loss` of all labels, or of all tokens."""
         self.module.train()
-        total, count = 0.0, 0
+        total = 0.0
+        count = 0
         with self.adjusted(**options):
             for outputs, labels in self._outputs(data):
                 loss = self.criterion(outputs, labels)
                 self.optimizer.zero_grad()
                 loss.backward()
                 self.optimizer.step()
-                total, count = total + loss.item() * len(labels), count + len(labels)
-        return {"loss": total / count} if count else {}
+                total += loss.item() * len(labels)
+                count += len(labels)
+        if not count:
+            return {}
+        return {"loss": total / count}
 
     def test(self, data: Iterable[Any]) -> dict[str, float]:
         """Return the mean `loss`, with the `accuracy` of classes or the `perplexity` of a language model."""
         self.module.eval()
-        total, correct, count = 0.0, 0, 0
+        total = 0.0
+        correct = 0
+        count = 0
         with torch.no_grad():
             for outputs, labels in self._outputs(data):
-                total, count = (
-                    total + self.criterion(outputs, labels).item() * len(labels),
-                    count + len(labels),
-                )
+                total += self.criterion(outputs, labels).item() * len(labels)
+                count += len(labels)
                 if self._task == "classification":
                     correct += int((outputs.argmax(dim=1) == labels).sum())
         if not count:
             return {}
         loss = total / count
         if self._task == "text":
-            return {"loss": loss, "perplexity": math.inf if loss > 700 else math.exp(loss)}
-        return {**({"accuracy": correct / count} if self._task == "classification" else {}), "loss": loss}
+            perplexity = math.inf if loss > 700 else math.exp(loss)  # `exp` would overflow
+            return {"loss": loss, "perplexity": perplexity}
+        if self._task == "classification":
+            return {"accuracy": correct / count, "loss": loss}
+        return {"loss": loss}
 
     def scores(self, samples: Any) -> Any:
         """Return the probabilities of the classes, or the predicted numbers."""
@@ -163,20 +195,29 @@ class PretrainedModel(SimpleTorchModel):
             outputs = self.module.eval()(**self._inputs(samples)).logits.float().cpu()
         if self._task == "regression":
             return outputs.numpy()
-        return (outputs.sigmoid() if self._task == "multilabel" else outputs.softmax(dim=1)).numpy()
+        if self._task == "multilabel":
+            return outputs.sigmoid().numpy()
+        return outputs.softmax(dim=1).numpy()
 
     def unwrapped(self) -> nn.Module:
-        """Return the model of peft. It is a copy, since merging its adapters changes the shared weights."""
+        """Return a copy of the trained peft model in evaluation mode, for use without RoleML.
+
+        It is a copy, since merging its adapters would change the base weights that other clients share.
+        """
         module = copy_module(self.module)
         if isinstance(module, peft.PeftModel):  # a model of transformers can hold adapters itself
             save_statistics(module)
         return module.eval()
 
     def upgraded_params(self, saved: Mapping[str, Any]) -> dict[str, Any]:
-        """Return saved parameters, with the new layers that an earlier version has left untrained."""
+        """Complete parameters that an earlier version saved, with initial weights for the missing layers.
+
+        These are newly initialised layers, such as a pooler, which that version did not train.
+        """
         return with_layers(saved, self._module, self._base.optional)
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        """Restore a checkpoint. If it is an older one that lacks layers, its optimiser state is ignored."""
         params = self.upgraded_params(state_dict["module"])
         if params.keys() - {*state_dict["module"], *state_dict.get("dropped", ())}:
             # the saved optimiser is for other parameters
@@ -184,22 +225,27 @@ class PretrainedModel(SimpleTorchModel):
         super().load_state_dict(state_dict)
 
     def saved_parts(self) -> Mapping[str, Any]:
+        """Return `{}`: a checkpoint needs no attributes besides the module and the optimiser."""
         return {}
 
     def _tensors_by_name(self) -> dict[str, torch.Tensor]:
+        """Return the module's tensors by name, without the frozen base weights that all clients share."""
         # an idle model must not free the shared weights
         return self._params_of(self._module, keep_vars=True)
 
     def _inputs(self, samples: Any) -> Any:
+        """Convert a batch of texts or images to the module's keyword arguments, on its device."""
         if self._base.tokens is None:
             return {"pixel_values": self._pixels(samples)}
         return self._base.tokens.of(samples, self._max_tokens).to(self.device)
 
     def _pixels(self, images: Any) -> torch.Tensor:
-        """Return images with the size, channels and scale that the model has learnt from."""
-        processor, model = self._base.tokenizer, self._base.module
+        """Resize and normalise a batch of images with values from 0 to 1, as the pretrained model expects."""
+        processor = self._base.tokenizer
+        model = self._base.module
         pixels = torch.as_tensor(images, device=self.device).float()
-        if pixels.shape[1] not in (1, channels := getattr(model.config, "num_channels", 3)):
+        channels = getattr(model.config, "num_channels", 3)
+        if pixels.shape[1] not in (1, channels):
             raise ValueError(
                 f"the images have the shape {tuple(pixels.shape[1:])}, and the model needs "
                 f"({channels}, height, width)"
@@ -208,12 +254,13 @@ class PretrainedModel(SimpleTorchModel):
             raise ValueError("a pretrained model needs images from 0 to 1, and scales them itself")
         sizes = dict(getattr(processor, "crop_size", None) or processor.size)
         side = sizes.get("height") or sizes.get("shortest_edge")
-        if side and pixels.shape[2:] != (size := (side, sizes.get("width") or side)):
+        size: Any = (side, sizes.get("width") or side)
+        if side and pixels.shape[2:] != size:
             pixels = nn.functional.interpolate(pixels, size, mode="bilinear", antialias=True)
         pixels = pixels.expand(-1, channels, -1, -1)
         if getattr(processor, "do_normalize", False):
             scales = (processor.image_mean, processor.image_std)
-            mean, deviation = (pixels.new_tensor(each).reshape(-1, 1, 1) for each in scales)
+            mean, deviation = (pixels.new_tensor(scale).reshape(-1, 1, 1) for scale in scales)
             pixels = (pixels - mean) / deviation
         return pixels.to(model.dtype)
 
@@ -222,38 +269,52 @@ class PretrainedModel(SimpleTorchModel):
         for samples, y in data:
             check_cancelled()
             tokens = self._inputs(samples)
-            outputs, labels = self.module(**tokens).logits.float(), torch.as_tensor(y, device=self.device)
+            outputs = self.module(**tokens).logits.float()
+            labels = torch.as_tensor(y, device=self.device)
             if self._task == "text":
-                real = tokens["attention_mask"][:, 1:].bool()
-                outputs, labels = outputs[:, :-1][real], tokens["input_ids"][:, 1:][real]
+                is_token = tokens["attention_mask"][:, 1:].bool()
+                outputs = outputs[:, :-1][is_token]
+                labels = tokens["input_ids"][:, 1:][is_token]
             elif self._task in LOSSES:
                 labels = labels.float().reshape(outputs.shape)
             if len(labels):
                 yield outputs, labels
 
 
-def _load(name: str | None, given: Any, task: str, outputs: int, dtype: str) -> _Base:
+def _load_for_texts(name: str | None, user_module: Any, task: str, outputs: int, dtype: str) -> _Base:
+    """Load a Hugging Face text model with its tokenizer, and freeze it unless it already has adapters.
+
+    Args:
+        name: a name on the Hugging Face Hub, or a folder.
+        user_module: a model to copy instead, or a function that builds one, or None.
+        task: "text" for a language model. Any other task gets a head with `outputs` outputs.
+    """
     module: Any
-    if given is not None:
-        given = as_definition(given)
-        module = copy_module(given) if isinstance(given, nn.Module) else given()
+    if user_module is not None:
+        user_module = as_definition(user_module)
+        if isinstance(user_module, nn.Module):
+            module = copy_module(user_module)
+        else:
+            module = user_module()
         name = name or getattr(module, "name_or_path", None)
     if not name:
         raise ValueError("the data are texts, and the model has no tokenizer; use a model of Hugging Face")
     try:
-        if given is None:
+        if user_module is None:
             cls: Any = transformers.AutoModelForCausalLM
             head = {}
             if task != "text":
                 cls = transformers.AutoModelForSequenceClassification
                 head = {"num_labels": outputs, "ignore_mismatched_sizes": True}
-            module, found = cls.from_pretrained(
+            module, report = cls.from_pretrained(
                 name, dtype=dtype, output_loading_info=True, **head, **_NO_CODE
             )
-            new = _new_layers(found)
-            optional = new - _new_layers({**found, "mismatched_keys": ()})
+            new_layers = _new_layers(report)
+            optional = new_layers - _new_layers({**report, "mismatched_keys": ()})
+        elif task == "text":
+            new_layers = optional = set()
         else:
-            new = optional = set() if task == "text" else _layers_without_files(module)
+            new_layers = optional = _layers_without_pretrained_weights(module)
         tokenizer: Any = transformers.AutoTokenizer.from_pretrained(name, padding_side="right", **_NO_CODE)
     except OSError as error:
         raise ValueError(f"cannot load {name!r} from a folder or from Hugging Face: {error}") from error
@@ -266,19 +327,26 @@ def _load(name: str | None, given: Any, task: str, outputs: int, dtype: str) -> 
     module.config.pad_token_id = tokenizer.pad_token_id
     if not hasattr(module, "peft_config"):
         module.requires_grad_(False)
-    new = {layer for layer in new if not layer.startswith("classifier.")}  # peft trains all of it anyway
-    optional = (optional & new) - {"classifier", "score"}
-    return _Base(module, tokenizer, sorted(new), sorted(optional), Tokens(tokenizer, ends=task == "text"))
+    new_layers = {
+        layer for layer in new_layers if not layer.startswith("classifier.")
+    }  # peft trains all of it anyway
+    optional = (optional & new_layers) - {"classifier", "score"}
+    return _Base(
+        module, tokenizer, sorted(new_layers), sorted(optional), Tokens(tokenizer, ends=task == "text")
+    )
 
 
 def _new_layers(report: Mapping[str, Any]) -> set[str]:
     """Return the layers that got random weights, according to the report of `from_pretrained`."""
-    keys = [*report["missing_keys"], *(each[0] for each in report["mismatched_keys"])]
+    keys = [*report["missing_keys"], *(mismatch[0] for mismatch in report["mismatched_keys"])]
     return {key.rpartition(".")[0] for key in keys}
 
 
-def _layers_without_files(module: Any) -> set[str]:
-    """Return the new layers of a model that the user has loaded. Only loading it again reveals them."""
+def _layers_without_pretrained_weights(module: Any) -> set[str]:
+    """Return the names of the randomly initialised layers in a transformers model that a user has loaded.
+
+    Only loading the model again reveals them. If that is not possible, the result is empty.
+    """
     if hasattr(module, "peft_config") or not isinstance(module, transformers.PreTrainedModel):
         return set()
     options: dict[str, Any] = {
@@ -290,48 +358,49 @@ def _layers_without_files(module: Any) -> set[str]:
         _, report = type(module).from_pretrained(
             module.name_or_path, ignore_mismatched_sizes=True, output_loading_info=True, **options
         )
-    except (
-        OSError,
-        TypeError,
-        ValueError,
-    ):  # it was made from a configuration, or its class needs further arguments
+    except (OSError, TypeError, ValueError):
+        # it was made from a configuration, or its class needs further arguments
         return set()
     return _new_layers(report)
 
 
 def _load_for_images(name: str | None, _: Any, task: str, outputs: int, dtype: str) -> _Base:
+    """Load and freeze a Hugging Face image classifier with `outputs` classes, and its image processor."""
     cls: Any = transformers.AutoModelForImageClassification
     processors: Any = transformers.AutoImageProcessor
     head = {"num_labels": outputs, "ignore_mismatched_sizes": True}
     try:
-        module, found = cls.from_pretrained(name, dtype=dtype, output_loading_info=True, **head, **_NO_CODE)
+        module, report = cls.from_pretrained(name, dtype=dtype, output_loading_info=True, **head, **_NO_CODE)
         processor = processors.from_pretrained(name, **_NO_CODE)
     except OSError as error:
         raise ValueError(f"cannot load {name!r} from a folder or from Hugging Face: {error}") from error
     except ValueError as error:
         raise ValueError(f"{name} cannot classify images: {str(error).splitlines()[0]}") from error
     module.requires_grad_(False)
-    new = _new_layers(found)
-    linear = [layer for layer, each in module.named_modules() if isinstance(each, nn.Linear)]
+    new = _new_layers(report)
+    linear = [path for path, layer in module.named_modules() if isinstance(layer, nn.Linear)]
     return _Base(module, processor, sorted(new | set(linear[-1:])))  # the last layer is always trained
 
 
 def _layers_for_images(module: nn.Module) -> list[str]:
-    """Return the linear layers but the last one, or the convolutions of a network without them."""
+    """Return the names of an image model's layers that get LoRA adapters by default.
+
+    These are all linear layers but the last one, or the convolutions if there are no such layers.
+    """
     layers = dict(module.named_modules())
-    linear = [name for name, each in layers.items() if isinstance(each, nn.Linear)][:-1]
+    linear = [name for name, layer in layers.items() if isinstance(layer, nn.Linear)][:-1]
     return linear or [
-        name for name, each in layers.items() if isinstance(each, nn.Conv2d) and each.groups == 1
+        name for name, layer in layers.items() if isinstance(layer, nn.Conv2d) and layer.groups == 1
     ]
 
 
 @contextmanager
-def _quiet() -> Iterator[None]:
-    """Hide the report of transformers that the last layer is new, which is intended."""
+def _silence_transformers() -> Iterator[None]:
+    """Let transformers log only errors within the context. It would warn of the intended new last layer."""
     logs: Any = transformers.logging
-    before = logs.get_verbosity()
+    verbosity = logs.get_verbosity()
     logs.set_verbosity_error()
     try:
         yield
     finally:
-        logs.set_verbosity(before)
+        logs.set_verbosity(verbosity)

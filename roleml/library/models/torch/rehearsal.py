@@ -40,20 +40,22 @@ def require_equal_copy(module: nn.Module) -> None:
 
 
 def require_independent_copy(model: SimpleTorchModel, original: nn.Module, batch: Any) -> None:
-    """Raise ValueError if a model's outputs or gradients depend on trained weights of the original module.
+    """Raise ValueError if `model`, built from a copy of `original`, still uses the original's weights.
+
+    The check runs `batch` forward and backward, and watches only trainable weights.
 
     The original stays as it is, since the first use of such a weight ends the computation.
     """
     module = model.module.train()
     try:
-        with _rehearsing():
+        with _dry_run():
             x = unpacked(batch, module, nn.Identity(), model.device)[0]
             with _OriginalWatch(original):
                 outputs = call(module, x, model.device)
-                tensors = [each for each in leaves(outputs) if getattr(each, "requires_grad", False)]
+                tensors = [tensor for tensor in leaves(outputs) if getattr(tensor, "requires_grad", False)]
                 # given tensors instead of edges, torch would call the hooks of gradients without the watch
-                edges = [get_gradient_edge(each) for each in tensors]
-                torch.autograd.backward(edges, [torch.ones_like(each) for each in tensors])
+                edges = [get_gradient_edge(tensor) for tensor in tensors]
+                torch.autograd.backward(edges, [torch.ones_like(tensor) for tensor in tensors])
     except _OriginalUsedError as error:
         raise copy_error(
             f"a copy still computes with {error.name!r} of the original, which no client trains"
@@ -61,13 +63,16 @@ def require_independent_copy(model: SimpleTorchModel, original: nn.Module, batch
 
 
 def changing_frozen_weights(model: SimpleTorchModel, batch: Any) -> list[str]:
-    """Return the frozen weights that change in the first steps of a training, such as a moving average."""
+    """Train a throwaway model twice on `batch`. Return the names of frozen weights that changed anyway.
+
+    An example is a moving average of other weights.
+    """
     frozen = frozen_weights_of(model)
     assert frozen is not None
     if isinstance(model.criterion, nn.Module):  # the user's loss may have a state
         model.criterion = copy_module(model.criterion)
     trainable: Any = model
-    with frozen.watching(), _rehearsing():
+    with frozen.watching(), _dry_run():
         trainable.train([batch, batch])  # an average of the weights follows them one step later
     return sorted(frozen.record.changing)
 
@@ -84,24 +89,28 @@ class UntrainedWeights(NamedTuple):
 def weights_of_loss(
     model: SimpleTorchModel, batch: Any, original: object, *, classes_last: bool
 ) -> UntrainedWeights:
-    """Find the parameters outside of a model's module to which its loss passes a gradient.
+    """Find parameters that the loss depends on, but that no client trains: those outside `model.module`.
 
     Without a batch that fits, these are all parameters of the loss that are not frozen.
 
     Args:
         original: the module that the user has passed, or its class or function.
+        classes_last: True if the class scores are in the last dimension of the outputs.
     """
     loss = model.criterion
     if is_usual(loss):
         return UntrainedWeights([], [])
-    originals = dict(original.named_parameters()) if isinstance(original, nn.Module) else {}
+    if isinstance(original, nn.Module):
+        originals = dict(original.named_parameters())
+    else:
+        originals = {}
     trainable = {}
     if isinstance(loss, nn.Module):  # the user's loss may have a state
         loss = copy_module(loss, shared=[*_frozen_parameters(loss), *originals.values()])
         trainable = {name: weight for name, weight in loss.named_parameters() if weight.requires_grad}
     used = list(trainable.values())  # if the loss fails
     if batch is not None:
-        with _rehearsing():
+        with _dry_run():
             x, targets, _ = unpacked(batch, model.module, loss, model.device)
             outputs = call(model.module.eval(), x, model.device)
             used = list(_parameters_behind(loss_for(loss, outputs, targets, classes_last=classes_last)))
@@ -111,12 +120,12 @@ def weights_of_loss(
     others = [weight for weight in used if id(weight) not in in_modules]
     return UntrainedWeights(
         of_original=[name for name, weight in originals.items() if id(weight) in used_ids],
-        of_loss=sorted(names.get(id(each), f"one of the shape {tuple(each.shape)}") for each in others),
+        of_loss=sorted(names.get(id(weight), f"one of the shape {tuple(weight.shape)}") for weight in others),
     )
 
 
 def _parameters_behind(result: torch.Tensor) -> Iterator[nn.Parameter]:
-    """Yield the parameters to which `backward` would pass a gradient."""
+    """Yield the parameters in the autograd graph of `result`: those that `backward` gives a gradient."""
     waiting: list[Any] = [result.grad_fn]
     seen = set()
     while waiting:
@@ -124,18 +133,23 @@ def _parameters_behind(result: torch.Tensor) -> Iterator[nn.Parameter]:
         if node is not None and node not in seen:
             seen.add(node)
             waiting.extend(earlier for earlier, _ in node.next_functions)
-            if isinstance(weight := getattr(node, "variable", None), nn.Parameter):
+            weight = getattr(node, "variable", None)
+            if isinstance(weight, nn.Parameter):
                 yield weight
 
 
 @contextmanager
-def _rehearsing() -> Iterator[None]:
-    """Compute without a change to the random generators, and ignore that a model does not fit the batch."""
+def _dry_run() -> Iterator[None]:
+    """Run a test computation uncompiled, and restore the random generators afterwards.
+
+    The errors of a model that does not fit its batch are suppressed.
+    """
     with rng_state.seeded("rehearsal"), eagerly(), suppress(*FAILURES):
         yield
 
 
 def _frozen_parameters(module: nn.Module) -> list[nn.Parameter]:
+    """Return the parameters of a module that have `requires_grad=False`."""
     return [weight for weight in module.parameters() if not weight.requires_grad]
 
 
@@ -143,6 +157,7 @@ class _OriginalUsedError(Exception):
     """A computation uses the parameter `name` of the original module."""
 
     def __init__(self, name: str) -> None:
+        """Store the name of the original module's parameter that a copy has used."""
         super().__init__(name)
         self.name = name
 
@@ -151,21 +166,28 @@ class _OriginalWatch(TorchFunctionMode):
     """A context that raises `_OriginalUsedError` before torch computes with a trained weight of a module."""
 
     def __init__(self, original: nn.Module) -> None:
+        """Note the memory addresses of the trainable weights of `original`, to detect their use."""
         super().__init__()
-        self._names = {
-            address: name
-            for name, weight in original.named_parameters()
-            if weight.requires_grad and (address := address_of(weight)) is not None
-        }
+        self._names: dict[int, str] = {}
+        for name, weight in original.named_parameters():
+            address = address_of(weight)
+            if weight.requires_grad and address is not None:
+                self._names[address] = name
+
+    def _refuse_original_weights(self, values: Any) -> None:
+        """Raise `_OriginalUsedError` if a tensor in nested `values` shares memory with a watched weight."""
+        for value in leaves(values):
+            if isinstance(value, torch.Tensor) and address_of(value) in self._names:
+                raise _OriginalUsedError(self._names[address_of(value) or 0])
 
     def __torch_function__(
         self, func: Any, types: Any, args: Any = (), kwargs: Mapping[str, Any] | None = None
     ) -> Any:
-        result = None
-        is_attribute = getattr(func, "__name__", "") == "__get__"
-        if is_attribute:  # reading the shape or the device of the original does no harm
-            result = func(*args, **(kwargs or {}))
-        for value in leaves(result if is_attribute else (args, kwargs)):
-            if isinstance(value, torch.Tensor) and address_of(value) in self._names:
-                raise _OriginalUsedError(self._names[address_of(value) or 0])
-        return result if is_attribute else func(*args, **(kwargs or {}))
+        """Run a torch function, but raise `_OriginalUsedError` if it uses a weight of the watched module."""
+        if getattr(func, "__name__", "") == "__get__":
+            # reading the shape or the device of the original does no harm, so only the result counts
+            attribute = func(*args, **(kwargs or {}))
+            self._refuse_original_weights(attribute)
+            return attribute
+        self._refuse_original_weights((args, kwargs))
+        return func(*args, **(kwargs or {}))

@@ -30,7 +30,7 @@ LARGE_BYTES = 32_000_000
 
 
 class SharedModel:
-    """A torch model that is `Shared`.
+    """A torch model that simulated clients use in turn. It implements the protocol `Shared`.
 
     The fingerprint covers the attributes of the model, its layers, its loss and its optimiser, and all that
     they refer to. The modes of the layers (training or evaluation) are not in it: each client has its own.
@@ -40,11 +40,12 @@ class SharedModel:
     """
 
     def __init__(self, model: SimpleTorchModel, names: Collection[str]) -> None:
+        """Take a snapshot of an unused model, except for the weights `names`, which each task overwrites."""
         self.model = model
         state = model.module.state_dict(keep_vars=True)
-        self._weights = {id(each): each for name in names if torch.is_tensor(each := state.get(name))}
+        self._weights = {id(state[name]): state[name] for name in names if torch.is_tensor(state.get(name))}
         self._layers = {id(layer): layer for layer in model.module.modules()}
-        self._first_modes = self._modes()
+        self._first_modes = self._training_flags()
         self.fingerprint = self._take_fingerprint()
         #: the objects by which code can tell this model from another one
         self._parts = [model, model.optimizer, *self._layers.values(), *self._weights.values()]
@@ -52,15 +53,22 @@ class SharedModel:
 
     @staticmethod
     def of(model: Any, names: Collection[str]) -> SharedModel | None:
-        """Return None for a model that cannot be checked, or whose answers would be its own tensors."""
+        """Wrap a torch model for use by several simulated clients, whose tasks overwrite weights `names`.
+
+        Return None if sharing is unsafe: the model's state cannot be checked for changes, it loads weights in
+        its own way, or `get_params` does not return copies.
+        """
         if not isinstance(model, SimpleTorchModel) or not model.copy_on_get_params:
             return None
-        if not declared(model, "allows_views") or not all(map(_loads_plainly, model.module.modules())):
+        if not declared(model, "allows_views") or not all(map(_has_default_loading, model.module.modules())):
             return None  # it may keep some of its weights, or mix them with the new ones
         shared = SharedModel(model, names)
-        return shared if shared.fingerprint is not None else None
+        if shared.fingerprint is None:
+            return None
+        return shared
 
     def is_known_outside(self) -> bool:
+        """Tell whether other code refers to this model or its layers, which makes sharing it unsafe."""
         if OwnCode(self.model).uses_identities():
             return True
         inside, held = _references_within(self)
@@ -76,53 +84,69 @@ class SharedModel:
         return False
 
     def enter(self, modes: bytes | None) -> None:
+        """Prepare for a client's task: count the references to the model, and set its `training` flags.
+
+        `modes` has a byte for each layer, as `leave` returned for this client. None means the initial flags.
+        """
         self._references = self._count_references()  # before a variable of this method refers to a layer
         for layer, mode in zip(self._layers.values(), modes or self._first_modes, strict=True):
             if layer.training != mode:
                 layer.training = bool(mode)
 
     def leave(self) -> tuple[bytes, bool]:
+        """End a client's task. Return the layers' `training` flags, and whether other state has changed.
+
+        New weights do not count as a change, but a new reference to the model or a layer does.
+        """
         counts = zip(self._count_references(), self._references, strict=True)
-        is_kept = any(now > before for now, before in counts)
-        return self._modes(), is_kept or self._take_fingerprint() != self.fingerprint
+        has_new_reference = any(now > before for now, before in counts)
+        return self._training_flags(), has_new_reference or self._take_fingerprint() != self.fingerprint
 
     def is_part_of(self, value: Any) -> bool:
         """Tell whether a value may refer to a layer of this model, or to the memory of its weights."""
         try:
-            _Search(self._weights, self._layers).dump(value)
+            _ReferenceSearch(self._weights, self._layers).dump(value)
         except Exception:  # noqa: BLE001  # as for the fingerprint
             return True
         return False
 
     def rest(self) -> None:
-        """Free the memory of large weights, which the next task replaces. New memory is free until then."""
-        weights = [each for each in self._weights.values() if each.is_cpu]
-        if sum(each.nbytes for each in weights) >= LARGE_BYTES:
+        """Swap large weights for uninitialised tensors, which use no RAM until the next task writes them."""
+        weights = [weight for weight in self._weights.values() if weight.is_cpu]
+        if sum(weight.nbytes for weight in weights) >= LARGE_BYTES:
             tied = aliased_ids(self.model.module)
-            for each in weights:
-                if id(each) not in tied:
-                    each.data = torch.empty_like(each)
+            for weight in weights:
+                if id(weight) not in tied:
+                    weight.data = torch.empty_like(weight)
 
     def _has_outside_holder(self, inside: Counter[int], held: set[int]) -> bool:
-        """Tell whether a part has references beside those that `_references_within` has found."""
-        of_torch = _callbacks_of_new_modules()
+        """Tell whether outside code holds a reference to the model, its optimiser, a layer or a weight.
+
+        Args:
+            inside: the number of references from within the model, by the `id` of their target.
+            held: the `id` of each object within the model, to recognise its own weak references.
+        """
+        torch_callbacks = _callbacks_of_new_modules()
         for number, part in zip(_reference_counts(self._parts), self._parts, strict=True):
             if number > inside[id(part)]:
                 return True
             if part is self.model:
                 continue
             for reference in weakref.getweakrefs(part):
-                if id(reference) not in held and _callback_code(reference) not in of_torch:
+                if id(reference) not in held and _callback_code(reference) not in torch_callbacks:
                     return True
         return False
 
     def _count_references(self) -> list[int]:
+        """Return the strong and weak reference counts of the model, its optimiser, layers and weights."""
         return [*_reference_counts(self._parts), *map(weakref.getweakrefcount, self._parts)]
 
-    def _modes(self) -> bytes:
+    def _training_flags(self) -> bytes:
+        """Return a byte for each layer: 1 in training mode, and 0 in evaluation mode."""
         return bytes(layer.training for layer in self._layers.values())
 
     def _take_fingerprint(self) -> bytes | None:
+        """Serialise the model's state without its weights, to detect changes. Return None if that fails."""
         file = io.BytesIO()
         try:
             _Fingerprint(file, self._weights, self._layers).dump(vars(self.model))
@@ -131,14 +155,14 @@ class SharedModel:
         return file.getvalue()
 
 
-def _reference_counts(parts: list[Any]) -> list[int]:
+def _reference_counts(objects: list[Any]) -> list[int]:
     """Return the number of references to each object, without those that the counting itself needs."""
-    *counts, of_unused = map(sys.getrefcount, [*parts, object()])
-    return [count - of_unused for count in counts]
+    *counts, overhead = map(sys.getrefcount, [*objects, object()])
+    return [count - overhead for count in counts]
 
 
 def _callbacks_of_new_modules() -> set[CodeType]:
-    """Return the code of the callbacks of those weak references that every new module gets.
+    """Return the code objects of the weakref callbacks that torch itself attaches to every new module.
 
     Once anything in the process has been compiled, torch registers each new module in a weak dictionary.
     """
@@ -156,14 +180,17 @@ def _callback_code(reference: object) -> CodeType | None:
 
 
 def _references_within(root: object) -> tuple[Counter[int], set[int]]:
-    """Return how often the contents of an object refer to each `id`, and the `id` of each content."""
+    """Count the references among all objects that are reachable from `root`.
+
+    Return the number of references to each object by its `id`, and the set of all these objects' ids.
+    """
     contents = contents_of(root)
-    references = Counter(id(each) for holder in contents for each in referents_of(holder))
+    references = Counter(id(referent) for holder in contents for referent in referents_of(holder))
     return references, set(map(id, contents))
 
 
 def set_modes(model: SimpleTorchModel, modes: bytes) -> None:
-    """Give the layers of a client's own model the modes that `SharedModel.leave` has returned."""
+    """Set the `training` flag of each layer of a model. `modes` has one byte, 0 or 1, for each layer."""
     for layer, mode in zip(model.module.modules(), modes, strict=False):
         layer.training = bool(mode)
 
@@ -172,63 +199,88 @@ class _Fingerprint(pickle.Pickler):
     """A pickler whose output is only compared. It also writes the state that pickles leave out."""
 
     def __init__(self, file: io.BytesIO, weights: Collection[int], layers: Collection[int]) -> None:
-        super().__init__(file)
-        self._weights, self._layers = weights, layers
+        """Create a pickler that writes a comparable snapshot of a model to `file`.
 
-    def reducer_override(self, part: Any) -> Any:
-        if part is tuple:
+        `weights` has the ids of tensors whose values are left out, and `layers` those of layers whose
+        `training` flag is left out.
+        """
+        super().__init__(file)
+        self._weights = weights
+        self._layers = layers
+
+    def reducer_override(self, value: Any) -> Any:
+        """Tell pickle to write a comparable summary of a tensor, module, optimiser, class or function.
+
+        The summary includes gradients, hooks and closures. Other objects are pickled as usual.
+        """
+        if value is tuple:
             return NotImplemented
-        if isinstance(part, type | ModuleType):
-            return tuple, (id(part),)
-        if isinstance(part, torch.Tensor):
-            values = None if id(part) in self._weights else _checksum(part)
-            gradient, hooks = part.grad if part.is_leaf else None, map(len, tensor_hooks(part))
-            return tuple, (values, part.requires_grad, gradient, vars(part), *hooks)
-        if isinstance(part, nn.Module | Optimizer):
+        if isinstance(value, type | ModuleType):
+            return tuple, (id(value),)
+        if isinstance(value, torch.Tensor):
+            if id(value) in self._weights:
+                values = None
+            else:
+                values = _checksum(value)
+            gradient = value.grad if value.is_leaf else None
+            hooks = map(len, tensor_hooks(value))
+            return tuple, (values, value.requires_grad, gradient, vars(value), *hooks)
+        if isinstance(value, nn.Module | Optimizer):
             # most attributes are empty tables of hooks
-            state = {name: each for name, each in vars(part).items() if not _is_empty(each)}
-            if id(part) in self._layers:
+            state = {name: attribute for name, attribute in vars(value).items() if not _is_empty(attribute)}
+            if id(value) in self._layers:
                 del state["training"]
-            if isinstance(part, Optimizer):  # loading a state changes the order
-                state["param_groups"] = [sorted(group.items()) for group in part.param_groups]
-            return tuple, (id(type(part)),), state
-        if isinstance(part, FunctionType):
-            cells = [cell.cell_contents for cell in part.__closure__ or ()]
-            return tuple, (id(part.__code__),), [cells, part.__defaults__, vars(part)]
+            if isinstance(value, Optimizer):  # loading a state changes the order
+                state["param_groups"] = [sorted(group.items()) for group in value.param_groups]
+            return tuple, (id(type(value)),), state
+        if isinstance(value, FunctionType):
+            cells = [cell.cell_contents for cell in value.__closure__ or ()]
+            return tuple, (id(value.__code__),), [cells, value.__defaults__, vars(value)]
         return NotImplemented
 
 
-class _Search(_Fingerprint):
+class _ReferenceSearch(_Fingerprint):
     """A pickler that raises LookupError at one of these layers, or at a view of one of these weights."""
 
     def __init__(self, weights: Mapping[int, torch.Tensor], layers: Collection[int]) -> None:
+        """Prepare to search values for references to a model's `weights` and `layers`, both given by `id`."""
         super().__init__(io.BytesIO(), weights, layers)
-        storages = (each.untyped_storage() for each in weights.values())
-        self._memory = [range(each.data_ptr(), each.data_ptr() + each.nbytes()) for each in storages]
+        storages = (weight.untyped_storage() for weight in weights.values())
+        self._memory = [
+            range(storage.data_ptr(), storage.data_ptr() + storage.nbytes()) for storage in storages
+        ]
 
-    def reducer_override(self, part: Any) -> Any:
-        if id(part) in self._layers:
+    def reducer_override(self, value: Any) -> Any:
+        """Raise LookupError if pickle meets a layer of the model, or an array in its weights' memory."""
+        if id(value) in self._layers:
             raise LookupError
-        if isinstance(part, torch.Tensor) or (isinstance(part, np.ndarray) and not part.dtype.hasobject):
-            address = part.data_ptr() if isinstance(part, torch.Tensor) else part.ctypes.data
-            if any(address in each for each in self._memory):
+        if isinstance(value, torch.Tensor) or (isinstance(value, np.ndarray) and not value.dtype.hasobject):
+            if isinstance(value, torch.Tensor):
+                address = value.data_ptr()
+            else:
+                address = value.ctypes.data
+            if any(address in addresses for addresses in self._memory):
                 raise LookupError
             return tuple, ()
-        return super().reducer_override(part)
+        return super().reducer_override(value)
 
 
-def _loads_plainly(layer: nn.Module) -> bool:
-    """Tell whether only torch's own code loads a state dict into a layer."""
-    classes = (each for each in type(layer).__mro__ if not each.__module__.startswith("torch."))
-    methods = (name for owner in (layer, *classes) for name, each in vars(owner).items() if callable(each))
-    is_own = any("load" in name and name.endswith("state_dict") for name in methods)
-    return not (is_own or hooks_at(layer.register_load_state_dict_pre_hook))
+def _has_default_loading(layer: nn.Module) -> bool:
+    """Tell whether a layer loads a state dict with torch's code alone, without overrides or pre-hooks."""
+    user_classes = [cls for cls in type(layer).__mro__ if not cls.__module__.startswith("torch.")]
+    for owner in (layer, *user_classes):
+        for name, member in vars(owner).items():
+            if callable(member) and "load" in name and name.endswith("state_dict"):
+                return False
+    return not hooks_at(layer.register_load_state_dict_pre_hook)
 
 
 def _is_empty(value: Any) -> bool:
+    """Tell whether a value is an empty dict or an empty set."""
     return isinstance(value, dict | set) and not value
 
 
 def _checksum(tensor: torch.Tensor) -> tuple[Any, ...]:
+    """Return a tensor's shape, its dtype, and the CRC-32 of its bytes."""
     content = tensor.detach().cpu().contiguous().reshape(-1).view(torch.uint8).numpy()
     return tuple(tensor.shape), str(tensor.dtype), zlib.crc32(content.data)

@@ -1,4 +1,4 @@
-"""The check that a step of a stack has the numbers of plain training, on the user's own module and loss.
+"""The check that stacked training (many clients in one computation) equals ordinary training.
 
 It compares single steps that start from the same weights, because rounding errors grow over many steps.
 Some differences show only in a few batches, such as those of a hook that clips gradients. So the check also
@@ -41,13 +41,17 @@ StepResult = dict[str, torch.Tensor]
 def step_result(
     loss: torch.Tensor, gradients: Mapping[str, torch.Tensor | None], values: Tensors
 ) -> StepResult:
-    """Return the numbers of one client's step. The optimiser has not changed the `values` yet."""
+    """Collect the loss, gradients and weights of one training step in a dict, for a comparison.
+
+    The keys are phrases for messages, such as "the gradient of fc.weight". `values` are the parameters and
+    buffers before the optimiser's update.
+    """
     result = {"the loss": loss.detach().reshape(())}
     for name, gradient in gradients.items():
         if gradient is not None:
-            result[f"the gradient of {_short(name)}"] = gradient.detach().to_dense()
+            result[f"the gradient of {_display_name(name)}"] = gradient.detach().to_dense()
     for name, value in values.items():
-        result[f"the value of {_short(name)}"] = value.detach().clone()
+        result[f"the value of {_display_name(name)}"] = value.detach().clone()
     return result
 
 
@@ -65,12 +69,13 @@ class StackCheck:
     """A copy of a module and its loss, which computes steps as plain training does.
 
     Its methods raise the errors of the module, and leave the global random generators as they were.
-
-    Args:
-        trained: the names of the parameters that the optimiser changes.
     """
 
     def __init__(self, example: WithLoss, trained: Collection[str], device: torch.device | str) -> None:
+        """Copy a module and its loss, as the reference with which vectorised training is compared.
+
+        `trained` has the names of the parameters that the optimiser changes.
+        """
         self._plain = copy_module(example)
         self._trained = trained
         self._device = device
@@ -79,9 +84,13 @@ class StackCheck:
         self.has_embeddings = False
 
     def run(self, step: PlainStep) -> StepResult | str:
-        """Return the numbers of a plain step, or the reason why a stack cannot do what the module does."""
+        """Compute one client's training step in the ordinary way. Return its loss, gradients and weights.
+
+        If the module does something that vectorised training cannot reproduce, such as drawing random
+        numbers, return a sentence that says so instead.
+        """
         outside_before = self._code.outside_state()
-        watch = _Watch(hides_gradients=False)
+        watch = _CallRecorder(hides_gradients=False)
         with rng_state.preserved():
             generators_before = _generator_states()
             result = self._compute(step, watch)
@@ -94,11 +103,14 @@ class StackCheck:
             return "the module registers a hook for a gradient, which a stack would not call"
         if watch.has_read_hidden and self._calls_in_stack(step) != watch.calls:
             return "the module has a backward hook or code that depends on requires_grad, which a stack hides"
-        self.has_embeddings |= any(each in EMBEDDINGS for each in watch.calls)
+        self.has_embeddings |= any(function in EMBEDDINGS for function in watch.calls)
         return result
 
     def difference(self, step: PlainStep, plain: StepResult, stacked: StepResult) -> str | None:
-        """Return how the results of a step differ, or None if rounding explains it."""
+        """Compare the results of one training step, computed ordinarily (`plain`) and vectorised.
+
+        Return a sentence about the difference, or None if rounding explains it.
+        """
         for name in plain.keys() ^ stacked.keys():
             return f"{name} exists only with a stack, or only without one"
         distances = _large_distances(plain, stacked)
@@ -108,23 +120,31 @@ class StackCheck:
             if _large_distances(plain, self._compute(step)):
                 return "the module computes other numbers each time, from the same weights and the same batch"
             # where rounding has a large effect, as at the kink of a ReLU, slightly moved weights have one too
-            nearby = [_distances(plain, self._compute(each)) for each in _nearby_steps(step, self._trained)]
+            nearby = [
+                _distances(plain, self._compute(other)) for other in _perturbed_steps(step, self._trained)
+            ]
         # the errors of large gradients also reach those that should be zero
-        of_gradients = [each[name] for each in nearby for name in each if name.startswith("the gradient")]
+        gradient_effects = [
+            effects[name] for effects in nearby for name in effects if name.startswith("the gradient")
+        ]
         for name, distance in distances.items():
-            own = max(each.get(name, 0.0) for each in nearby)
-            if distance > max([MARGIN * own, *of_gradients]):
+            effect = max(effects.get(name, 0.0) for effects in nearby)
+            if distance > max([MARGIN * effect, *gradient_effects]):
                 return f"a stack computes other numbers than plain training, such as {name}"
         return None
 
     def _calls_in_stack(self, step: PlainStep) -> list[Any]:
-        """Return the functions that the module calls if it cannot see which tensors have gradients."""
-        watch = _Watch(hides_gradients=True)
+        """Return the torch functions that a step calls when `requires_grad` is hidden, as under `vmap`."""
+        watch = _CallRecorder(hides_gradients=True)
         with rng_state.preserved():
             self._compute(step, watch)
         return watch.calls
 
-    def _compute(self, step: PlainStep, watch: _Watch | None = None) -> StepResult:
+    def _compute(self, step: PlainStep, watch: _CallRecorder | None = None) -> StepResult:
+        """Load a step's weights, and run its batch forward and backward. Return loss, gradients, weights.
+
+        `watch` records the torch functions that the forward pass calls.
+        """
         plain = self._plain
         with torch.no_grad():
             for name, tensor in plain.tensors().items():
@@ -134,41 +154,51 @@ class StackCheck:
         for batch in (step.batch, step.before):
             if batch is not None:
                 converted = as_batch(plain.module, plain.criterion, *batch, self._device)
-                inputs += [each.clone() for each in converted]  # a layer may work in place
-        with watch or _Watch(hides_gradients=False):
+                inputs += [tensor.clone() for tensor in converted]  # a layer may work in place
+        with watch or _CallRecorder(hides_gradients=False):
             loss, _ = plain(*inputs)
         loss.backward()
         tensors = plain.tensors()
         return step_result(loss, {name: tensors[name].grad for name in self._trained}, tensors)
 
 
-class _Watch(TorchFunctionMode):
+class _CallRecorder(TorchFunctionMode):
     """A record of the functions of torch that some code calls, without the attributes that it reads."""
 
     def __init__(self, *, hides_gradients: bool) -> None:
+        """Start an empty list of torch calls. With `hides_gradients`, tensors seem to need no gradient."""
         super().__init__()
         self._hides_gradients = hides_gradients
         self.calls: list[Callable[..., Any]] = []
         self.has_read_hidden = False
 
     def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        """Record and run a torch function. Note reads of `requires_grad` and `grad_fn`, or hide them."""
         if getattr(func, "__name__", "") != "__get__":
             self.calls.append(func)
-        elif (name := resolve_name(func)) in _HIDDEN:
-            self.has_read_hidden = True
-            if self._hides_gradients:
-                return _HIDDEN[name]
+        else:
+            attribute = resolve_name(func)
+            if attribute in _HIDDEN:
+                self.has_read_hidden = True
+                if self._hides_gradients:
+                    return _HIDDEN[attribute]
         return func(*args, **(kwargs or {}))
 
 
 def _generator_states() -> list[Any]:
-    """Return the states of the global generators. `vmap` itself refuses those of accelerators."""
+    """Return the states of the global random generators of Python, NumPy and torch on the CPU.
+
+    Those of accelerators are not needed, since `vmap` itself refuses to draw from them.
+    """
     _, keys, *position = np.random.get_state()
     return [random.getstate(), np.asarray(keys).tobytes(), position, torch.get_rng_state().numpy().tobytes()]
 
 
 def _distances(plain: StepResult, other: StepResult) -> dict[str, float]:
-    """Return the distance of each pair of tensors. Those of a diverged plain training are left out."""
+    """Return the Euclidean distance between the tensors of the same name in two results of a step.
+
+    Tensors that are not finite in `plain` are left out, since that training has diverged.
+    """
     distances = {}
     for name, expected in plain.items():
         if name in other and math.isfinite(_norm(expected)):
@@ -178,9 +208,9 @@ def _distances(plain: StepResult, other: StepResult) -> dict[str, float]:
 
 
 def _large_distances(plain: StepResult, other: StepResult) -> dict[str, float]:
-    """Return the distances that are larger than rounding usually makes them."""
+    """Return the distances between same-named tensors of two results that exceed usual rounding errors."""
     # a gradient that should be zero, such as that of a bias before a normalisation, is only rounding errors
-    scale = max([1.0, *(_norm(each) for name, each in plain.items() if name.startswith("the gradient"))])
+    scale = max([1.0, *(_norm(tensor) for name, tensor in plain.items() if name.startswith("the gradient"))])
     large = {}
     for name, distance in _distances(plain, other).items():
         precision = _precision(plain[name])
@@ -189,8 +219,11 @@ def _large_distances(plain: StepResult, other: StepResult) -> dict[str, float]:
     return large
 
 
-def _nearby_steps(step: PlainStep, trained: Collection[str]) -> Iterator[PlainStep]:
-    """Yield steps whose weights have moved a little more than by rounding, in opposite directions."""
+def _perturbed_steps(step: PlainStep, trained: Collection[str]) -> Iterator[PlainStep]:
+    """Yield copies of a training step's inputs, with tiny random changes to the weights named `trained`.
+
+    The changes are a little larger than rounding errors, and come in pairs of opposite sign.
+    """
     for seed, sign in itertools.product(range(DIRECTIONS), (1, -1)):
         generator = torch.Generator().manual_seed(seed)
         values = dict(step.values)
@@ -202,7 +235,10 @@ def _nearby_steps(step: PlainStep, trained: Collection[str]) -> Iterator[PlainSt
 
 
 def _precision(tensor: torch.Tensor) -> float:
-    """Return the relative rounding error of a tensor. A module in float64 may compute a part in float32."""
+    """Return the machine epsilon of a tensor's dtype, but at least that of float32.
+
+    A module in float64 may compute some of its operations in float32.
+    """
     single = torch.finfo(torch.float32).eps
     if tensor.is_floating_point():
         return max(single, torch.finfo(tensor.dtype).eps)
@@ -210,8 +246,10 @@ def _precision(tensor: torch.Tensor) -> float:
 
 
 def _norm(tensor: torch.Tensor) -> float:
+    """Return the Euclidean norm of a tensor, computed in float64."""
     return float(tensor.cpu().double().norm())
 
 
-def _short(name: str) -> str:
+def _display_name(name: str) -> str:
+    """Return a parameter's name as the user knows it, without the wrapper's prefix "module."."""
     return name.removeprefix("module.")

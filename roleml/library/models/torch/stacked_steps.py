@@ -20,7 +20,7 @@ STEP = "step"
 
 @dataclass(frozen=True)
 class Rule:
-    """The options of a group of parameters, with torch's names. Only Adam and AdamW have `betas`."""
+    """The update rule of one optimiser parameter group, with torch's names. Only Adam(W) has `betas`."""
 
     lr: float
     weight_decay: float
@@ -36,16 +36,26 @@ class Rule:
     @property
     def averages(self) -> tuple[str, ...]:
         """The names of the tensors that the optimiser keeps for each parameter."""
+        if self.betas and self.amsgrad:
+            return ("exp_avg", "exp_avg_sq", "max_exp_avg_sq")
         if self.betas:
-            return ("exp_avg", "exp_avg_sq", *(["max_exp_avg_sq"] if self.amsgrad else []))
-        return ("momentum_buffer",) if self.momentum else ()
+            return ("exp_avg", "exp_avg_sq")
+        if not self.momentum:
+            return ()
+        return ("momentum_buffer",)
 
-    def changed(self, options: Mapping[str, Any], known: Set[str]) -> Rule:
-        """Return this rule with those options that the optimiser knows."""
-        return replace(self, **_numbers(options, options.keys() & known)) if options else self
+    def with_options(self, options: Mapping[str, Any], known: Set[str]) -> Rule:
+        """Return these optimiser settings overridden by `options`, such as `lr`, if named in `known`."""
+        if options:
+            return replace(self, **_float_options(options, options.keys() & known))
+        return self
 
     def step(self, weight: torch.Tensor, gradient: torch.Tensor, state: Tensors) -> None:
-        """Change the weights and their state: the `averages`, and with them the count `STEP`."""
+        """Make one SGD or Adam step in place, on a parameter that has a row for each client.
+
+        `state` has the optimiser's moving averages and step counts, and is updated too. It is empty for SGD
+        without momentum.
+        """
         if self.maximize:
             gradient = -gradient
         if self.weight_decay and self.decoupled_weight_decay:
@@ -55,26 +65,40 @@ class Rule:
         if state:
             state[STEP] += 1
         if self.betas:
-            self._adam(weight, gradient, state)
+            self._adam_step(weight, gradient, state)
         else:
-            weight.add_(self._with_momentum(gradient, state) if state else gradient, alpha=-self.lr)
+            if state:
+                gradient = self._with_momentum(gradient, state)
+            weight.add_(gradient, alpha=-self.lr)
 
     def _with_momentum(self, gradient: torch.Tensor, state: Tensors) -> torch.Tensor:
+        """Update SGD's momentum buffer in `state` with a gradient, and return the direction of the step."""
         velocity = state["momentum_buffer"].mul_(self.momentum)
         if self.dampening:  # but not in a client's first step
-            velocity.addcmul_(gradient, _for_rows(1 - self.dampening * (state[STEP] > 1).double(), gradient))
+            velocity.addcmul_(
+                gradient, _broadcast_per_client(1 - self.dampening * (state[STEP] > 1).double(), gradient)
+            )
         else:
             velocity.add_(gradient)
-        return gradient.add(velocity, alpha=self.momentum) if self.nesterov else velocity
+        if self.nesterov:
+            return gradient.add(velocity, alpha=self.momentum)
+        return velocity
 
-    def _adam(self, weight: torch.Tensor, gradient: torch.Tensor, state: Tensors) -> None:
-        first, second = self.betas
-        mean = state["exp_avg"].lerp_(gradient, 1 - first)
-        square = state["exp_avg_sq"].mul_(second).addcmul_(gradient, gradient, value=1 - second)
+    def _adam_step(self, weight: torch.Tensor, gradient: torch.Tensor, state: Tensors) -> None:
+        """Update Adam's moving averages in `state`, and then `weight`, in place. Each client has one row."""
+        beta1, beta2 = self.betas
+        mean = state["exp_avg"].lerp_(gradient, 1 - beta1)
+        square = state["exp_avg_sq"].mul_(beta2).addcmul_(gradient, gradient, value=1 - beta2)
         if self.amsgrad:
             square = torch.maximum(state["max_exp_avg_sq"], square, out=state["max_exp_avg_sq"])
-        divisor = square.sqrt().div_(_for_rows((1 - second ** state[STEP]).sqrt(), weight)).add_(self.eps)
-        weight.addcdiv_(mean, divisor.mul_(_for_rows(1 - first ** state[STEP], weight)), value=-self.lr)
+        divisor = (
+            square.sqrt()
+            .div_(_broadcast_per_client((1 - beta2 ** state[STEP]).sqrt(), weight))
+            .add_(self.eps)
+        )
+        weight.addcdiv_(
+            mean, divisor.mul_(_broadcast_per_client(1 - beta1 ** state[STEP], weight)), value=-self.lr
+        )
 
 
 _OPTIONS = frozenset(each.name for each in fields(Rule))
@@ -82,25 +106,32 @@ _OPTIONS = frozenset(each.name for each in fields(Rule))
 
 def rule_of(optimizer: Optimizer, group: dict[str, Any]) -> Rule:
     """Return the current options of one of an optimiser's `param_groups`."""
-    options = _numbers(group, optimizer.defaults.keys())
+    options = _float_options(group, optimizer.defaults.keys())
     if type(optimizer) is AdamW:  # torch 2.6 does not have the option
         options["decoupled_weight_decay"] = True
     return Rule(**options)
 
 
-def _numbers(options: Mapping[str, Any], names: Set[str]) -> dict[str, Any]:
-    return {
-        name: tuple(map(float, options[name])) if name == "betas" else float(options[name])
-        for name in _OPTIONS.intersection(names)
-    }
+def _float_options(options: Mapping[str, Any], names: Set[str]) -> dict[str, Any]:
+    """Return the optimiser options in `names` that affect the update, such as `lr`, as Python floats."""
+    floats: dict[str, Any] = {}
+    for name in _OPTIONS.intersection(names):
+        if name == "betas":
+            floats[name] = tuple(map(float, options[name]))
+        else:
+            floats[name] = float(options[name])
+    return floats
 
 
 def step_count(steps: float, group: dict[str, Any], weight: torch.Tensor) -> torch.Tensor:
-    """Return the number of steps in the form that Adam keeps."""
+    """Return a count of steps as the tensor that torch's Adam keeps in the state of `weight`.
+
+    It is on the CPU, unless the optimiser's parameter `group` is `fused` or `capturable`.
+    """
     on_device = group.get("fused") or group.get("capturable")
     return torch.tensor(steps, dtype=torch.float32, device=weight.device if on_device else "cpu")
 
 
-def _for_rows(numbers: torch.Tensor, stacked: torch.Tensor) -> torch.Tensor:
-    """Return a number for each client in a shape that applies it to the client's row."""
+def _broadcast_per_client(numbers: torch.Tensor, stacked: torch.Tensor) -> torch.Tensor:
+    """Reshape one number per client to `(clients, 1, ...)`, with the dtype and device of `stacked`."""
     return numbers.to(stacked.dtype).to(stacked.device).view(-1, *[1] * (stacked.dim() - 1))

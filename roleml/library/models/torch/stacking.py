@@ -57,35 +57,45 @@ _CHANGES_ATTRIBUTES = "the module changes attributes that are not parameters or 
 
 
 def is_large(module: nn.Module) -> bool:
-    """Tell whether such modules train faster one after the other."""
-    known = (each for each in module.parameters() if not isinstance(each, nn.UninitializedParameter))
-    return sum(each.numel() for each in known if each.is_cpu) > MOST_PARAMETERS
+    """Tell whether a module has too many parameters on the CPU to gain from training many copies at once."""
+    initialised = (
+        weight for weight in module.parameters() if not isinstance(weight, nn.UninitializedParameter)
+    )
+    return sum(weight.numel() for weight in initialised if weight.is_cpu) > MOST_PARAMETERS
 
 
 def obstacle(model: Any, batch: Any = None) -> str | None:
-    """Return why a model cannot be part of a stack, or None. With a batch, a stack is tried."""
+    """Return why copies of a model cannot be trained as one vectorised computation, or None if they can.
+
+    With a `batch`, such a training is also tried, and compared with ordinary training.
+    """
     reasons: list[str] = []
     stacker = Stacker(lambda _, reason: reasons.append(reason))
-    if (start := stacker.start(model)) and batch is not None:
+    start = stacker.start(model)
+    if start and batch is not None:
         stacker.train([Epoch(start, [batch] * CHECKED_STEPS) for _ in range(2)])
-    return reasons[0] if reasons else None
+    if not reasons:
+        return None
+    return reasons[0]
 
 
-def _evident_obstacle(model: Any) -> str | None:
+def _static_obstacle(model: Any) -> str | None:
+    """Inspect a model without running it. Return why it rules out vectorised training, or None."""
     if not declared(model, "trains_in_stacks") or "train" in vars(model):
         return "the model does not use RoleML's training loop for pairs of tensors"
-    if type(optimizer := model.optimizer) not in OPTIMIZERS:
+    optimizer = model.optimizer
+    if type(optimizer) not in OPTIMIZERS:
         return f"a stack has the optimisers SGD, Adam and AdamW, and not {type(optimizer).__qualname__}"
     if not isinstance(model.criterion, nn.Module):
         return "the loss is not a torch module"
     if is_large(model.module):
         return f"a stack is slower for models with more than {MOST_PARAMETERS:,} parameters on the CPU"
-    trained = [each for group in optimizer.param_groups for each in group["params"]]
+    trained = [weight for group in optimizer.param_groups for weight in group["params"]]
     if not set(map(id, trained)) <= set(map(id, (*model.module.parameters(), *model.criterion.parameters()))):
         return "the optimiser has parameters outside of the module and the loss"
-    if any(nn.parameter.is_lazy(each) or each.is_complex() for each in trained):
+    if any(nn.parameter.is_lazy(weight) or weight.is_complex() for weight in trained):
         return "the module has lazy layers or complex numbers"
-    if any(step_hooks(optimizer)) or any(any(tensor_hooks(each)) for each in trained):
+    if any(step_hooks(optimizer)) or any(any(tensor_hooks(weight)) for weight in trained):
         return "the optimiser or a parameter has hooks"
     if not has_plain_step(optimizer):
         return "a method of the optimiser is replaced, or all optimisers have a hook"
@@ -96,13 +106,14 @@ def _evident_obstacle(model: Any) -> str | None:
     return None
 
 
-def _warn(name: str, reason: str) -> None:
+def _warn_not_stacked(name: str, reason: str) -> None:
+    """Warn once that modules of the class `name` are trained one by one instead of together, and why."""
     warn_once(logger, f"models with a {name} are trained one after the other: {reason}")
 
 
 @dataclass(eq=False)
-class _Kind:
-    """All that models with the same structure have in common."""
+class _Architecture:
+    """The objects that all models with the same layers and optimiser groups share in stacked training."""
 
     losses: Losses
     #: for each group of the optimiser, the names of the parameters that it trains
@@ -112,7 +123,7 @@ class _Kind:
     check: StackCheck
     #: the number of steps that were compared with plain training, and the shapes and types of their batches
     checked_steps: int = 0
-    checked_forms: set[Hashable] = field(default_factory=set)
+    checked_signatures: set[Hashable] = field(default_factory=set)
     is_refused: bool = False
 
 
@@ -120,7 +131,7 @@ class _Kind:
 class Weights:
     """The parameters and buffers of one client, and the state of its optimiser. They are never changed."""
 
-    kind: _Kind
+    architecture: _Architecture
     values: Tensors
     #: by the name of the parameter; `STEP` is a number
     state: Mapping[str, Mapping[str, Any]]
@@ -129,25 +140,30 @@ class Weights:
     options: frozenset[str]
 
     def write(self, model: Any) -> None:
-        """Copy the values into a model, which has the structure of the one that they began with."""
-        module, optimizer = model.module, model.optimizer
+        """Copy this client's parameters, buffers and optimiser state into a model with the same layers."""
+        module = model.module
+        optimizer = model.optimizer
         if not module.training:
             module.train()
         clear_gradients(optimizer)
         # FedProx takes new weights without a step for a mistake; this step is empty
         if any(step_hooks(optimizer)):
             optimizer.step()
-        parts = {"module": module, "criterion": model.criterion}
-        own = {name: _tensor_at(parts, name) for name in self.values}
+        roots = {"module": module, "criterion": model.criterion}
+        tensors = {name: _tensor_at(roots, name) for name in self.values}
         with torch.no_grad():
             for name, value in self.values.items():
-                own[name].copy_(value)
-        for group, names in zip(optimizer.param_groups, self.kind.groups, strict=True):
+                tensors[name].copy_(value)
+        for group, names in zip(optimizer.param_groups, self.architecture.groups, strict=True):
             for name in self.state.keys() & names:
-                state, weight = dict(self.state[name]), own[name]
+                state = dict(self.state[name])
+                weight = tensors[name]
                 steps = state.pop(STEP)
-                count = {STEP: step_count(steps, group, weight)} if "betas" in group else {}
-                averages = {key: torch.empty_like(weight).copy_(each) for key, each in state.items()}
+                if "betas" in group:
+                    count = {STEP: step_count(steps, group, weight)}
+                else:
+                    count = {}
+                averages = {key: torch.empty_like(weight).copy_(average) for key, average in state.items()}
                 optimizer.state[weight] = {**count, **averages}
 
 
@@ -167,82 +183,108 @@ class Epoch:
 class Stacker:
     """A trainer of stacks, which remembers the structures of models. Use it in one thread at a time."""
 
-    def __init__(self, tell: Callable[[str, str], None] = _warn) -> None:
-        """`tell` gets the name of each module that cannot be stacked, and the reason."""
-        self._tell = tell
-        self._kinds: dict[Hashable, _Kind | None] = {}
+    def __init__(self, report: Callable[[str, str], None] = _warn_not_stacked) -> None:
+        """Create a trainer that computes the models of many clients at once.
+
+        `report` is called with the class name and the reason for each module that it cannot train in this way.
+        """
+        self._report = report
+        self._architectures: dict[Hashable, _Architecture | None] = {}
 
     def start(self, model: Any) -> Weights | None:
-        """Return a copy of a model's values. Return None if it cannot be stacked."""
-        label = type(getattr(model, "module", model)).__qualname__
-        if reason := _evident_obstacle(model):
-            self._tell(label, reason)
+        """Copy a model's weights and optimiser state, as a client's starting point for `train`.
+
+        If the model cannot be trained in one computation with others, report the reason and return None.
+        """
+        class_name = type(getattr(model, "module", model)).__qualname__
+        reason = _static_obstacle(model)
+        if reason:
+            self._report(class_name, reason)
             return None
         model.module.train()
-        whole, optimizer = WithLoss(model.module, model.criterion), model.optimizer
-        own = whole.tensors()
-        names = {id(each): name for name, each in own.items() if each.requires_grad}
+        with_loss = WithLoss(model.module, model.criterion)
+        optimizer = model.optimizer
+        tensors = with_loss.tensors()
+        names = {id(tensor): name for name, tensor in tensors.items() if tensor.requires_grad}
         groups = [
-            [names[id(one)] for one in each["params"] if id(one) in names] for each in optimizer.param_groups
+            [names[id(weight)] for weight in group["params"] if id(weight) in names]
+            for group in optimizer.param_groups
         ]
         try:
-            key = _structure(whole, own), *map(tuple, groups)
-            if key not in self._kinds:
-                self._kinds[key] = None
-                losses = Losses(whole, model.device)
-                check = StackCheck(whole, [name for group in groups for name in group], model.device)
-                structure = _structure(losses.example, losses.example.tensors())
-                self._kinds[key] = _Kind(losses, groups, structure, check)
+            key = _structure_fingerprint(with_loss, tensors), *map(tuple, groups)
+            if key not in self._architectures:
+                self._architectures[key] = None
+                losses = Losses(with_loss, model.device)
+                check = StackCheck(with_loss, [name for group in groups for name in group], model.device)
+                structure = _structure_fingerprint(losses.example, losses.example.tensors())
+                self._architectures[key] = _Architecture(losses, groups, structure, check)
         except (pickle.PickleError, TypeError, AttributeError, RuntimeError) as error:
-            self._tell(label, f"the module cannot be copied for a stack, which pickles it: {error}")
+            self._report(class_name, f"the module cannot be copied for a stack, which pickles it: {error}")
             return None
-        if (kind := self._kinds[key]) is None or kind.is_refused:
+        architecture = self._architectures[key]
+        if architecture is None or architecture.is_refused:
             return None
-        states = {name: optimizer.state.get(own[name]) for group in groups for name in group}
+        states = {name: optimizer.state.get(tensors[name]) for group in groups for name in group}
         return Weights(
-            kind,
-            {name: each.detach().clone() for name, each in own.items()},
-            {name: {**copied(each), STEP: float(each.get(STEP, 1))} for name, each in states.items() if each},
+            architecture,
+            {name: tensor.detach().clone() for name, tensor in tensors.items()},
+            {
+                name: {**copied(state), STEP: float(state.get(STEP, 1))}
+                for name, state in states.items()
+                if state
+            },
             tuple(rule_of(optimizer, group) for group in optimizer.param_groups),
             frozenset(optimizer.param_groups[0]),
         )
 
     def train(self, epochs: Sequence[Epoch]) -> None:
-        """Train the epochs in as few stacks as possible.
+        """Train one epoch for each of many clients, and set each epoch's new `weights` and its `metrics`.
+
+        Clients with the same architecture and optimiser settings signature a stack: one vectorised computation.
 
         If a stack fails, its epochs stay as they were, without `metrics`. Their models can then train them
         one after the other, so that only the client that has caused an error raises it.
         """
         stacks: dict[tuple[tuple[Rule, ...], Hashable], list[Epoch]] = defaultdict(list)
         for epoch in epochs:
-            if not all(map(_is_pair, epoch.batches)):
+            if not all(map(_is_xy_batch, epoch.batches)):
                 self._refuse(epoch, "a batch is not a pair of arrays with a row for each sample")
-            if not epoch.weights.kind.is_refused and (rules := _rules(epoch)):
-                stacks[rules, (epoch.weights.kind, epoch.near and epoch.near[0])].append(epoch)
-        for key, alike in stacks.items():
+            if epoch.weights.architecture.is_refused:
+                continue
+            rules = _optimizer_rules(epoch)
+            if rules:
+                mu = epoch.near[0] if epoch.near else None
+                stacks[rules, (epoch.weights.architecture, mu)].append(epoch)
+        for key, members in stacks.items():
             try:
-                reason = _Stack(alike, key[0]).train()
+                reason = _Stack(members, key[0]).train()
             except (MemoryError, RuntimeError) as error:  # such as a lack of memory for the whole stack
-                reason = _reason_in(error)
+                reason = _explain_failure(error)
             if reason:
-                self._refuse(alike[0], reason)
+                self._refuse(members[0], reason)
 
     def _refuse(self, epoch: Epoch, reason: str) -> None:
-        epoch.weights.kind.is_refused = True
-        self._tell(type(epoch.weights.kind.losses.example.module).__qualname__, reason)
+        """Exclude all models with this epoch's architecture from vectorised training, and report why."""
+        epoch.weights.architecture.is_refused = True
+        self._report(type(epoch.weights.architecture.losses.example.module).__qualname__, reason)
 
 
-def _rules(epoch: Epoch) -> tuple[Rule, ...] | None:
-    """Return the options of the optimiser in an epoch, or None if one is not a number."""
+def _optimizer_rules(epoch: Epoch) -> tuple[Rule, ...] | None:
+    """Return the settings of each optimiser group, overridden by the epoch's options, such as `lr`.
+
+    Return None if one of these options is not a number.
+    """
     try:
-        if unknown := epoch.options.keys() - epoch.weights.options:
+        unknown = epoch.options.keys() - epoch.weights.options
+        if unknown:
             warn_of_misspelt(unknown, epoch.weights.options)
-        return tuple(rule.changed(epoch.options, epoch.weights.options) for rule in epoch.weights.rules)
+        return tuple(rule.with_options(epoch.options, epoch.weights.options) for rule in epoch.weights.rules)
     except (TypeError, ValueError):  # the optimiser itself will raise it for this client
         return None
 
 
-def _is_pair(batch: Any) -> bool:
+def _is_xy_batch(batch: Any) -> bool:
+    """Tell whether a batch is `(x, y)`: two arrays or tensors with the same number of samples."""
     if not isinstance(batch, tuple | list) or len(batch) != 2:
         return False
     x, y = batch
@@ -250,77 +292,102 @@ def _is_pair(batch: Any) -> bool:
 
 
 class _Stack:
-    """The epochs of clients with the same structure and the same options."""
+    """One vectorised epoch of clients with the same architecture and the same optimiser settings.
+
+    Each tensor has a *row* for each client. The *members* of a step are the clients that take part in it,
+    each as `(row, index of its batch)`.
+    """
 
     def __init__(self, epochs: Sequence[Epoch], rules: Sequence[Rule]) -> None:
+        """Stack the clients' weights and optimiser states, so that each tensor has a row per client.
+
+        `epochs` has each client's weights and batches, and `rules` the settings of each optimiser group.
+        """
         # clients with more batches come first, so most steps need a slice of the stack, and not a copy
         self._epochs = sorted(epochs, key=lambda epoch: -len(epoch.batches))
-        self._batches = [[each for each in epoch.batches if len(each[1])] for epoch in self._epochs]
-        self._kind = kind = epochs[0].weights.kind
-        self._rules = {name: rule for rule, names in zip(rules, kind.groups, strict=True) for name in names}
+        self._batches = [[batch for batch in epoch.batches if len(batch[1])] for epoch in self._epochs]
+        self._architecture = architecture = epochs[0].weights.architecture
+        self._rules = {
+            name: rule for rule, names in zip(rules, architecture.groups, strict=True) for name in names
+        }
         weights = [epoch.weights for epoch in self._epochs]
-        self._means = [MeanLoss(kind.losses.criterion_with(each.values)) for each in weights]
+        self._means = [MeanLoss(architecture.losses.criterion_with(client.values)) for client in weights]
         self._values = {
-            name: self._joined([each.values[name] for each in weights]) for name in weights[0].values
+            name: self._stack_tensors([client.values[name] for client in weights])
+            for name in weights[0].values
         }
         self._state = {
-            name: self._state_of(name, weights) for name, rule in self._rules.items() if rule.averages
+            name: self._stack_optimizer_state(name, weights)
+            for name, rule in self._rules.items()
+            if rule.averages
         }
         anchors = [epoch.near[1] for epoch in self._epochs if epoch.near]
         self._anchors = {
-            name: self._joined([one.values[name] for one in anchors]) for name in self._rules if anchors
+            name: self._stack_tensors([anchor.values[name] for anchor in anchors])
+            for name in self._rules
+            if anchors
         }
-        self._mu = epochs[0].near[0] if epochs[0].near else 0.0
+        if epochs[0].near:
+            self._mu = epochs[0].near[0]
+        else:
+            self._mu = 0.0
 
-    def _joined(self, rows: list[torch.Tensor]) -> torch.Tensor:
+    def _stack_tensors(self, rows: list[torch.Tensor]) -> torch.Tensor:
+        """Stack one tensor per client along a new first dimension."""
         first = rows[0]
         if first.dim() != 2:
             return torch.stack(rows)
         # the gradients of linear layers have this order in memory, and a step across two orders is slow
-        if all(each is first for each in rows):
+        if all(row is first for row in rows):
             return first.mT.contiguous().repeat(len(rows), 1, 1).mT
-        return torch.stack([each.mT for each in rows]).mT
+        return torch.stack([row.mT for row in rows]).mT
 
-    def _state_of(self, name: str, weights: Sequence[Weights]) -> Tensors:
-        states, zeros = (
-            [each.state.get(name, {}) for each in weights],
-            torch.zeros_like(weights[0].values[name]),
-        )
-        own = {key: [each.get(key) for each in states] for key in self._rules[name].averages}
-        return {
-            STEP: torch.tensor([each.get(STEP, 0) for each in states], dtype=torch.float64),
-            **{
-                key: self._joined([zeros if one is None else one for one in rows])
-                for key, rows in own.items()
-            },
-        }
+    def _stack_optimizer_state(self, name: str, weights: Sequence[Weights]) -> Tensors:
+        """Stack all clients' optimiser states for the parameter `name`. A missing state counts as zeros."""
+        states = [client.state.get(name, {}) for client in weights]
+        zeros = torch.zeros_like(weights[0].values[name])
+        stacked = {STEP: torch.tensor([state.get(STEP, 0) for state in states], dtype=torch.float64)}
+        for key in self._rules[name].averages:
+            rows = [state.get(key) for state in states]
+            stacked[key] = self._stack_tensors([zeros if row is None else row for row in rows])
+        return stacked
 
     def train(self) -> str | None:
-        """Train the epochs. If no such modules can be stacked, return the reason."""
-        kind = self._kind
-        steps = list(self._steps())
+        """Train all clients together, and store the results in their `Epoch` objects.
+
+        If the architecture turns out to be unfit for vectorised training, return the reason. Otherwise,
+        return None. If a client's own data cause an error, the result is None too, but nothing is stored.
+        """
+        architecture = self._architecture
+        steps = list(self._schedule_steps())
         # each epoch compares one step, and the next epoch compares a later one
-        turn = kind.checked_steps % max(len(steps), 1)
+        step_to_check = architecture.checked_steps % max(len(steps), 1)
         for number, members in enumerate(steps):
             check_cancelled()
             try:
-                reason = self._checked_step(members, self._places_to_check(members, is_due=number == turn))
+                reason = self._checked_step(
+                    members, self._members_to_verify(members, is_due=number == step_to_check)
+                )
             except Exception as error:  # noqa: BLE001  # a user's module, whose client will raise it again
-                return _reason_in(error) if self._works_alone(members) else None
+                if not self._works_alone(members):
+                    return None
+                return _explain_failure(error)
             if reason:
                 return reason
         if self._has_changed_attributes():
             return _CHANGES_ATTRIBUTES
         if self._has_changed_loss():
             return "the loss changes its own buffers, and clients may share one loss"
-        self._hand_out()
+        self._store_results()
         return None
 
     def _has_changed_attributes(self) -> bool:
-        example = self._kind.losses.example
-        return self._kind.structure != _structure(example, example.tensors())
+        """Tell whether the training has changed a module attribute other than its weights and buffers."""
+        example = self._architecture.losses.example
+        return self._architecture.structure != _structure_fingerprint(example, example.tensors())
 
     def _has_changed_loss(self) -> bool:
+        """Tell whether the training has changed a buffer or an untrained parameter of the loss function."""
         for name in self._values.keys() - self._rules.keys():
             if name.startswith("criterion."):
                 before = torch.stack([epoch.weights.values[name] for epoch in self._epochs])
@@ -328,178 +395,248 @@ class _Stack:
                     return True
         return False
 
-    def _places_to_check(self, members: list[tuple[int, int]], *, is_due: bool) -> list[int]:
-        """Choose the members of a step that are compared with plain training. Return their places."""
-        kind = self._kind
-        row, at = members[0]
-        batch = self._batches[row][at]
+    def _members_to_verify(self, members: list[tuple[int, int]], *, is_due: bool) -> list[int]:
+        """Choose the clients of a vectorised step that are verified against ordinary training.
+
+        Return indices into `members`, which has `(client index, batch index)` pairs. Several clients are
+        chosen in an architecture's first steps. Later, one is chosen if `is_due`, or if the batch shape is
+        new.
+        """
+        architecture = self._architecture
+        row, batch_index = members[0]
+        batch = self._batches[row][batch_index]
         # the user's code may take another path for another shape, but plain layers do not
-        form = _form(batch, int(kind.losses.pads(batch)))
-        if kind.checked_steps < CHECKED_STEPS:
+        signature = _batch_signature(batch, int(architecture.losses.can_pad(batch)))
+        if architecture.checked_steps < CHECKED_STEPS:
             number = min(CHECKED_CLIENTS, len(members))
-        elif is_due or form not in kind.checked_forms:
+        elif is_due or signature not in architecture.checked_signatures:
             number = 1
         else:
             return []
-        first = kind.checked_steps * number
-        kind.checked_steps += 1
-        kind.checked_forms.add(form)
+        first = architecture.checked_steps * number
+        architecture.checked_steps += 1
+        architecture.checked_signatures.add(signature)
         return [(first + i) % len(members) for i in range(number)]
 
-    def _checked_step(self, members: list[tuple[int, int]], places: list[int]) -> str | None:
-        """Make a step. Return a reason if its numbers are not those of plain training at these places."""
-        check = self._kind.check
+    def _checked_step(self, members: list[tuple[int, int]], verified: list[int]) -> str | None:
+        """Make one vectorised training step, and verify some of its clients against ordinary training.
+
+        Return a sentence about the mismatch, or None if there is none.
+
+        Args:
+            members: `(client index, batch index)` for each client in the step.
+            verified: the indices into `members` to verify.
+        """
+        check = self._architecture.check
         expected: list[tuple[PlainStep, StepResult]] = []
-        for place in places:
-            step = self._plain_step(*members[place])
+        for index in verified:
+            step = self._plain_step(*members[index])
             result = check.run(step)
             if isinstance(result, str):
                 return result
             expected.append((step, result))
-        for (step, plain), stacked in zip(expected, self._step(members, places), strict=True):
-            if reason := check.difference(step, plain, stacked):
-                return _CHANGES_ATTRIBUTES if self._has_changed_attributes() else reason
+        for (step, plain), stacked in zip(expected, self._step(members, verified), strict=True):
+            reason = check.difference(step, plain, stacked)
+            if reason:
+                if self._has_changed_attributes():
+                    return _CHANGES_ATTRIBUTES
+                return reason
         return None
 
-    def _plain_step(self, row: int, at: int) -> PlainStep:
-        values = {name: each[row].clone() for name, each in self._values.items()}
-        return PlainStep(values, self._batches[row][at], self._before(row, at))
+    def _plain_step(self, row: int, batch_index: int) -> PlainStep:
+        """Return a copy of client `row`'s current weights with one of its batches, to repeat a step alone."""
+        values = {name: tensor[row].clone() for name, tensor in self._values.items()}
+        return PlainStep(values, self._batches[row][batch_index], self._previous_batch(row, batch_index))
 
-    def _steps(self) -> Iterator[list[tuple[int, int]]]:
-        """Yield the members of each step: the rows of clients, each with the position of its batch."""
-        losses = self._kind.losses
+    def _schedule_steps(self) -> Iterator[list[tuple[int, int]]]:
+        """Group all clients' batches into vectorised steps, and yield the steps in training order.
+
+        A step is a list of `(client index, batch index)` whose batches have compatible shapes.
+        """
+        losses = self._architecture.losses
         steps: dict[tuple[float, Hashable], list[tuple[int, int]]] = defaultdict(list)
         for row, batches in enumerate(self._batches):
-            for at, batch in enumerate(batches):
-                if losses.pads(batch):
-                    steps[at, _form(batch, 1)].append((row, at))
+            for batch_index, batch in enumerate(batches):
+                if losses.can_pad(batch):
+                    steps[batch_index, _batch_signature(batch, 1)].append((row, batch_index))
                     continue
-                before = self._before(row, at)
-                is_rest = at == len(batches) - 1 and at and len(batch[1]) != len(batches[0][1])
+                before = self._previous_batch(row, batch_index)
+                is_remainder = (
+                    batch_index == len(batches) - 1 and batch_index and len(batch[1]) != len(batches[0][1])
+                )
                 # a last batch of another size waits for those of the other clients
-                steps[np.inf if is_rest else at, (_form(batch), before and _form(before))].append((row, at))
+                order = np.inf if is_remainder else batch_index
+                steps[order, (_batch_signature(batch), before and _batch_signature(before))].append(
+                    (row, batch_index)
+                )
         for key in sorted(steps, key=lambda key: key[0]):
             yield steps[key]
 
-    def _before(self, row: int, at: int) -> Batch | None:
+    def _previous_batch(self, row: int, batch_index: int) -> Batch | None:
+        """Return client `row`'s previous batch if batch norm needs it for a one-sample batch, or None."""
         batches = self._batches[row]
-        return batches[at - 1] if at and self._kind.losses.needs_before(batches[at]) else None
+        if batch_index and self._architecture.losses.needs_previous_batch(batches[batch_index]):
+            return batches[batch_index - 1]
+        return None
 
-    def _step(self, members: list[tuple[int, int]], places: list[int]) -> list[StepResult]:
-        """Train each member on its batch. Return the numbers of the members at these places."""
-        numbers = [row for row, _ in members]
-        is_slice = numbers[-1] - numbers[0] == len(numbers) - 1
-        rows = slice(numbers[0], numbers[-1] + 1) if is_slice else numbers
-        values = {name: each[rows] for name, each in self._values.items()}
+    def _step(self, members: list[tuple[int, int]], verified: list[int]) -> list[StepResult]:
+        """Make one vectorised training step: forward pass, backward pass and optimiser update.
+
+        Args:
+            members: `(client index, batch index)` for each client in the step.
+            verified: the indices into `members` whose loss, gradients and weights are returned, for
+                verification.
+        """
+        row_numbers = [row for row, _ in members]
+        is_slice = row_numbers[-1] - row_numbers[0] == len(row_numbers) - 1
+        rows: slice | list[int] = row_numbers
+        if is_slice:
+            rows = slice(row_numbers[0], row_numbers[-1] + 1)
+        values = {name: tensor[rows] for name, tensor in self._values.items()}
         trained = [values[name].requires_grad_() for name in self._rules]
-        before = [each for member in members if (each := self._before(*member))]
-        batches = [self._batches[row][at] for row, at in members]
-        with SeparateEmbeddings() if self._kind.check.has_embeddings else nullcontext():
-            losses, labels = self._kind.losses.of(values, batches, before)
+        previous_batches = [self._previous_batch(*member) for member in members]
+        before = [batch for batch in previous_batches if batch]
+        batches = [self._batches[row][batch_index] for row, batch_index in members]
+        with SeparateEmbeddings() if self._architecture.check.has_embeddings else nullcontext():
+            losses, labels = self._architecture.losses.compute(values, batches, before)
         gradients: Sequence[torch.Tensor | None] = torch.autograd.grad(
             losses.sum(), trained, allow_unused=True
         )
-        found = {name: each for name, each in zip(self._rules, gradients, strict=True) if each is not None}
-        results = [step_result(losses[place], _row(found, place), _row(values, place)) for place in places]
+        gradients_by_name = {
+            name: tensor for name, tensor in zip(self._rules, gradients, strict=True) if tensor is not None
+        }
+        results = [
+            step_result(losses[index], _row(gradients_by_name, index), _row(values, index))
+            for index in verified
+        ]
         with torch.no_grad():
             for (name, rule), weight, gradient in zip(self._rules.items(), trained, gradients, strict=True):
                 if gradient is None:
                     continue
                 if self._mu:
                     gradient = gradient.add(weight - self._anchors[name][rows], alpha=self._mu)
-                state = {key: each[rows] for key, each in self._state.get(name, {}).items()}
+                state = {key: tensor[rows] for key, tensor in self._state.get(name, {}).items()}
                 rule.step(weight, gradient, state)
-                for key in () if is_slice else state:
-                    self._state[name][key][rows] = state[key]
-            for name in () if is_slice else values:
-                self._values[name][rows] = values[name]
-        for row, loss, y in zip(numbers, losses.tolist(), labels.unbind(), strict=True):
+                if not is_slice:  # indexing with a list has made copies
+                    for key, tensor in state.items():
+                        self._state[name][key][rows] = tensor
+            if not is_slice:
+                for name, tensor in values.items():
+                    self._values[name][rows] = tensor
+        for row, loss, y in zip(row_numbers, losses.tolist(), labels.unbind(), strict=True):
             self._means[row].add(loss, y)
         return results
 
     def _works_alone(self, members: list[tuple[int, int]]) -> bool:
-        """Tell whether the error of a step is one of the stack, and not of a client."""
+        """Tell whether each `(client index, batch index)` of a failed vectorised step works on its own.
+
+        If so, the vectorisation has caused the error, and not a client's data.
+        """
         try:
-            for row, at in members:
-                self._kind.check.run(self._plain_step(row, at))
+            for row, batch_index in members:
+                self._architecture.check.run(self._plain_step(row, batch_index))
         except Exception:  # noqa: BLE001  # as in `train`
             return False
         return True
 
-    def _hand_out(self) -> None:
-        values = {name: each.unbind() for name, each in self._values.items()}
+    def _store_results(self) -> None:
+        """Split the stacked tensors, and store each client's weights, state and metrics in its `Epoch`."""
+        values = {name: rows.unbind() for name, rows in self._values.items()}
         states = {
-            name: {key: each.tolist() if key == STEP else each.unbind() for key, each in state.items()}
+            name: {key: rows.tolist() if key == STEP else rows.unbind() for key, rows in state.items()}
             for name, state in self._state.items()
         }
         for row, epoch in enumerate(self._epochs):
             stepped = {name: state for name, state in states.items() if state[STEP][row]}
-            state = {name: {key: each[row] for key, each in one.items()} for name, one in stepped.items()}
-            own = {name: each[row] for name, each in values.items()}
-            epoch.weights = replace(epoch.weights, values=own, state={**epoch.weights.state, **state})
+            state = {
+                name: {key: rows[row] for key, rows in stacked.items()} for name, stacked in stepped.items()
+            }
+            client_values = {name: rows[row] for name, rows in values.items()}
+            epoch.weights = replace(
+                epoch.weights, values=client_values, state={**epoch.weights.state, **state}
+            )
             epoch.metrics = self._means[row].metrics()
 
 
-def _reason_in(error: Exception) -> str:
+def _explain_failure(error: Exception) -> str:
+    """Turn an error of vectorised training into a short reason for the user's warning."""
     sentence = str(error).partition("\n")[0].partition(". ")[0]
     if "randomness" in sentence:
         return "the module draws random numbers, as dropout does"
     return f"torch cannot stack the module ({sentence or type(error).__name__})"
 
 
-def _row(stacked: Tensors, place: int) -> Tensors:
-    return {name: each[place] for name, each in stacked.items()}
+def _row(stacked: Tensors, index: int) -> Tensors:
+    """Return one client's tensors: the row `index` of each stacked tensor, by name."""
+    return {name: tensor[index] for name, tensor in stacked.items()}
 
 
-def _form(batch: Batch, first: int = 0) -> Hashable:
-    x, y = batch
-    return x.shape[first:], y.shape[first:], type(x), type(y), x.dtype, y.dtype
+def _batch_signature(batch: Batch, first_dimension: int = 0) -> Hashable:
+    """Return the shapes, types and dtypes of a batch `(x, y)`, as a key to group compatible batches.
 
-
-def _tensor_at(parts: Mapping[str, nn.Module], name: str) -> Any:
-    first, *path = name.split(".")
-    return reduce(getattr, path, parts[first])
-
-
-class _Structure(pickle.Pickler):
-    """A pickler that writes a module without the values of its parameters and buffers.
-
-    `within` are the local functions whose variables it is writing.
+    With `first_dimension=1`, the number of samples is left out.
     """
+    x, y = batch
+    return x.shape[first_dimension:], y.shape[first_dimension:], type(x), type(y), x.dtype, y.dtype
+
+
+def _tensor_at(roots: Mapping[str, nn.Module], name: str) -> Any:
+    """Return the tensor with a dotted name such as "module.fc.weight", whose first word is in `roots`."""
+    first, *path = name.split(".")
+    return reduce(getattr, path, roots[first])
+
+
+class _StructurePickler(pickle.Pickler):
+    """A pickler that writes a module without the values of its parameters and buffers."""
 
     def __init__(self, file: io.BytesIO, values: Tensors, within: Sequence[Any]) -> None:
+        """Create a pickler that writes a module to `file`, with only the shapes of the tensors `values`.
+
+        `within` has the local functions whose closures are being written, which stops endless recursion.
+        """
         super().__init__(file)
-        self._values, self._within = values, within
+        self._values = values
+        self._within = within
         self._names = {id(value): name for name, value in values.items()}
 
-    def reducer_override(self, part: Any) -> Any:
-        if part is str:
+    def reducer_override(self, value: Any) -> Any:
+        """Tell pickle to write weights as their name and shape, and local functions as their closures.
+
+        Raises PicklingError for a view of a weight, or a closure with one, which a copy would not follow.
+        """
+        if value is str:
             return NotImplemented
-        if name := self._names.get(id(part)):
+        name = self._names.get(id(value))
+        if name:
             if self._within:  # a copy of the module has the same function, with the weights of the original
                 raise pickle.PicklingError("it has a local function or a lambda that refers to its weights")
-            return str, (f"{name} {tuple(part.shape)} {part.dtype} {part.device} {part.requires_grad}",)
-        if self._is_view_of_values(part):
+            return str, (f"{name} {tuple(value.shape)} {value.dtype} {value.device} {value.requires_grad}",)
+        if self._is_view_of_values(value):
             raise pickle.PicklingError("it holds a view of its weights")
-        if isinstance(part, torch.Tensor):  # its usual form has the address of its memory
-            return str, (f"{part.dtype} {part.tolist()}",)
-        if not (isinstance(part, type | FunctionType) and "<" in part.__qualname__):
+        if isinstance(value, torch.Tensor):  # its usual pickle has the address of its memory
+            return str, (f"{value.dtype} {value.tolist()}",)
+        if not (isinstance(value, type | FunctionType) and "<" in value.__qualname__):
             return NotImplemented
         variables = []  # pickle refuses what is local
-        if isinstance(part, FunctionType) and part not in self._within:
-            variables = [part.__defaults__, *(cell.cell_contents for cell in part.__closure__ or ())]
-        return str, (str(id(part)),), _structure(variables, self._values, (*self._within, part))
+        if isinstance(value, FunctionType) and value not in self._within:
+            variables = [value.__defaults__, *(cell.cell_contents for cell in value.__closure__ or ())]
+        return str, (str(id(value)),), _structure_fingerprint(variables, self._values, (*self._within, value))
 
-    def _is_view_of_values(self, part: Any) -> bool:
-        while isinstance(part, np.ndarray):  # an array of NumPy may have the memory of a tensor
-            part = part.base
-        if not isinstance(part, torch.Tensor) or address_of(part) is None:
+    def _is_view_of_values(self, value: Any) -> bool:
+        """Tell whether a tensor or array shares its memory with a parameter or buffer of the module."""
+        while isinstance(value, np.ndarray):  # an array of NumPy may have the memory of a tensor
+            value = value.base
+        if not isinstance(value, torch.Tensor) or address_of(value) is None:
             return False
-        return address_of(part) in map(address_of, self._values.values())
+        return address_of(value) in map(address_of, self._values.values())
 
 
-def _structure(module: object, values: Tensors, within: Sequence[Any] = ()) -> bytes:
-    """Return bytes that are equal only for modules that differ in nothing but these tensors' values."""
+def _structure_fingerprint(module: object, values: Tensors, within: Sequence[Any] = ()) -> bytes:
+    """Serialise a module without the contents of its parameters and buffers `values`, for a comparison.
+
+    Equal results mean that two modules differ at most in their weights. `within` is for recursive calls: it
+    has the local functions whose closures are being serialised.
+    """
     file = io.BytesIO()
-    _Structure(file, values, within).dump(module)
+    _StructurePickler(file, values, within).dump(module)
     return file.getvalue()

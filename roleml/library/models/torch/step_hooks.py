@@ -30,13 +30,24 @@ class StepHooks:
         loss_term: Callable[[Tensors], torch.Tensor | float] | None,
         correct: Callable[[Tensors], None] | None,
     ) -> None:
-        self._module, self._loss_term, self._correct = module, loss_term, correct
+        """Store an algorithm's two optional callbacks for each optimiser step of `module`.
+
+        Args:
+            loss_term: gets the parameters by name, and returns a term that is added to the loss.
+            correct: gets the gradients by name, and may modify them in place.
+        """
+        self._module = module
+        self._loss_term = loss_term
+        self._correct = correct
         self._has_stepped = self._is_stepping = False
 
     @contextmanager
     def attached(self, optimizer: Optimizer) -> Iterator[None]:
-        """Hook an optimiser. Raises RuntimeError at the end if the module was trained without it."""
-        before = self._checksums()
+        """Apply the extra loss term and the gradient correction at each optimiser step, in the context.
+
+        Raises RuntimeError at the end if the weights have changed without any step of this optimiser.
+        """
+        before = self._weight_norms()
         with (
             optimizer.register_step_pre_hook(self._before_step),
             optimizer.register_step_post_hook(self._after_step),
@@ -44,7 +55,7 @@ class StepHooks:
             yield
         if not self._has_stepped and any(
             not torch.allclose(before[name], now, rtol=0, atol=0, equal_nan=True)
-            for name, now in self._checksums().items()
+            for name, now in self._weight_norms().items()
             if name in before
         ):
             raise RuntimeError(
@@ -52,7 +63,8 @@ class StepHooks:
                 "the model's optimiser; train with the given 'optimizer', or use the algorithm 'fedavg'"
             )
 
-    def _checksums(self) -> dict[str, torch.Tensor]:
+    def _weight_norms(self) -> dict[str, torch.Tensor]:
+        """Return the norm of each trainable parameter by name, as a cheap way to detect changes."""
         return {
             name: torch.linalg.vector_norm(weight.detach())
             for name, weight in self._module.named_parameters()
@@ -62,6 +74,10 @@ class StepHooks:
     def _before_step(
         self, optimizer: Optimizer, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> tuple[tuple[Any, ...], dict[str, Any]] | None:
+        """Apply the extra loss term and the gradient correction. This is the optimiser's pre-step hook.
+
+        If the step has a closure, return new `(args, kwargs)` whose closure does that instead.
+        """
         if self._is_stepping:  # a subclass calls `super().step()`, for which torch runs the hooks again
             return None
         if self._loss_term is not None and isinstance(optimizer, torch.optim.SparseAdam):
@@ -71,37 +87,41 @@ class StepHooks:
             )
         self._has_stepped = self._is_stepping = True
         if callable(kwargs.get("closure")):
-            return args, {**kwargs, "closure": self._around(kwargs["closure"])}
+            return args, {**kwargs, "closure": self._wrap_closure(kwargs["closure"])}
         if len(args) > 1 and callable(args[1]):  # the first is the optimiser
-            return (args[0], self._around(args[1]), *args[2:]), kwargs
+            return (args[0], self._wrap_closure(args[1]), *args[2:]), kwargs
         if _unscale(optimizer):
             self._add_term()
             self._correct_gradients()
         return None
 
     def _after_step(self, *_: Any) -> None:
+        """Note that the optimiser's step has ended, so that the next step runs the callbacks again."""
         self._is_stepping = False
 
-    def _around(self, closure: Callable[[], Any]) -> Callable[[], Any]:
-        """Return a closure for one step, whose loss fits the changed gradients, as a line search needs.
+    def _wrap_closure(self, closure: Callable[[], Any]) -> Callable[[], Any]:
+        """Wrap the closure of `optimizer.step`, to apply the extra loss term and the gradient correction.
 
-        Such a search only compares losses within a step. So the first loss stays as it is, and the training
-        reports the same loss as without a closure.
+        The loss that it returns fits the changed gradients, as a line search needs. Such a search only
+        compares losses within a step. So the first loss stays as it is, and the training reports the same
+        loss as without a closure.
         """
         first_term: Any = None
         start: dict[str, torch.Tensor] = {}
 
         def hooked_closure() -> Any:
+            """Call the original closure, apply the algorithm's changes, and return a loss that fits them."""
             nonlocal first_term
-            loss, term = closure(), self._add_term()
+            loss = closure()
+            term = self._add_term()
             if self._correct is not None:
                 weights = self._weights()
-                plain = {name: each.clone() for name, each in self._gradients().items()}
+                uncorrected = {name: gradient.clone() for name, gradient in self._gradients().items()}
                 self._correct_gradients()
                 for name, gradient in self._gradients().items():  # the linear term with this gradient
                     weight = weights[name].detach()
-                    moved = weight - start.setdefault(name, weight.clone())
-                    term = term + ((gradient - plain[name]) * moved).sum()
+                    displacement = weight - start.setdefault(name, weight.clone())
+                    term = term + ((gradient - uncorrected[name]) * displacement).sum()
             if first_term is None or loss is None:
                 first_term = term
                 return loss
@@ -110,22 +130,30 @@ class StepHooks:
         return hooked_closure
 
     def _add_term(self) -> Any:
-        """Add the gradients of the loss term, and return its value."""
+        """Backpropagate the algorithm's extra loss term. Return its value, or 0.0 if there is none."""
         if self._loss_term is None:
             return 0.0
         with torch.enable_grad():
-            add_gradients(term := self._loss_term(self._weights()))
-        return term.detach().reshape(()) if isinstance(term, torch.Tensor) else 0.0
+            term = self._loss_term(self._weights())
+            add_gradients(term)
+        if isinstance(term, torch.Tensor):
+            return term.detach().reshape(())
+        return 0.0
 
     def _correct_gradients(self) -> None:
+        """Let the algorithm's callback `correct`, if there is one, modify the gradients in place."""
         if self._correct is not None:
             self._correct(self._gradients())
 
     def _weights(self) -> dict[str, nn.Parameter]:
-        return {name: each for name, each in self._module.named_parameters() if each.grad is not None}
+        """Return the module's parameters that have a gradient, by name."""
+        return {name: weight for name, weight in self._module.named_parameters() if weight.grad is not None}
 
     def _gradients(self) -> dict[str, torch.Tensor]:
-        return {name: each.grad for name, each in self._module.named_parameters() if each.grad is not None}
+        """Return the existing gradients of the module's parameters by name, without copying them."""
+        return {
+            name: weight.grad for name, weight in self._module.named_parameters() if weight.grad is not None
+        }
 
 
 def _unscale(optimizer: Any) -> bool:
@@ -135,7 +163,8 @@ def _unscale(optimizer: Any) -> bool:
     """
     if getattr(optimizer, "found_inf", None):
         return False
-    if (scale := getattr(optimizer, "grad_scale", None)) is not None:
+    scale = getattr(optimizer, "grad_scale", None)
+    if scale is not None:
         for group in optimizer.param_groups:
             for weight in group["params"]:
                 if weight.grad is not None:

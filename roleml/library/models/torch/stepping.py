@@ -19,28 +19,36 @@ VARIANTS = frozenset({"foreach", "fused", "differentiable"})
 
 
 def step_of(optimizer: Optimizer, device: torch.device | str) -> Callable[[], object]:
-    """Return a function that does what `optimizer.step()` does, with the same bits. Use it for one epoch.
+    """Return a faster equivalent of `optimizer.step`, with identical results. Use it for one epoch.
 
     Only torch's own SGD on the CPU gets faster, and only while it has no hooks.
     """
-    if not (type(optimizer) is SGD and str(device) == "cpu" and _is_usual(optimizer)):
+    if not (type(optimizer) is SGD and str(device) == "cpu" and _is_standard_sgd(optimizer)):
         return optimizer.step
     hooks = (*_GLOBAL_HOOKS, *step_hooks(optimizer))
-    return lambda: optimizer.step() if any(hooks) or "step" in vars(optimizer) else _step(optimizer)
+
+    def step() -> None:
+        """Make one SGD step: directly, or through `optimizer.step` if that is hooked or replaced."""
+        if any(hooks) or "step" in vars(optimizer):
+            optimizer.step()
+        else:
+            _direct_sgd_step(optimizer)
+
+    return step
 
 
 def has_plain_step(optimizer: Optimizer) -> bool:
-    """Tell whether only torch's own code runs for the step of any optimiser, and for the methods of this one.
+    """Tell whether an optimiser's `step` and `zero_grad` are torch's own, and no global step hook exists.
 
     A scheduler wraps `step`, but only to count the calls.
     """
     methods = (optimizer.step, optimizer.zero_grad)
-    modules = [getattr(each, "__globals__", {}).get("__name__", "") for each in methods]
+    modules = [getattr(method, "__globals__", {}).get("__name__", "") for method in methods]
     return all(name.startswith("torch.") for name in modules) and not any(_GLOBAL_HOOKS)
 
 
-def _is_usual(optimizer: SGD) -> bool:
-    """Tell whether the method `step` is torch's own, and has no options that `_step` would ignore."""
+def _is_standard_sgd(optimizer: SGD) -> bool:
+    """Tell whether an SGD optimiser has torch's own `step`, and no special option such as `fused`."""
     return (
         getattr(optimizer.step, "__globals__", {}).get("__name__") == Optimizer.__module__
         and optimizer.defaults.keys() == FORMULA | VARIANTS
@@ -48,14 +56,18 @@ def _is_usual(optimizer: SGD) -> bool:
     )
 
 
-def _step(optimizer: SGD) -> None:
+def _direct_sgd_step(optimizer: SGD) -> None:
+    """Make one SGD step with torch's functional `sgd`, which skips the hooks and profiler wrappers."""
     with torch.set_grad_enabled(False):
         for group in optimizer.param_groups:
-            weights = [each for each in group["params"] if each.grad is not None]
-            states = [optimizer.state[each] for each in weights] if group["momentum"] else []
+            weights = [weight for weight in group["params"] if weight.grad is not None]
+            if group["momentum"]:
+                states = [optimizer.state[weight] for weight in weights]
+            else:
+                states = []
             buffers = [state.get("momentum_buffer") for state in states]
             options = {name: group[name] for name in FORMULA}
-            sgd(weights, [each.grad for each in weights], buffers, foreach=False, fused=False, **options)
+            sgd(weights, [weight.grad for weight in weights], buffers, foreach=False, fused=False, **options)
             for state, buffer in zip(states, buffers, strict=True):
                 state["momentum_buffer"] = buffer
 

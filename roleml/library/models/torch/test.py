@@ -32,7 +32,9 @@ def default_xy_test(
     Without samples, return `{}`. The module is left in evaluation mode.
     """
     module.eval()
-    mean, correct, classified = MeanLoss(criterion), 0, 0
+    mean = MeanLoss(criterion)
+    correct = 0
+    classified = 0
     with torch.no_grad(), explaining(data):
         for x, y in data:
             check_cancelled()
@@ -41,17 +43,21 @@ def default_xy_test(
             x, y = as_batch(module, criterion, x, y, device)
             outputs = module(x)
             mean.add(criterion(outputs, fitted(criterion, outputs, y)).item(), y)
-            counts = count_correct(criterion, outputs, y)
-            correct, classified = correct + counts[0], classified + counts[1]
-    return {**({"accuracy": correct / classified} if classified else {}), **mean.metrics()}
+            batch_correct, batch_classified = count_correct(criterion, outputs, y)
+            correct += batch_correct
+            classified += batch_classified
+    if classified:
+        return {"accuracy": correct / classified, **mean.metrics()}
+    return mean.metrics()
 
 
 def default_xy_scores(
     module: nn.Module, criterion: nn.Module, x: Any, device: torch.device | str
 ) -> torch.Tensor:
-    """Return probabilities, or the numbers of a regression. The loss tells what the outputs mean.
+    """Run a module on the batch `x`. Return class probabilities, or the values of a regression.
 
-    With a loss of one's own, several outputs are classes.
+    The loss `criterion` decides whether a sigmoid or softmax is applied. With a user's own loss, several
+    outputs per sample are taken for class logits.
     """
     module.eval()
     with torch.no_grad():

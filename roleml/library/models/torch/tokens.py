@@ -20,44 +20,61 @@ class Tokens:
     """
 
     def __init__(self, tokenizer: Any, *, ends: bool) -> None:
-        self._tokenizer, self._ends = tokenizer, ends
+        """Wrap a Hugging Face tokenizer. With `ends`, plain texts get the end-of-sequence token."""
+        self._tokenizer = tokenizer
+        self._ends = ends
         self._lock = threading.Lock()
-        frames = list(_frames(tokenizer))
+        frames = list(_chat_affixes(tokenizer))
         self._first_words = tuple({"".join(before.split()[:1]) for before, _ in frames})
         #: the last word of each kind of chat, and the white space after it
         self._last_words = {"".join(after.split()[-1:]): after[len(after.rstrip()) :] for _, after in frames}
 
     def of(self, texts: Iterable[str], max_tokens: int) -> Any:
-        """Return the padded tensors of a batch. Longer texts are cut off."""
+        """Tokenise a batch of texts into padded tensors, such as `input_ids`. Cut each at `max_tokens`."""
         with self._lock:
             encoded = [self._encode(str(text), max_tokens) for text in texts]
             return self._tokenizer.pad(encoded, return_tensors="pt")
 
     def _encode(self, text: str, max_tokens: int) -> dict[str, list[int]]:
-        tokenizer, options = self._tokenizer, {"truncation": True, "max_length": max_tokens}
-        if (chat := self._as_chat(text)) is not None:
+        """Tokenise one text into at most `max_tokens`, without doubling its start or end token."""
+        tokenizer = self._tokenizer
+        options = {"truncation": True, "max_length": max_tokens}
+        chat = self._as_chat(text)
+        if chat is not None:
             return dict(tokenizer(chat, add_special_tokens=False, **options))
-        end = (tokenizer.eos_token or "") if self._ends else ""
-        encoded = tokenizer(text if text.rstrip().endswith(end) else text + end, **options)
+        if self._ends:
+            end = tokenizer.eos_token or ""
+        else:
+            end = ""
+        if not text.rstrip().endswith(end):
+            text += end
+        encoded = tokenizer(text, **options)
         # the text and the tokenizer may both have added a token
-        numbers = encoded["input_ids"]
-        first = 1 if numbers[:2] == [tokenizer.bos_token_id] * 2 and len(numbers) > 2 else 0
-        last = -1 if self._ends and numbers[first:][-2:] == [tokenizer.eos_token_id] * 2 else None
+        token_ids = encoded["input_ids"]
+        starts_twice = token_ids[:2] == [tokenizer.bos_token_id] * 2 and len(token_ids) > 2
+        first = 1 if starts_twice else 0
+        ends_twice = self._ends and token_ids[first:][-2:] == [tokenizer.eos_token_id] * 2
+        last = -1 if ends_twice else None
         return {name: values[first:last] for name, values in encoded.items()}
 
     def _as_chat(self, text: str) -> str | None:
-        """Return a text as the chat template wrote it, or None if it does not have that form."""
+        """Return `text` if it is formatted with the tokenizer's chat template, or None if it is not.
+
+        The template's trailing white space is added again if the text has lost it.
+        """
         bare = text.strip()
         first = max((word for word in self._first_words if bare.startswith(word)), key=len, default=None)
         last = max((word for word in self._last_words if bare.endswith(word)), key=len, default=None)
         if first is None or last is None or not (first or last):
             return None
         # the cells of a table have lost their last line break
-        return text + self._last_words[last] if text.endswith(bare) else text
+        if text.endswith(bare):
+            return text + self._last_words[last]
+        return text
 
 
-def _frames(tokenizer: Any) -> Iterator[tuple[str, str]]:
-    """Yield the text that the chat template puts before and after the messages of each kind of chat."""
+def _chat_affixes(tokenizer: Any) -> Iterator[tuple[str, str]]:
+    """Yield the `(prefix, suffix)` that a tokenizer's chat template puts around typical conversations."""
     if not tokenizer.chat_template:
         return
     from jinja2 import TemplateError  # a dependency of torch

@@ -34,18 +34,21 @@ def default_xy_train(
     `outputs_of`.
     """
     with explaining(data):
-        return _train(module, optimizer, criterion, data, device)
+        return _train_epoch(module, optimizer, criterion, data, device)
 
 
-def _train(
+def _train_epoch(
     module: nn.Module,
     optimizer: Optimizer,
     criterion: nn.Module,
     data: Iterable[tuple[torch.Tensor, torch.Tensor]],
     device: torch.device | str,
 ) -> dict[str, float]:
+    """Make one optimiser step per batch. Return the mean `loss`, or `{}` without samples."""
     module.train()
-    mean, before, ahead = MeanLoss(criterion), None, computes_ahead(device)
+    mean = MeanLoss(criterion)
+    previous_batch = None
+    is_asynchronous = computes_ahead(device)
     unread: list[tuple[torch.Tensor, torch.Tensor]] = []
     step = step_of(optimizer, device)
     for x, y in data:
@@ -54,19 +57,20 @@ def _train(
             continue
         batch = as_batch(module, criterion, x, y, device)
         clear_gradients(optimizer)
-        loss, labels = loss_of(module, criterion, *batch, before)
+        loss, labels = loss_of(module, criterion, *batch, previous_batch)
         backward(loss, optimizer)
         step()
-        unread.append((loss.detach() if ahead else loss, labels))
-        if not ahead or len(unread) == STEPS_AHEAD:  # reading a loss waits for the GPU
-            _read(unread, mean)
-        before = batch
+        unread.append((loss.detach() if is_asynchronous else loss, labels))
+        if not is_asynchronous or len(unread) == STEPS_AHEAD:  # reading a loss waits for the GPU
+            _flush_losses(unread, mean)
+        previous_batch = batch
         del loss  # with its graph, before the next one is built
-    _read(unread, mean)
+    _flush_losses(unread, mean)
     return mean.metrics()
 
 
-def _read(losses: list[tuple[torch.Tensor, torch.Tensor]], mean: MeanLoss) -> None:
+def _flush_losses(losses: list[tuple[torch.Tensor, torch.Tensor]], mean: MeanLoss) -> None:
+    """Add the pending `(loss, labels)` of some batches to a running mean, and empty the list."""
     for loss, labels in losses:
         mean.add(loss.item(), labels)
     losses.clear()

@@ -59,99 +59,165 @@ class Settings(NamedTuple):
 def findings_of(
     module: nn.Module, sample: Any, zeros: tuple[Sequence[int], str], settings: Settings, device: torch.device
 ) -> tuple[dict[str, Any], bool]:
-    """Try a module and its loss. Return the findings, and whether a batch of zeros gives the same model.
+    """Run a user's module and loss on one batch, to find out how to train and evaluate the module.
 
-    `sample` is a real batch, or None for one of `zeros`, which are a shape and a type. The findings are:
+    Return a dict of findings, and True if a batch of zeros would lead to the same model, so that clients do
+    not need to be sent the findings. The dict may have these keys:
 
-    - `last`, the module's last operation; `match`, see `match_of`; `link`, what the loss applies first;
-    - `loss`, the name of the default loss; `ignored`, the label without scores; `accuracy`, if there is one;
-    - `one_class` if the labels are one-hot or soft, and the outputs stand for one class of several;
-    - `raw` for raw batches; `converts`, see `tried`; `logits` if the loss gets only those of the outputs;
-    - `flat` for one row of outputs per sample; `trains` if the module returns its loss only in training;
-    - `crossed`, see `BroadcastWatch`; `unusual` if `default_xy_test` cannot test the module;
-    - `arranges` if `default_xy_train` cannot train it.
+    - `last`: the module's last operation, such as "Sigmoid".
+    - `match`: the layout of the outputs relative to the labels; see `match_of`.
+    - `link`: "sigmoid" or "softmax", if the loss applies that to the outputs first.
+    - `loss`: the name of the default loss, if the user has chosen none.
+    - `ignored`: the label that metrics leave out.
+    - `accuracy`: True if an accuracy can be computed.
+    - `one_class`: True if the labels are one-hot or soft, and the outputs stand for one class of several.
+    - `raw`: True if the batches are `RawBatch`es.
+    - `converts`: the dtype to which samples must be cast, or None.
+    - `logits`: True if the loss gets only the attribute `logits` of the outputs.
+    - `flat`: True if there is one row of outputs per sample.
+    - `trains`: True if the module returns its loss only in training mode.
+    - `crossed`: True if the loss broadcasts the shapes `(n,)` and `(n, 1)`.
+    - `unusual`: True if `default_xy_test` cannot evaluate the module.
+    - `arranges`: True if `default_xy_train` cannot train it.
+
+    Args:
+        sample: a real batch, or None to use a batch of zeros.
+        zeros: the shape and the dtype of one sample in a batch of zeros.
 
     Raises:
         TypeError, ValueError: the module, the loss and the data do not fit each other.
     """
-    task, is_raw = settings.task, isinstance(sample, RawBatch)
-    blank = torch.zeros(2, *zeros[0], dtype=getattr(torch, zeros[1]), device=device)
-    x, targets, size = (blank, {}, 2) if sample is None else unpacked(sample, module, nn.Identity(), device)
-    outputs, converts = tried(module.eval(), x, device)
-    trains = (
-        isinstance(x, Inputs) and bool(targets.keys() & x.keys()) and isinstance(outputs, list)
-    )  # detections
-    if trains:
+    task = settings.task
+    is_raw = isinstance(sample, RawBatch)
+    shape, dtype = zeros
+    blank = torch.zeros(2, *shape, dtype=getattr(torch, dtype), device=device)
+    if sample is not None:
+        x, targets, size = unpacked(sample, module, nn.Identity(), device)
+    else:
+        x = blank
+        targets = {}
+        size = 2
+
+    # 1. Run the module.
+    outputs, input_dtype = tried(module.eval(), x, device)
+    gets_targets = isinstance(x, Inputs) and bool(targets.keys() & x.keys())
+    is_detector = gets_targets and isinstance(outputs, list)
+    if is_detector:
         with computing_loss(module):
             outputs, _ = tried(module, x, device)
-    has_logits = hasattr(outputs, "logits")
-    given = outputs.logits if has_logits and not is_raw else outputs
-    prediction, y = prediction_in(outputs), next(iter(targets.values()), None)
+    uses_logits = hasattr(outputs, "logits") and not is_raw
+    loss_input = outputs.logits if uses_logits else outputs
+    prediction = prediction_in(outputs)
+    y = next(iter(targets.values()), None)
     last = last_operation(prediction)
-    own = settings.loss and criterion_of(settings.loss)
-    match = match_of(prediction, y, task, settings.outputs, usual=type(own) in OF_CLASSES)
-    if _has_swapped_dimensions(prediction, y):
-        _refuse_usual_loss(own, prediction, y)
-        match = None
-    if len(targets) > 1 and not _has_one_label(own, match, prediction, settings.outputs):
-        match = None
-    if (
-        settings.loss is None
-        and is_raw
-        and own_loss(outputs) is not None
-        and (size > 1 or outputs is not prediction)
-    ):
+    match = _match_first_target(prediction, targets, settings)
+
+    # 2. Choose the loss.
+    returns_loss = settings.loss is None and is_raw and own_loss(outputs) is not None
+    if returns_loss and (size > 1 or outputs is not prediction):
         loss = OWN
+    elif settings.loss:
+        loss = settings.loss
     else:
-        loss = settings.loss or usual_loss(
-            given if prediction is None else prediction, task, settings.outputs, match
-        )
+        if prediction is None:
+            result = loss_input
+        else:
+            result = prediction
+        loss = usual_loss(result, task, settings.outputs, match)
     if last is None and task != "regression" and type(loss) is str and loss != OWN:
         _require_logits(prediction)
     criterion = criterion_of(loss, last or "", settings.ignore_index)
-    found: dict[str, Any] = {"last": last or "", "converts": converts, "logits": has_logits and not is_raw}
-    found |= {"flat": not is_raw and getattr(given, "ndim", 3) <= 2} | (
-        {} if settings.loss else {"loss": loss}
-    )
+    findings: dict[str, Any] = {"last": last or "", "converts": input_dtype, "logits": uses_logits}
+    findings["flat"] = not is_raw and getattr(loss_input, "ndim", 3) <= 2
+    if not settings.loss:
+        findings["loss"] = loss
     if sample is None:
-        is_mask = task == "classification" and getattr(given, "ndim", 0) > 2 and given.shape[1] == 1
-        return found | ({"match": "each", "accuracy": True, "unusual": True} if is_mask else {}), True
+        is_mask = task == "classification" and getattr(loss_input, "ndim", 0) > 2 and loss_input.shape[1] == 1
+        if is_mask:
+            findings |= {"match": "each", "accuracy": True, "unusual": True}
+        return findings, True
+
+    # 3. Run the loss, which tells what the outputs mean.
     if settings.checks_loss or is_raw:
-        found |= _try_loss(_copy(criterion, device), given, targets, match, settings.ignore_index)
-        if match == "classes" and not is_usual(criterion) and _are_features(criterion, given, targets):
+        findings |= _try_loss(
+            _copy_loss(criterion, device), loss_input, targets, match, settings.ignore_index
+        )
+        if match == "classes" and not is_usual(criterion) and _are_embeddings(criterion, loss_input, targets):
             match = None
-    if loss == OWN and match == "classes-last" and not _predicts_in_place(outputs, y):
+    if loss == OWN and match == "classes-last" and not _has_unshifted_labels(outputs, y):
         match = None
     is_binary = task == "classification" and match == "each"
     # one output of a layer is a logit, unless a loss of differences compares it with 0 and 1
-    is_chance = type(criterion) in THRESHOLDS or (not is_usual(criterion) and last in (*LINEAR, "Sigmoid"))
-    match = None if is_binary and is_raw and not is_chance else match
-    found |= {"raw": is_raw, "trains": trains, "match": match}
-    found["accuracy"] = task == "classification" and match is not None and (is_chance or not is_binary)
+    gives_probability = type(criterion) in THRESHOLDS or (
+        not is_usual(criterion) and last in (*LINEAR, "Sigmoid")
+    )
+    if is_binary and is_raw and not gives_probability:
+        match = None
+    findings |= {"raw": is_raw, "trains": is_detector, "match": match}
+    findings["accuracy"] = (
+        task == "classification" and match is not None and (gives_probability or not is_binary)
+    )
     if settings.ignore_index is not None:
-        found["ignored"] = settings.ignore_index
+        findings["ignored"] = settings.ignore_index
+    _add_activation(findings, criterion, loss_input, targets, settings)
+
+    # 4. Decide whether the default loops can train and evaluate the module.
+    is_plain = match == "classes" or (match == "each" and not is_binary)
+    is_plain |= is_binary and type(criterion) in THRESHOLDS and getattr(y, "ndim", 0) == 1
+    is_plain &= settings.ignore_index in (None, getattr(criterion, "ignore_index", None))
+    findings["unusual"] = is_raw or not is_plain or not isinstance(loss_input, torch.Tensor)
+    findings["arranges"] = is_raw or match == "classes-last" or not isinstance(loss_input, torch.Tensor)
+    needs_sample = (
+        findings["unusual"] or findings.keys() & {"link", "crossed", "one_class"} or input_dtype == "int64"
+    )
+    return findings, not needs_sample and _accepts_input(module, blank)
+
+
+def _match_first_target(
+    prediction: torch.Tensor | None, targets: dict[Any, Any], settings: Settings
+) -> str | None:
+    """Return the layout in which a module predicts a batch's first target, or None if it does not.
+
+    The layout is "each" (one output per label), "classes" or "classes-last" (class scores in the second or
+    the last dimension).
+    """
+    y = next(iter(targets.values()), None)
+    user_loss = settings.loss and criterion_of(settings.loss)
+    match = match_of(prediction, y, settings.task, settings.outputs, usual=type(user_loss) in OF_CLASSES)
+    if _has_swapped_dimensions(prediction, y):
+        _refuse_swapped_dimensions(user_loss, prediction, y)
+        match = None
+    if len(targets) > 1 and not _predicts_first_target(user_loss, match, prediction, settings.outputs):
+        match = None
+    return match
+
+
+def _add_activation(
+    findings: dict[str, Any], criterion: Any, outputs: Any, targets: dict[Any, Any], settings: Settings
+) -> None:
+    """Set `findings["link"]` to "sigmoid" or "softmax" if the loss applies that to a module's outputs.
+
+    Also set `findings["one_class"]` if the targets turn out to be one-hot or soft class labels.
+    """
+    task = settings.task
+    last = findings["last"]
+    match = findings["match"]
+    y = next(iter(targets.values()), None)
     if task == "regression" and type(criterion) is nn.BCEWithLogitsLoss:
-        found["link"] = "sigmoid"
+        findings["link"] = "sigmoid"
     elif task != "classification" and match == "each" and type(criterion) is nn.CrossEntropyLoss:
-        found["link"] = "softmax"
+        findings["link"] = "softmax"
     # a regression of shares, such as those of a mixture, may also end with a softmax
     is_cross_entropy = type(criterion) in (nn.CrossEntropyLoss, CrossEntropyOfProbabilities)
     predicts_shares = task == "regression" and last == "Softmax" and not is_cross_entropy
     has_distributions = match == "each" and not predicts_shares and are_distributions(y)
     if task != "classification" and settings.loss and has_distributions:
         if last == "Softmax":
-            found.pop("link", None)
-        elif last == "LogSoftmax" or _applies_softmax(criterion, given, targets):
-            found["link"] = "softmax"
-        if last == "Softmax" or found.get("link") == "softmax":
-            found["one_class"] = True
-    is_plain = match == "classes" or (match == "each" and not is_binary)
-    is_plain |= is_binary and type(criterion) in THRESHOLDS and getattr(y, "ndim", 0) == 1
-    is_plain &= settings.ignore_index in (None, getattr(criterion, "ignore_index", None))
-    found["unusual"] = is_raw or not is_plain or not isinstance(given, torch.Tensor)
-    found["arranges"] = is_raw or match == "classes-last" or not isinstance(given, torch.Tensor)
-    needed = found["unusual"] or found.keys() & {"link", "crossed", "one_class"} or converts == "int64"
-    return found, not needed and _reads(module, blank)
+            findings.pop("link", None)
+        elif last == "LogSoftmax" or _applies_softmax(criterion, outputs, targets):
+            findings["link"] = "softmax"
+        if last == "Softmax" or findings.get("link") == "softmax":
+            findings["one_class"] = True
 
 
 def _has_swapped_dimensions(prediction: torch.Tensor | None, y: Any) -> bool:
@@ -162,8 +228,11 @@ def _has_swapped_dimensions(prediction: torch.Tensor | None, y: Any) -> bool:
     return first != second and min(first, second) > 1 and y.shape[:2] == (second, first)
 
 
-def _refuse_usual_loss(loss: Any, prediction: Any, y: Any) -> None:
-    """Raise ValueError for a loss of torch, which would compare outputs with the labels of other samples."""
+def _refuse_swapped_dimensions(loss: Any, prediction: Any, y: Any) -> None:
+    """Raise the error for outputs whose time and batch dimensions are swapped, unless `loss` is custom.
+
+    A built-in or default loss would compare outputs with the labels of other samples.
+    """
     if not loss or is_usual(loss):
         raise SwappedDimensionsError(
             f"the model's outputs have the shape {tuple(prediction.shape)}, and the labels {tuple(y.shape)}, "
@@ -172,23 +241,33 @@ def _refuse_usual_loss(loss: Any, prediction: Any, y: Any) -> None:
         )
 
 
-def _has_one_label(loss: Any, match: str | None, prediction: Any, classes: int) -> bool:
-    """Tell whether the outputs predict the first of several targets, as they do if the others are weights."""
+def _predicts_first_target(loss: Any, match: str | None, prediction: Any, classes: int) -> bool:
+    """Guess whether the first of a batch's several targets is the label that the module predicts.
+
+    It is if the prediction has a score for each of the `classes` (`match` is "classes"), or if the further
+    arguments of the loss are named like sample weights.
+    """
     if match == "classes" and prediction.shape[1] == classes:
         return True
-    others = Parameters.of(loss).names[2:] if loss else []
+    if loss:
+        others = Parameters.of(loss).names[2:]
+    else:
+        others = []
     return bool(others) and all(name == "w" or "weight" in name for name in others)
 
 
-def _are_features(loss: Any, outputs: Any, targets: dict[Any, Any]) -> bool:
-    """Tell whether a loss ignores the order of the outputs, as one of distances does, and none of classes."""
+def _are_embeddings(loss: Any, outputs: Any, targets: dict[Any, Any]) -> bool:
+    """Guess whether a module's outputs are embeddings instead of class scores.
+
+    They are if the loss stays the same when their columns are rotated, as a loss of distances does.
+    """
     if not isinstance(outputs, torch.Tensor) or outputs.dim() != 2:
         return False
     return _ignores_change(loss, outputs, targets, lambda made_up: made_up.roll(1, dims=1))
 
 
 def _applies_softmax(loss: Any, outputs: Any, targets: dict[Any, Any]) -> bool:
-    """Tell whether a loss of one's own ignores a number that is added to all outputs, as a softmax does."""
+    """Guess whether a user's loss applies a softmax: adding 1 to all outputs must not change it."""
     if is_usual(loss) or not isinstance(outputs, torch.Tensor):
         return False
     return _ignores_change(loss, outputs, targets, lambda made_up: made_up + 1)
@@ -197,27 +276,30 @@ def _applies_softmax(loss: Any, outputs: Any, targets: dict[Any, Any]) -> bool:
 def _ignores_change(
     loss: Any, outputs: torch.Tensor, targets: dict[Any, Any], change: Callable[[torch.Tensor], torch.Tensor]
 ) -> bool:
-    """Tell whether a loss is the same for made-up outputs before and after a change."""
+    """Tell whether a loss is invariant to the function `change`, on made-up values shaped like `outputs`."""
     steps = torch.arange(1, outputs.numel() + 1, dtype=torch.float64)
     made_up = (steps**2 * 2**0.5 % 1).reshape(outputs.shape)
     made_up = made_up.to(torch.promote_types(outputs.dtype, torch.float32)).to(outputs.device)
     try:
         with eagerly():
             first, second = (
-                loss_for(_copy(loss, outputs.device), each, targets, classes_last=False).item()
-                for each in (made_up, change(made_up))
+                loss_for(_copy_loss(loss, outputs.device), values, targets, classes_last=False).item()
+                for values in (made_up, change(made_up))
             )
     except FAILURES:  # it needs real outputs
         return False
     return math.isclose(first, second, rel_tol=1e-5)
 
 
-def _copy(loss: Any, device: torch.device | str) -> Any:
-    """Return a loss for a trial, which must not change the state of the user's object."""
-    return copy_module(loss).to(device) if isinstance(loss, nn.Module) else loss
+def _copy_loss(loss: Any, device: torch.device | str) -> Any:
+    """Copy a loss module to `device`, so that trying it cannot change the user's. Return a function as is."""
+    if isinstance(loss, nn.Module):
+        return copy_module(loss).to(device)
+    return loss
 
 
-def _reads(module: nn.Module, x: torch.Tensor) -> bool:
+def _accepts_input(module: nn.Module, x: torch.Tensor) -> bool:
+    """Tell whether `module(x)` runs without an error."""
     try:
         with eagerly(), torch.no_grad():
             module(x)
@@ -229,16 +311,27 @@ def _reads(module: nn.Module, x: torch.Tensor) -> bool:
 def _try_loss(
     criterion: Any, outputs: Any, targets: dict[Any, Any], match: str | None, ignored: int | None
 ) -> dict[str, Any]:
-    """Return the findings of a loss. Raises ValueError if it fails."""
+    """Check that a loss function returns one number for a module's outputs. Raises ValueError if not.
+
+    The returned dict has `logits: True` if the loss only works on `outputs.logits`, and `crossed: True` if it
+    broadcasts the shapes `(n,)` and `(n, 1)`.
+
+    Args:
+        match: "classes-last" if the class scores are in the last dimension of the outputs.
+        ignored: the label that the loss must ignore, or None.
+    """
     if ignored is not None and type(criterion) in OF_NUMBERS:
         raise ValueError(
             f"{type(criterion).__name__} cannot ignore the label {ignored}; use a 'loss' that does"
         )
     errors = []
-    for given in (outputs, *([outputs.logits] if hasattr(outputs, "logits") else [])):
+    candidates = [outputs]
+    if hasattr(outputs, "logits"):
+        candidates.append(outputs.logits)
+    for candidate in candidates:
         try:
             with eagerly(), BroadcastWatch() as watch:
-                loss = loss_for(criterion, given, targets, classes_last=match == "classes-last")
+                loss = loss_for(criterion, candidate, targets, classes_last=match == "classes-last")
         except FAILURES as error:
             errors.append(error)
             continue
@@ -246,16 +339,25 @@ def _try_loss(
             raise option_error(
                 "loss", f"returns {getattr(loss, 'shape', type(loss))}; return one number, as a tensor"
             )
-        return ({} if given is outputs else {"logits": True}) | ({"crossed": True} if watch.has_seen else {})
+        findings = {}
+        if candidate is not outputs:
+            findings["logits"] = True
+        if watch.has_seen:
+            findings["crossed"] = True
+        return findings
     raise ValueError(
         f"the loss fails on the model's outputs and the target: {type(errors[0]).__name__}: {errors[0]}; "
         "change 'loss' or 'target', or compute the loss yourself in 'fit' or a 'script'"
     ) from errors[0]
 
 
-def _predicts_in_place(outputs: Any, y: Any) -> bool:
-    """Tell whether a module's own loss compares each token with its own label, and not the next one."""
-    loss, logits = own_loss(outputs), prediction_in(outputs)
+def _has_unshifted_labels(outputs: Any, y: Any) -> bool:
+    """Tell whether the loss in a module's `outputs` compares each token with the label at its position.
+
+    That is so for token classification, but not for a language model, which predicts the next token.
+    """
+    loss = own_loss(outputs)
+    logits = prediction_in(outputs)
     assert loss is not None
     assert logits is not None
     return torch.allclose(
@@ -264,7 +366,10 @@ def _predicts_in_place(outputs: Any, y: Any) -> bool:
 
 
 def _require_logits(prediction: Any) -> None:
-    """Raise ValueError if outputs whose last operation is hidden may be probabilities."""
+    """Raise ValueError if all outputs are from 0 to 1, so that they may be probabilities or logits.
+
+    This is for a module whose last operation autograd does not reveal. The error asks for a `loss`.
+    """
     if bool(((prediction >= 0) & (prediction <= 1)).all()):
         raise option_error(
             "loss",
@@ -275,15 +380,16 @@ def _require_logits(prediction: Any) -> None:
 
 @contextmanager
 def eagerly() -> Iterator[None]:
-    """Run compiled modules as they are written, with gradients, so that autograd sees each operation."""
+    """Turn `torch.compile` off and gradients on within the context, so that autograd sees each operation."""
     with _STANCE, torch.compiler.set_stance("force_eager"), torch.enable_grad():
         yield
 
 
 def tried(module: nn.Module, x: Any, device: torch.device | str) -> tuple[Any, str | None]:
-    """Return the outputs for a batch, and the type to which the module converts its samples.
+    """Run a module on the batch `x`. If it rejects the dtype of `x`, try again with a more suitable one.
 
-    So whole numbers reach an embedding as integers, and a linear layer as floats.
+    Return the outputs, and the name of that other dtype or None. The module gets a hook that casts later
+    batches too. So whole numbers reach an embedding as integers, and a linear layer as floats.
 
     Raises:
         ValueError: the module fails.
@@ -293,77 +399,101 @@ def tried(module: nn.Module, x: Any, device: torch.device | str) -> tuple[Any, s
             try:
                 return call(module, x, device), None
             except (RuntimeError, ValueError) as error:
-                if (other := _other_type(module, x)) is None:
+                dtype = _alternative_dtype(module, x)
+                if dtype is None:
                     raise
                 try:
-                    outputs = module(x.to(getattr(torch, other)))
+                    outputs = module(x.to(getattr(torch, dtype)))
                 except FAILURES:
-                    if x.is_floating_point() and other == "int64":
+                    if x.is_floating_point() and dtype == "int64":
                         raise error from None
                     raise
-            convert_inputs(module, other)
-            return outputs, other
+            convert_inputs(module, dtype)
+            return outputs, dtype
     except FAILURES as error:
-        raise ValueError(_explanation(x, error)) from error
+        raise ValueError(_explain_forward_error(x, error)) from error
 
 
 def convert_inputs(module: nn.Module, dtype: str) -> None:
-    """Let a module convert its samples to a type."""
+    """Add a hook to a module that casts its first input to a dtype such as "int64", in every call."""
     module.register_forward_pre_hook(partial(_converted, getattr(torch, dtype)))
 
 
 def last_operation(result: Any) -> str | None:
-    """Return the operation that has computed a tensor, such as `Sigmoid`; None if it is hidden."""
+    """Return the name of the last autograd operation behind a tensor, such as "Sigmoid".
+
+    Operations that only reshape or copy are skipped. Return None if a custom function or compiled code hides
+    the operation, and "" if there is none.
+    """
     node = getattr(result, "grad_fn", None)
     while node is not None:
         if isinstance(node, torch.autograd.function.FunctionCtx) or "Differentiable" in node.name():
             return None
-        if (name := str(node.name()).partition("Backward")[0]) not in _ARRANGING:
+        name = str(node.name()).partition("Backward")[0]
+        if name not in _ARRANGING:
             return name
         node = node.next_functions[0][0]
     return ""
 
 
 def match_of(prediction: torch.Tensor | None, y: Any, task: str, classes: int, *, usual: bool) -> str | None:
-    """Return how outputs stand for the labels, or None if they do not. `usual` is true for torch's losses.
+    """Infer from their shapes how a module's `prediction` corresponds to the labels `y`.
 
-    The result is `each` for one output per label, `classes` for one per class in the second dimension, or
-    `classes-last` for one per class in the last dimension.
+    Return "each" for one output per label, "classes" for class scores in the second dimension, "classes-last"
+    for class scores in the last dimension, or None if none of these fits.
+
+    Args:
+        classes: the number of classes.
+        usual: True for a built-in torch loss, which prefers the second dimension if both fit.
     """
     if prediction is None or not isinstance(y, torch.Tensor) or task == "custom":
         return None
     if prediction.numel() == y.numel():
-        return "each" if task != "classification" or classes <= 2 else None
+        if task != "classification" or classes <= 2:
+            return "each"
+        return None
     if task != "classification" or prediction.dim() < 2:
         return None
-    second, last = (
+    fits_second, fits_last = (
         size >= classes and prediction.numel() == size * y.numel()
         for size in (prediction.shape[1], prediction.shape[-1])
     )
-    if (
-        last and prediction.dim() == 2 and len(prediction) != len(y)
-    ):  # all tokens of the batch in one dimension
+    if fits_last and prediction.dim() == 2 and len(prediction) != len(y):
+        return "classes-last"  # all tokens of the batch in one dimension
+    if fits_last and prediction.dim() > 2 and (not fits_second or (prediction.dim() == 3 and not usual)):
         return "classes-last"
-    if last and prediction.dim() > 2 and (not second or (prediction.dim() == 3 and not usual)):
-        return "classes-last"
-    return "classes" if second else None
+    if not fits_second:
+        return None
+    return "classes"
 
 
-def _other_type(module: nn.Module, x: Any) -> str | None:
+def _alternative_dtype(module: nn.Module, x: Any) -> str | None:
+    """Return the name of a dtype to try after a module has rejected the batch `x`, or None.
+
+    It is the dtype of the module's weights, or "int64" for whole numbers if the module has embeddings.
+    """
     if isinstance(x, Inputs):
         return None
-    own = next((each.dtype for each in module.parameters() if each.is_floating_point()), x.dtype)
-    if own != x.dtype:
-        return str(own).removeprefix("torch.")
-    embeds = any(isinstance(each, nn.Embedding | nn.EmbeddingBag) for each in module.modules())
-    return "int64" if embeds and torch.equal(x, x.round()) else None
+    module_dtype = next(
+        (weight.dtype for weight in module.parameters() if weight.is_floating_point()), x.dtype
+    )
+    if module_dtype != x.dtype:
+        return str(module_dtype).removeprefix("torch.")
+    embeds = any(isinstance(layer, nn.Embedding | nn.EmbeddingBag) for layer in module.modules())
+    if embeds and torch.equal(x, x.round()):
+        return "int64"
+    return None
 
 
 def _converted(dtype: torch.dtype, _: nn.Module, inputs: tuple[Any, ...]) -> tuple[Any, ...]:
-    return (inputs[0].to(dtype), *inputs[1:]) if inputs else inputs
+    """Cast a module's first input to `dtype`. Pickled modules refer to this forward pre-hook by name."""
+    if inputs:
+        return (inputs[0].to(dtype), *inputs[1:])
+    return inputs
 
 
-def _explanation(x: Any, error: Exception) -> str:
+def _explain_forward_error(x: Any, error: Exception) -> str:
+    """Return the message, with advice, for a module that has raised `error` on the batch `x`."""
     if isinstance(x, Inputs):
         return (
             f"the model fails on the fields {', '.join(map(str, x))} of a batch: {type(error).__name__}: "
@@ -373,7 +503,10 @@ def _explanation(x: Any, error: Exception) -> str:
     text = f"the model cannot read samples of the shape {shape}: {error}"
     if not any(word in str(error).lower() for word in ("shape", "size", "channels", "dimension", "d input")):
         return text
-    fix = "the options 'size' and 'grey'" if len(shape) == 3 else "the number of its inputs"
+    if len(shape) == 3:
+        fix = "the options 'size' and 'grey'"
+    else:
+        fix = "the number of its inputs"
     if "channels" in str(error) and (len(shape) == 2 or (len(shape) == 3 and shape[0] > 4)):
         fix = "the images to the shape (channels, height, width)"
     return f"{text}; change {fix}, or use lazy layers such as nn.LazyLinear"

@@ -77,7 +77,8 @@ class ModuleModel(SimpleTorchXYModel):
         changing: Sequence[str] = (),
         copies: bool = False,
     ) -> tuple[nn.Module, Optimizer, nn.Module]:
-        """
+        """Build or copy the user's module, and try it on a batch. Return it with an optimiser and a loss.
+
         Args:
             module: a module, which is copied, or a class or function that is called with `arguments`.
             shape: the shape of one sample. Lazy layers take theirs from it.
@@ -101,49 +102,61 @@ class ModuleModel(SimpleTorchXYModel):
         Raises:
             TypeError, ValueError: the module does not fit the data.
         """
-        made = _own_module(module, arguments or {}, copies=copies)
-        is_lazy = any(map(nn.parameter.is_lazy, chain(made.parameters(), made.buffers())))
+        network = _build_or_copy_module(module, arguments or {}, copies=copies)
+        is_lazy = any(map(nn.parameter.is_lazy, chain(network.parameters(), network.buffers())))
         if is_lazy and (isinstance(sample, RawBatch) or (trial or {}).get("raw")):
             raise ValueError("the model has lazy layers, and the batches are raw; call it once with a batch")
-        device = torch.device("cpu") if is_lazy else self.device  # the seed is that of the CPU
-        move(made, device)
+        if is_lazy:  # the seed is that of the CPU
+            device = torch.device("cpu")
+        else:
+            device = self.device
+        move(network, device)
         if trial is None:
             settings = Settings(task, outputs, loss, ignore_index, checks_loss=evaluate is None)
-            found, self.__is_usual = findings_of(made, sample, (shape, dtype), settings, device)
+            findings, self.__is_usual = findings_of(network, sample, (shape, dtype), settings, device)
         else:
-            found = dict(trial)
+            findings = dict(trial)
             if is_lazy:
-                tried(made.eval(), torch.zeros(2, *shape, dtype=getattr(torch, dtype)), device)
-            if found.get("converts"):
-                convert_inputs(made, found["converts"])
-        self.__found, self._task, self._last = found, task, found.get("last", "")
-        if found.get("logits") and not found.get("raw"):
-            made = _Logits(made)
-        criterion = criterion_of(loss or found.get("loss", "mse"), self._last, ignore_index)
-        if scale is not None and self._last not in _LIMITED and found.get("flat"):
-            made = made if isinstance(made, Rescaled) else Rescaled(made, *scale)  # an earlier result has one
+                tried(network.eval(), torch.zeros(2, *shape, dtype=getattr(torch, dtype)), device)
+            if findings.get("converts"):
+                convert_inputs(network, findings["converts"])
+        self.__found = findings
+        self._task = task
+        self._last = findings.get("last", "")
+        if findings.get("logits") and not findings.get("raw"):
+            network = _Logits(network)
+        criterion = criterion_of(loss or findings.get("loss", "mse"), self._last, ignore_index)
+        if scale is not None and self._last not in _LIMITED and findings.get("flat"):
+            if not isinstance(network, Rescaled):  # the result of an earlier run already is
+                network = Rescaled(network, *scale)
             if loss is None or (type(loss) is str and loss.lower() in ("mse", "mae", "huber")):
                 criterion = _StandardisedLoss(criterion, scale[1])
         self._fit: Callable[..., Any] | None = as_definition(fit)
         self._evaluate: Callable[..., Any] | None = as_definition(evaluate)
-        self.module = made
+        self.module = network
         self._view_frozen_weights().include(changing)
-        return made, make_optimizer(made, optimizer, optimizer_args, lr), criterion
+        return network, make_optimizer(network, optimizer, optimizer_args, lr), criterion
 
     @property
     def findings(self) -> dict[str, Any] | None:
-        """The value for `trial`, in plain types. None if a batch of zeros tells as much as the `sample`."""
-        return None if self.__is_usual else dict(self.__found)
+        """The facts that running the module on a real batch has shown, such as its last activation.
+
+        Pass them as the option `trial` to build the same model without that batch. They are None if a batch
+        of zeros shows the same.
+        """
+        if self.__is_usual:
+            return None
+        return dict(self.__found)
 
     @property
     def ignore_index(self) -> int | None:
-        """The label that has no scores."""
+        """The label that the loss and the metrics ignore, such as -100 for padding, or None."""
         ignored: int | None = self.__found.get("ignored", getattr(self.criterion, "ignore_index", None))
         return ignored
 
     @property
     def has_scores(self) -> bool:
-        """True if the outputs stand for classes or numbers to predict. Otherwise, see `outputs`."""
+        """True if the module outputs class scores or regression values, and not, say, embeddings."""
         return self.__found.get("match", "each") is not None
 
     @property
@@ -152,41 +165,56 @@ class ModuleModel(SimpleTorchXYModel):
         return bool(self.__found.get("one_class"))
 
     def saved_parts(self) -> Mapping[str, Any]:
+        """Return the attributes that a checkpoint stores besides the module and the optimiser, by name."""
         parts = super().saved_parts()
-        return {name: each for name, each in parts.items() if not name.startswith("_ModuleModel__")}
+        return {name: value for name, value in parts.items() if not name.startswith("_ModuleModel__")}
 
     def drop_gradients(self) -> None:
-        if self._fit is None:  # such a function may add the gradients of the next round
+        """Free the gradients, unless a user's `fit` function may accumulate them over rounds."""
+        if self._fit is None:
             super().drop_gradients()
 
     @property
     def trains_in_stacks(self) -> bool:
+        """True if a simulation may train many such models as one computation, without calling `train`.
+
+        That needs the default training loop: plain batches `(x, y)`, and no `fit` function of the user.
+        """
         return self._fit is None and not self.__found.get("arranges")
 
     def train(self, data: Iterable[Any], **options: Any) -> dict[str, float]:
+        """Train for one epoch, and return metrics such as `loss`. `options` such as `lr` apply to it only."""
         with training_unfrozen(self.module, self.optimizer, self._view_frozen_weights().record):
             return self.__train_epoch(data, options)
 
     def __train_epoch(self, data: Iterable[Any], options: Mapping[str, Any]) -> dict[str, float]:
+        """Train for one epoch, with the user's `fit` function or a built-in loop. Return the metrics."""
         if self._fit is None and self.__found.get("arranges"):
             with self.adjusted(**options):
-                return self.__train(data)
+                return self.__train_on_any_batches(data)
         if self._fit is None:
             return super().train(data, **options)
-        wanted = "optimizer" in inspect.signature(self._fit).parameters
+        fit_options = {}
+        if "optimizer" in inspect.signature(self._fit).parameters:
+            fit_options["optimizer"] = self.optimizer
         with self.adjusted(**options):
-            more = {"optimizer": self.optimizer} if wanted else {}
-            result = self._fit(self.module.train(), TensorBatches(data, self.device), **more)
-        metrics = result if isinstance(result, Mapping) else {"loss": result}
-        return {
-            name: float(value.detach() if isinstance(value, torch.Tensor) else value)
-            for name, value in metrics.items()
-            if hasattr(value, "__float__")
-        }
+            result = self._fit(self.module.train(), TensorBatches(data, self.device), **fit_options)
+        if not isinstance(result, Mapping):
+            result = {"loss": result}
+        metrics = {}
+        for name, value in result.items():
+            if isinstance(value, torch.Tensor):
+                value = value.detach()
+            if hasattr(value, "__float__"):
+                metrics[name] = float(value)
+        return metrics
 
     def test(self, data: Iterable[Any]) -> dict[str, float]:
+        """Evaluate on batches, with the user's `evaluate` function or a built-in loop. Return the metrics."""
         if self._evaluate is None:
-            return self.__test(data) if self.__found.get("unusual") else super().test(data)
+            if self.__found.get("unusual"):
+                return self.__test_on_any_batches(data)
+            return super().test(data)
         if isinstance(data, Sized) and not len(data):
             return {}
         with torch.no_grad():
@@ -195,8 +223,13 @@ class ModuleModel(SimpleTorchXYModel):
 
     @staticmethod
     def implied_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the learning rate that these arguments stand for: see `roleml.runs.defaults`."""
-        return {} if arguments.get("fit") else implied_lr(arguments)
+        """Return `{"lr": the optimiser's default}` if the model's `arguments` set neither `lr` nor `fit`.
+
+        Otherwise, return `{}`. `roleml.runs.defaults` records the result among the settings of a run.
+        """
+        if arguments.get("fit"):
+            return {}
+        return implied_lr(arguments)
 
     def scores(self, x: Any) -> torch.Tensor:
         """Return the probabilities of the classes, or the predicted numbers, as the task needs."""
@@ -205,16 +238,20 @@ class ModuleModel(SimpleTorchXYModel):
         prediction = prediction_in(self.outputs(x))
         if prediction is None or not (self.has_scores or self._task in ("regression", "custom")):
             raise TypeError("the model's outputs are neither classes nor numbers to predict; use 'predict'")
-        return self.__meaning(prediction)
+        return self.__to_scores(prediction)
 
     def outputs(self, x: Any) -> Any:
         """Return the module's outputs for a batch, as they are."""
         with torch.no_grad():
             return call(self.module.eval(), self.__inputs(x), self.device)
 
-    def __meaning(self, prediction: torch.Tensor) -> torch.Tensor:
-        """Return the scores for some outputs. Classes are in the second dimension."""
-        outputs, match = prediction.detach().cpu().double(), self.__found.get("match")
+    def __to_scores(self, prediction: torch.Tensor) -> torch.Tensor:
+        """Convert the module's raw output to class probabilities, or to the values of a regression.
+
+        A sigmoid or softmax is applied unless the module has done so. Classes are in the second dimension.
+        """
+        outputs = prediction.detach().cpu().double()
+        match = self.__found.get("match")
         if self.__found.get("link") == "softmax":
             return outputs.softmax(dim=1)
         if self.predicts_one_class:  # the module's own softmax has rounded its sum
@@ -222,40 +259,57 @@ class ModuleModel(SimpleTorchXYModel):
         if self._task in ("regression", "custom"):
             if getattr(self.criterion, "log_input", False):
                 return outputs.exp()
-            return outputs.sigmoid() if self.__found.get("link") == "sigmoid" else outputs
-        outputs = outputs.movedim(-1, 1) if match == "classes-last" else outputs
+            if self.__found.get("link") == "sigmoid":
+                return outputs.sigmoid()
+            return outputs
+        if match == "classes-last":
+            outputs = outputs.movedim(-1, 1)
         if self._last == "Softmax":
             return outputs
         is_single = outputs.numel() == len(outputs)
         if not (self._task == "multilabel" or match == "each" or is_single):
             return outputs.softmax(dim=1)
         is_probability = self._last == "Sigmoid" or isinstance(self.criterion, nn.BCELoss)
-        chances = outputs if is_probability else outputs.sigmoid()
+        if is_probability:
+            probabilities = outputs
+        else:
+            probabilities = outputs.sigmoid()
         if self._task == "multilabel":
-            return chances[:, None] if chances.dim() == 3 else chances  # a mask without a channel
+            if probabilities.dim() == 3:  # a mask without a channel
+                return probabilities[:, None]
+            return probabilities
         if is_single:
-            return chances
-        chances = chances.squeeze(1)
-        return torch.stack([1 - chances, chances], dim=1)
+            return probabilities
+        probabilities = probabilities.squeeze(1)
+        return torch.stack([1 - probabilities, probabilities], dim=1)
 
     def __inputs(self, x: Any) -> Any:
-        return x if isinstance(x, Inputs) else as_batch(self.module, self.criterion, x, [0], self.device)[0]
+        """Convert samples to a tensor with the module's dtype and device. An `Inputs` dict stays as it is."""
+        if isinstance(x, Inputs):
+            return x
+        return as_batch(self.module, self.criterion, x, [0], self.device)[0]
 
     def __forward(self, batch: Any, mean: MeanLoss) -> tuple[Any, Any, Any]:
-        """Return the outputs, the loss and the labels of a batch, and add the loss to a mean."""
+        """Run one batch forward, and add its loss to the running `mean`. Return `(outputs, loss, labels)`."""
         check_cancelled()
         x, targets, size = unpacked(batch, self.module, self.criterion, self.device)
         outputs = call(self.module, x, self.device)
-        given = outputs.logits if self.__found.get("logits") and isinstance(x, Inputs) else outputs
-        loss = loss_for(self.criterion, given, targets, classes_last=self.__found["match"] == "classes-last")
-        y: Any = next(iter(targets.values()), None)
-        counted = (
-            y.flatten() if type(self.criterion) in OF_CLASSES and self.__found["match"] != "each" else None
+        if self.__found.get("logits") and isinstance(x, Inputs):
+            loss_input = outputs.logits
+        else:
+            loss_input = outputs
+        loss = loss_for(
+            self.criterion, loss_input, targets, classes_last=self.__found["match"] == "classes-last"
         )
-        mean.add(loss.item(), torch.empty(size) if counted is None else counted.long())
+        y: Any = next(iter(targets.values()), None)
+        if type(self.criterion) in OF_CLASSES and self.__found["match"] != "each":
+            mean.add(loss.item(), y.flatten().long())
+        else:
+            mean.add(loss.item(), torch.empty(size))  # only the number of samples counts
         return outputs, loss, y
 
-    def __train(self, data: Iterable[Any]) -> dict[str, float]:
+    def __train_on_any_batches(self, data: Iterable[Any]) -> dict[str, float]:
+        """Make one optimiser step per batch, also for dicts or several targets. Return the mean `loss`."""
         self.module.train()
         mean = MeanLoss(self.criterion)
         for batch in data:
@@ -264,55 +318,82 @@ class ModuleModel(SimpleTorchXYModel):
             self.optimizer.step()
         return mean.metrics()
 
-    def __test(self, data: Iterable[Any]) -> dict[str, float]:
+    def __test_on_any_batches(self, data: Iterable[Any]) -> dict[str, float]:
+        """Evaluate on batches of any structure. Return the mean `loss`, and a classifier's `accuracy`."""
         self.module.eval()
-        mean, correct, counted = MeanLoss(self.criterion), 0, 0
+        mean = MeanLoss(self.criterion)
+        correct = 0
+        counted = 0
         with torch.no_grad(), computing_loss(self.module) if self.__found.get("trains") else nullcontext():
             for batch in data:
                 outputs, _, y = self.__forward(batch, mean)
-                if self.__found["accuracy"] and (prediction := prediction_in(outputs)) is not None:
-                    chances, y = self.__meaning(prediction), y.cpu().flatten()
-                    said = chances > 0.5 if chances.numel() == len(y) else chances.argmax(dim=1)
-                    is_class = (y != IGNORED) & (y != self.ignore_index)
-                    correct += int(((said.flatten() == y) & is_class).sum())
-                    counted += int(is_class.sum())
-        return {**({"accuracy": correct / counted} if counted else {}), **mean.metrics()}
+                if not self.__found["accuracy"]:
+                    continue
+                prediction = prediction_in(outputs)
+                if prediction is None:
+                    continue
+                probabilities = self.__to_scores(prediction)
+                y = y.cpu().flatten()
+                if probabilities.numel() == len(y):
+                    predicted = probabilities > 0.5
+                else:
+                    predicted = probabilities.argmax(dim=1)
+                is_class = (y != IGNORED) & (y != self.ignore_index)
+                correct += int(((predicted.flatten() == y) & is_class).sum())
+                counted += int(is_class.sum())
+        if counted:
+            return {"accuracy": correct / counted, **mean.metrics()}
+        return mean.metrics()
 
     @property
     def scales_target(self) -> bool:
-        """True if the module learns standardised numbers."""
+        """True if the module learns standardised regression targets, and its outputs are scaled back."""
         return isinstance(self.module, Rescaled)
 
     def unwrapped(self) -> nn.Module:
-        """Return the module, ready for new samples."""
+        """Return the trained torch module in evaluation mode, for use without RoleML."""
         module = self.module.eval()
-        return module.module if isinstance(module, _Logits) else module
+        if isinstance(module, _Logits):
+            return module.module
+        return module
 
 
 class TensorBatches:
     """Batches of tensors on a device. As in a `DataLoader`, the length is the number of batches."""
 
     def __init__(self, batches: Any, device: torch.device | str = "cpu") -> None:
-        self._batches, self._device = batches, device
+        """Wrap an iterable of batches, so that iterating gives torch tensors on `device`."""
+        self._batches = batches
+        self._device = device
         self.dataset = getattr(batches, "dataset", batches)
 
     def __iter__(self) -> Iterator[Any]:
+        """Yield each batch with its arrays as tensors on the device. Raises if the task is cancelled."""
         for batch in self._batches:
             check_cancelled()
             if isinstance(batch, RawBatch):
                 yield moved(batch.whole, self._device)
             else:
-                parts = tuple(self._converted(part) for part in batch)
-                yield NamedPair.of(parts, batch.names) if isinstance(batch, NamedPair) else parts
+                tensors = tuple(self._as_tensor_or_texts(array) for array in batch)
+                if isinstance(batch, NamedPair):
+                    yield NamedPair.of(tensors, batch.names)
+                else:
+                    yield tensors
 
     def __len__(self) -> int:
+        """Return the number of batches."""
         # the length of a view is in samples
         number: int | None = getattr(self._batches, "number_of_batches", None)
-        return len(self._batches) if number is None else number
+        if number is None:
+            return len(self._batches)
+        return number
 
-    def _converted(self, part: Any) -> Any:
-        is_text = getattr(part.dtype, "kind", None) in ("O", "U")
-        return part.tolist() if is_text else torch.as_tensor(part, device=self._device)
+    def _as_tensor_or_texts(self, array: Any) -> Any:
+        """Convert an array of numbers to a tensor on the device, and an array of strings to a list."""
+        is_text = getattr(array.dtype, "kind", None) in ("O", "U")
+        if is_text:
+            return array.tolist()
+        return torch.as_tensor(array, device=self._device)
 
 
 class Rescaled(nn.Module):
@@ -322,51 +403,67 @@ class Rescaled(nn.Module):
     deviation: torch.Tensor
 
     def __init__(self, module: nn.Module, mean: Sequence[float], deviation: Sequence[float]) -> None:
+        """Wrap a regression module. `mean` and `deviation` have one value for each target."""
         super().__init__()
         self.module = module
         self.register_buffer("mean", torch.tensor(mean), persistent=False)
         self.register_buffer("deviation", torch.tensor(deviation), persistent=False)
 
     def forward(self, x: torch.Tensor) -> Any:
+        """Return `module(x) * deviation + mean`: the predictions in the targets' original units."""
         return self.module(x) * self.deviation + self.mean
 
 
 class _StandardisedLoss(nn.Module):
-    """A loss with the gradient of standardised numbers, so that usual learning rates work.
+    """A regression loss with the gradient of standardised targets, so that usual learning rates work.
 
-    Its value is that of the real numbers.
+    Its value is in the targets' original units.
     """
 
     def __init__(self, loss: nn.Module, deviation: Sequence[float]) -> None:
+        """Wrap a regression loss. `deviation` has the standard deviation of each target."""
         super().__init__()
-        self.loss, self.__name__ = loss, type(loss).__name__
+        self.loss = loss
+        self.__name__ = type(loss).__name__
         self.register_buffer("deviation", torch.tensor(deviation), persistent=False)
 
     def forward(self, outputs: Any, y: Any) -> Any:
+        """Return the loss in the targets' units, but with the gradient of the standardised loss."""
         y = y.reshape(outputs.shape)
         standardised = self.loss(outputs / self.deviation, y / self.deviation)
         return self.loss(outputs.detach(), y) + (standardised - standardised.detach())
 
 
 class _Logits(nn.Module):
-    """A module of transformers, which returns its outputs within an object."""
+    """A wrapper that lets a transformers model return its logits, instead of an object of outputs."""
 
     def __init__(self, module: nn.Module) -> None:
+        """Wrap a module whose output has the attribute `logits`."""
         super().__init__()
         self.module = module
 
     def forward(self, *inputs: Any, **named: Any) -> Any:
-        """Return the logits, with all outputs as attributes. A call with names gets the object itself."""
+        """Run the wrapped model, and return its logits, with its other outputs as their attributes.
+
+        A call with keyword arguments returns the model's original output object instead.
+        """
         outputs = self.module(*inputs, **named)
         if named:
             return outputs
         logits = outputs.logits.view_as(outputs.logits)
-        vars(logits).update(outputs if isinstance(outputs, Mapping) else {"logits": outputs.logits})
+        if isinstance(outputs, Mapping):
+            vars(logits).update(outputs)
+        else:
+            vars(logits)["logits"] = outputs.logits
         return logits
 
 
-def _own_module(definition: Any, arguments: Mapping[str, Any], *, copies: bool) -> nn.Module:
-    """Build the user's module, or copy it. Raises ValueError if it cannot be copied."""
+def _build_or_copy_module(definition: Any, arguments: Mapping[str, Any], *, copies: bool) -> nn.Module:
+    """Return a torch module for one client. Raises ValueError if a needed copy fails.
+
+    If `definition` is a module, it is copied. A class or function is called with `arguments`, and with
+    `copies`, its result is copied too.
+    """
     module = as_definition(definition)
     if not isinstance(module, nn.Module):
         module = module(**with_objects(dict(arguments)))
@@ -387,28 +484,44 @@ def make_optimizer(
 
     `optimizer` is a name in `OPTIMIZERS`, a class or function, or its dotted name.
     """
-    make = by_name(optimizer, OPTIMIZERS, "optimizer")
-    if not callable(make):
+    constructor = by_name(optimizer, OPTIMIZERS, "optimizer")
+    if not callable(constructor):
         raise option_error(
             "optimizer",
-            f"is one object, and each client needs its own; write {type(make).__name__}",
+            f"is one object, and each client needs its own; write {type(constructor).__name__}",
             TypeError,
         )
-    options = {**({"lr": SGD_LR} if make is torch.optim.SGD else {}), **(arguments or {})}
-    trained = [each for each in module.parameters() if each.requires_grad]
+    options = dict(arguments or {})
+    if lr is not None:
+        options["lr"] = lr
+    elif constructor is torch.optim.SGD:
+        options.setdefault("lr", SGD_LR)
+    trained = [weight for weight in module.parameters() if weight.requires_grad]
     if not trained:
         raise ValueError("the model has no parameters to train; unfreeze some, or add adapters")
-    made: Optimizer = make(trained, **(options if lr is None else {**options, "lr": lr}))
-    return made
+    instance: Optimizer = constructor(trained, **options)
+    return instance
 
 
 def implied_lr(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the `lr` that `make_optimizer` uses, if a model's arguments have none."""
+    """Return `{"lr": the learning rate that the optimiser will use}` for model `arguments` without `lr`.
+
+    Return `{}` if they set `lr`, or if the optimiser's default is unknown.
+    """
     if arguments.get("lr") is not None:
         return {}
     name = arguments.get("optimizer")
-    make = OPTIMIZERS.get(name.lower(), getattr(name, "value", None)) if isinstance(name, str) else name
-    lr = (arguments.get("optimizer_args") or {}).get("lr", SGD_LR if make is torch.optim.SGD else None)
-    if lr is None and callable(make):
-        lr = getattr(inspect.signature(make).parameters.get("lr"), "default", None)
-    return {"lr": lr} if isinstance(lr, int | float) else {}
+    if isinstance(name, str):
+        constructor = OPTIMIZERS.get(name.lower(), getattr(name, "value", None))
+    else:
+        constructor = name
+    if constructor is torch.optim.SGD:
+        default_lr = SGD_LR
+    else:
+        default_lr = None
+    lr = (arguments.get("optimizer_args") or {}).get("lr", default_lr)
+    if lr is None and callable(constructor):
+        lr = getattr(inspect.signature(constructor).parameters.get("lr"), "default", None)
+    if not isinstance(lr, int | float):
+        return {}
+    return {"lr": lr}

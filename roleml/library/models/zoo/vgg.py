@@ -34,6 +34,7 @@ class VGGModel(SimpleTorchXYModel):
         in_channels: int = 1,
         lr: float = 0.00001,
     ) -> tuple[nn.Module, optim.Optimizer, nn.Module]:
+        """Return a VGG network for 224x224 images, its Adam optimiser, and the cross-entropy loss."""
         module = nn.Sequential(
             *_convolutions(type, in_channels),
             nn.Flatten(),
@@ -62,6 +63,7 @@ class VGGLiteModel(SimpleTorchXYModel):
         in_channels: int = 1,
         lr: float = 0.0001,
     ) -> tuple[nn.Module, optim.Optimizer, nn.Module]:
+        """Return a VGG network for 32x32 images, its Adam optimiser, and the cross-entropy loss."""
         module = nn.Sequential(*_convolutions(type, in_channels), nn.Flatten(), nn.Linear(512, 10))
         _initialise(module)
         return module, optim.Adam(module.parameters(), lr=lr), nn.CrossEntropyLoss()
@@ -81,6 +83,7 @@ def _initialise(module: nn.Module) -> None:
 
 
 def _convolutions(name: str, in_channels: int) -> list[nn.Module]:
+    """Return the convolution, ReLU and pooling layers of the variant `name`, such as "VGG11"."""
     if name not in BLOCKS:
         raise ValueError(f"unknown VGG type {name!r}: choose {', '.join(BLOCKS)}")
     layers: list[nn.Module] = []
