@@ -20,7 +20,7 @@ from unittest.mock import patch
 import numpy as np
 
 from roleml.library.mergers.numpy import ArrayDictSum
-from roleml.library.models.parameters import fitted
+from roleml.library.models.parameters import validate_update
 from roleml.library.secure.client import ClientSide
 from roleml.library.secure.identity import Identity, read_identity, write_keys
 from roleml.library.secure.messages import request_digest
@@ -93,7 +93,7 @@ def plain(names: list[str]) -> str:
         costs.send(SERVER, name, MODEL)
         update = costs.send(name, SERVER, TRAINED)
         with costs.at(SERVER):
-            total.add(fitted(update, MODEL), SAMPLES)
+            total.add(validate_update(update, MODEL), SAMPLES)
     return costs.cells(names)
 
 

@@ -118,6 +118,11 @@ MOVED: dict[str, str] = {
     "roleml.library.federated.stopping": "roleml.library.rounds.stopping",
     "roleml.library.federated.summed": "roleml.library.federated.compat",
     "roleml.library.federated.sums": "roleml.library.rounds.secure_sums",
+    "roleml.library.models.mistakes": "roleml.library.models.data_errors",
+    "roleml.library.models.torch.batching": "roleml.library.models.torch.compat",
+    "roleml.library.models.torch.kinds": "roleml.library.models.torch.entry_kinds",
+    "roleml.library.models.torch.parts": "roleml.library.models.torch.attributes",
+    "roleml.library.models.torch.stepping": "roleml.library.models.torch.fast_step",
     "roleml.library.roles.conductor": "roleml.library.conductor",
     "roleml.library.roles.federated": "roleml.library.federated",
     "roleml.library.roles.federated.parameters": "roleml.library.models.parameters",
@@ -175,6 +180,14 @@ MOVED: dict[str, str] = {
 
 #: old path of a name in a module -> its current path
 RENAMED: dict[str, str] = {
+    "roleml.library.models.entries.in_form": "roleml.library.models.entries.restore_integer_type",
+    "roleml.library.models.mistakes.explaining": "roleml.library.models.data_errors.explain_errors",
+    "roleml.library.models.mistakes.wrong_label": "roleml.library.models.data_errors.label_message",
+    "roleml.library.models.mistakes.wrong_width": "roleml.library.models.data_errors.width_message",
+    "roleml.library.models.parameters.fitted": "roleml.library.models.parameters.validate_update",
+    "roleml.library.models.parameters.moved": "roleml.library.models.parameters.apply_change",
+    "roleml.library.models.torch.batches.fitted": "roleml.library.models.torch.batches.labels_for_loss",
+    "roleml.library.models.torch.parts.copied": "roleml.library.models.torch.attributes.deep_copy",
     "roleml.library.short_form.models.constructed": "roleml.library.models.elements.with_restoring",
     "roleml.library.short_form.models.made": "roleml.library.models.elements.build_model",
     "roleml.library.short_form.saved.described": "roleml.experiments.short_form.compat.described",

@@ -189,7 +189,7 @@ def test_a_shared_model_keeps_its_ties_when_it_frees_its_weights(
     model = ModuleModel(module=build(change), shape=[4], outputs=4)
     params = model.get_params()
     untied = model.module.body.bias.detach()
-    sharing.SharedModel(model, params).rest()
+    sharing.SharedModel(model, params).release_weights()
     assert model.module.body.bias.data_ptr() != untied.data_ptr()
     model.set_params(params)
     torch.testing.assert_close(plain_loop(model.module.train()), plain_loop(build(change)))

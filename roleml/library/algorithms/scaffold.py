@@ -52,7 +52,7 @@ class Scaffold(Algorithm):
         return {"control": self.control, "counted": self.counted}
 
     def check(self, answer: Mapping[str, Any], params: Any) -> None:
-        from roleml.library.models.parameters import fitted
+        from roleml.library.models.parameters import validate_update
 
         state = answer.get("state")
         if not isinstance(state, Mapping) or state.keys() - {"since"} != {"id", "change"}:
@@ -62,7 +62,7 @@ class Scaffold(Algorithm):
         if not isinstance(state.get("since"), str | None):
             raise option_error("since", "of the control variate is not an id")  # a client's value
         names = state["change"] if isinstance(state["change"], Mapping) else ()
-        fitted(state["change"], {name: params[name] for name in names if name in params}, "change")
+        validate_update(state["change"], {name: params[name] for name in names if name in params}, "change")
 
     def next_model(self, before: Any, merged: Any, answers: Answers, num_clients: int) -> Any:
         states = {client: answers[client]["state"] for client in sorted(answers)}

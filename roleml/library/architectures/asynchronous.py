@@ -17,7 +17,7 @@ from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.architectures.turns import Turns
 from roleml.library.mergers.robust import least_models
 from roleml.library.models.arrays import named
-from roleml.library.models.parameters import moved
+from roleml.library.models.parameters import apply_change
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.round import Round
@@ -176,9 +176,9 @@ class BufferedServer(Coordinator):
         if self.fedbuff.rate == 1:
             return mean
         if not isinstance(mean, Mapping):
-            return moved(before, before, mean, self.fedbuff.rate)
+            return apply_change(before, before, mean, self.fedbuff.rate)
         trained = self.aggregation.entries.trained(before)
-        return {**mean, **moved(trained, trained, mean, self.fedbuff.rate)}
+        return {**mean, **apply_change(trained, trained, mean, self.fedbuff.rate)}
 
     def _cancel_open_calls(self) -> None:
         self.turns.cancel()

@@ -27,7 +27,7 @@ from roleml.library.architectures.turns import Turns
 from roleml.library.mergers.robust import least_models, merger_factory
 from roleml.library.models.entries import Entries
 from roleml.library.models.frozen import changed_frozen_error
-from roleml.library.models.parameters import fitted
+from roleml.library.models.parameters import validate_update
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.answers import Answer, messages_for
 from roleml.library.rounds.changed_frozen import CHANGED_FROZEN
@@ -174,7 +174,7 @@ class Peer(Role):
             raise changed_frozen_error(answer[CHANGED_FROZEN], "gossip")
         if (update := answer.pop("update")) is not None:  # else it has no samples, and only passes models on
             unchecked = self.merging.entries.without_form(self.params)
-            self.params = fitted(update, self.params, unchecked=unchecked)
+            self.params = validate_update(update, self.params, unchecked=unchecked)
         return answer
 
     def _merge(

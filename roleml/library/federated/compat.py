@@ -20,7 +20,7 @@ from roleml.core.role.types import ErrorHandlingStrategy, Message
 from roleml.library.algorithms import Algorithm
 from roleml.library.federated.server_roles import AGGREGATOR, CONFIGURATOR, SELECTOR, ServerRoles
 from roleml.library.models.entries import Entries
-from roleml.library.models.parameters import not_finite, size_of
+from roleml.library.models.parameters import non_finite_names, size_of
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.masked_sum import MaskedSum
@@ -214,7 +214,7 @@ class Neighbours(ServerRoles):
         merged = self.aggregate(options, params, key)
         this.unseen_nbytes += len(options) * size_of(merged)
         if merged is not None:  # else nobody has samples
-            if not_finite(merged) - not_finite(params):
+            if non_finite_names(merged) - non_finite_names(params):
                 raise RuntimeError(
                     f"the merged model of round {this.shown} has values that are not finite numbers, so the "
                     "training of a client has diverged; use a smaller learning rate"

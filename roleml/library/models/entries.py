@@ -30,7 +30,7 @@ import numpy as np
 from roleml.library.models.arrays import as_array, is_float, is_numeric, is_tensor, leaves, named
 from roleml.library.models.bases import Kind, ParametersDescribed
 
-__all__ = ["Entries", "Votes", "digest_of", "in_form", "integers_in"]
+__all__ = ["Entries", "Votes", "digest_of", "integers_in", "restore_integer_type"]
 
 
 class Entries:
@@ -66,7 +66,7 @@ class Entries:
             kinds = {}
         torch_entries = {}
         if "torch" in sys.modules:
-            from roleml.library.models.torch.kinds import origins
+            from roleml.library.models.torch.entry_kinds import origins
 
             torch_entries = origins(model, kinds or named(model.get_params()))
         layers_with_statistics = {
@@ -200,7 +200,7 @@ def integers_in(update: Any, before: Mapping[str, Any] | None) -> dict[str, Any]
     }
 
 
-def in_form(merged: Any, like: Any) -> Any:
+def restore_integer_type(merged: Any, like: Any) -> Any:
     """Cast an averaged value back to the integer or boolean type of `like`, if that loses nothing.
 
     For example, 3.0 becomes 3, but 3.5 stays. If `like` has any other type, `merged` is returned as it is.

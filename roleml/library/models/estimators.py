@@ -185,10 +185,9 @@ class EstimatorModel:
         y: Any = np.tile(self._labels, repetitions)
         if self._task != "classification":
             if self._outputs > 1:
-                shape = (len(y), self._outputs)
+                y = np.ones((len(y), self._outputs))
             else:
-                shape = (len(y),)
-            y = np.ones(shape)
+                y = np.ones(len(y))
         x = np.zeros((len(y), features))
         if hasattr(estimator, "partial_fit"):
             if is_classifier(estimator):

@@ -32,7 +32,7 @@ def first_frozen_values(model: Any) -> dict[str, Any]:
     weights = frozen_weights_of(model)
     if weights is None:
         return {}
-    return weights.first_values()
+    return dict(weights.first_values())
 
 
 def changed_frozen_error(names: Iterable[str], obstacle: str) -> ValueError:

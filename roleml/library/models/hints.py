@@ -11,12 +11,12 @@ from roleml.shared.suggestions import nearest
 __all__ = ["instead_of"]
 
 _BUILT_IN = ("mlp", "lenet5", "trees")
-_OWN = "name a class of your own, such as my_app.CNN for the class CNN in my_app.py"
+_OWN_CLASS_ADVICE = "name a class of your own, such as my_app.CNN for the class CNN in my_app.py"
 #: the families of torchvision, which takes seconds to import
-_OF_TORCHVISION = re.compile(
+_TORCHVISION_NAMES = re.compile(
     "res(net|next)|(alex|dense|efficient|google?|mnas|mobile|reg|shuffle|squeeze)net|vgg"
 )
-_OF_TREES = re.compile("tree|forest|boost|^xgb|lightgbm|^lgbm|^gbd?[tm]")
+_TREE_NAMES = re.compile("tree|forest|boost|^xgb|lightgbm|^lgbm|^gbd?[tm]")
 #: the usual words for models of scikit-learn
 _ESTIMATORS = dict.fromkeys(("linear", "logistic", "logreg", "svm", "svc"), "SGDClassifier")
 
@@ -37,16 +37,16 @@ def instead_of(name: str, folder: Path) -> str:
     built_in = nearest(normalised, _BUILT_IN, likeness=0.8)
     if built_in:
         return f"did you mean {built_in!r}?"
-    if _OF_TREES.search(normalised):
+    if _TREE_NAMES.search(normalised):
         return "for boosted trees, write 'trees'"
-    if _OF_TORCHVISION.search(normalised):
+    if _TORCHVISION_NAMES.search(normalised):
         return _torchvision_advice(normalised)
     if re.search("cnn|conv", normalised):
-        return f"{_OWN}; 'roleml new torch NAME' writes one. For 'mnist', there is 'lenet5'"
+        return f"{_OWN_CLASS_ADVICE}; 'roleml new torch NAME' writes one. For 'mnist', there is 'lenet5'"
     estimator = _similar_sklearn_estimator(_normalise_name(_ESTIMATORS.get(normalised, normalised)))
     if estimator:
         return f"write {estimator}"
-    return f"try 'mlp' or 'trees', write 'owner/name' for a model of Hugging Face, or {_OWN}"
+    return f"try 'mlp' or 'trees', write 'owner/name' for a model of Hugging Face, or {_OWN_CLASS_ADVICE}"
 
 
 def _normalise_name(name: str) -> str:

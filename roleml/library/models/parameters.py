@@ -13,10 +13,18 @@ import numpy as np
 from roleml.library.compat import declared
 from roleml.library.models.arrays import as_array, as_like, is_float, is_numeric, is_tensor, leaves, named
 
-__all__ = ["fitted", "has_nan", "is_unchanged", "moved", "not_finite", "size_of", "views_of"]
+__all__ = [
+    "apply_change",
+    "has_nan",
+    "is_unchanged",
+    "non_finite_names",
+    "size_of",
+    "validate_update",
+    "views_of",
+]
 
 
-def fitted(update: Any, model: Any, name: str = "", *, unchecked: Collection[str] = ()) -> Any:
+def validate_update(update: Any, model: Any, name: str = "", *, unchecked: Collection[str] = ()) -> Any:
     """Validate a client's parameters against the server's, and return them with the server's dtypes.
 
     Neither argument is modified. Raises ValueError if names, shapes or types differ, or if a value is not
@@ -41,12 +49,12 @@ def fitted(update: Any, model: Any, name: str = "", *, unchecked: Collection[str
                 converted[key] = update[key]
             else:
                 path = f"{name}.{key}" if name else str(key)
-                converted[key] = fitted(update[key], value, path)
+                converted[key] = validate_update(update[key], value, path)
         return converted
     if isinstance(model, list | tuple):
         matches = isinstance(update, list | tuple) and len(update) == len(model)
         _require(matches, where, f"is not a list of {len(model)} values as in the server's model")
-        return [fitted(update[i], value, f"{name}[{i}]") for i, value in enumerate(model)]
+        return [validate_update(update[i], value, f"{name}[{i}]") for i, value in enumerate(model)]
     if not is_numeric(model):
         _require(type(update) is type(model), where, f"is a {_type_name(update)}, not a {_type_name(model)}")
         return update
@@ -83,7 +91,7 @@ def is_unchanged(update: Any, model: Any) -> bool:
     return bool(same) and all(same)
 
 
-def moved(model: Any, before: Any, after: Any, weight: float, statistics: Collection[str] = ()) -> Any:
+def apply_change(model: Any, before: Any, after: Any, weight: float, statistics: Collection[str] = ()) -> Any:
     """Return the parameters `model + weight * (after - before)`, computed for each array.
 
     The parameters named in `statistics` become `model + weight * (after - model)` instead, since adding a
@@ -96,10 +104,10 @@ def moved(model: Any, before: Any, after: Any, weight: float, statistics: Collec
                 start = value
             else:
                 start = before[key]
-            result[key] = moved(value, start, after[key], weight)
+            result[key] = apply_change(value, start, after[key], weight)
         return result
     if isinstance(model, list | tuple):
-        return list(moved(named(model), named(before), named(after), weight, statistics).values())
+        return list(apply_change(named(model), named(before), named(after), weight, statistics).values())
     if not is_numeric(model) or as_array(model).dtype.kind != "f":
         return model
     if np.array_equal(as_array(after), as_array(before)):
@@ -115,7 +123,7 @@ def has_nan(params: Any) -> bool:
     return any(is_float(leaf) and np.isnan(as_array(leaf)).any() for leaf in leaves(params))
 
 
-def not_finite(params: Any) -> set[Any]:
+def non_finite_names(params: Any) -> set[Any]:
     """Return the names of the parameters that contain an infinity or a NaN."""
     return {
         name
@@ -131,7 +139,7 @@ def size_of(value: Any) -> int:
     if isinstance(value, list | tuple):
         return sum(size_of(item) for item in value)
     if isinstance(value, np.ndarray | np.generic) or is_tensor(value):
-        return value.nbytes
+        return int(value.nbytes)
     return 0
 
 

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Collection
 from typing import Any, Protocol
 
-__all__ = ["Shared", "shared_form"]
+__all__ = ["Shared", "wrap_for_sharing"]
 
 
 class Shared(Protocol):
@@ -46,11 +46,11 @@ class Shared(Protocol):
     def is_part_of(self, value: Any) -> bool:
         """Tell whether `value` may hold a reference to this model's layers or weights."""
 
-    def rest(self) -> None:
+    def release_weights(self) -> None:
         """Free the memory of large weights while no client uses the model. The next task replaces them."""
 
 
-def shared_form(model: Any, names: Collection[str]) -> Shared | None:
+def wrap_for_sharing(model: Any, names: Collection[str]) -> Shared | None:
     """Wrap an unused model so that simulated clients can take turns with it.
 
     `names` are the parameters that each client's task overwrites. Return None if there is no way to check
@@ -91,7 +91,7 @@ class _SharedMLP:
         """Return True: any value of a user's algorithm is assumed to hold a reference to this model."""
         return True
 
-    def rest(self) -> None:
+    def release_weights(self) -> None:
         """Do nothing: this model keeps its weights in memory between the tasks of clients."""
 
     def _snapshot_attributes(self) -> bytes:

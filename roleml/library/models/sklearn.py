@@ -18,7 +18,7 @@ from scipy.special import expit
 from sklearn.neural_network import MLPClassifier, MLPRegressor
 
 from roleml.core.role.helpers import check_cancelled
-from roleml.library.models.mistakes import wrong_label, wrong_width
+from roleml.library.models.data_errors import label_message, width_message
 from roleml.shared.errors import option_error
 
 __all__ = ["MLPClassifierModel"]
@@ -277,14 +277,14 @@ class MLPClassifierModel:
         if len(x) != len(y):
             raise ValueError(f"a batch needs as many labels as samples, but has {len(y)} for {len(x)}")
         if x.shape[1] != self.n_features:
-            raise ValueError(wrong_width(x.shape[1], self.n_features, data, "'n_features'"))
+            raise ValueError(width_message(x.shape[1], self.n_features, data, "'n_features'"))
         if not np.isfinite(x).all():
             raise ValueError("a sample has NaN, or a number too large for float32; replace such values")
         if self.__task != "classification":
             return x, y
         unknown = y[(y < 0) | (y >= self.n_classes)]
         if len(unknown):
-            raise ValueError(wrong_label(int(unknown.max()), data, "'n_classes'"))
+            raise ValueError(label_message(int(unknown.max()), data, "'n_classes'"))
         if y.dtype.kind == "f":
             fractions = y[y != np.floor(y)]
             if len(fractions):

@@ -16,7 +16,7 @@ from roleml.library.compat import declared
 from roleml.library.models.arrays import is_numeric, is_tensor, named
 from roleml.library.models.entries import digest_of, integers_in
 from roleml.library.models.frozen import changed_frozen_error, first_frozen_values
-from roleml.library.models.parameters import fitted, has_nan, is_unchanged, moved, size_of
+from roleml.library.models.parameters import apply_change, has_nan, is_unchanged, size_of, validate_update
 from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.answers import Answer, messages_for
 from roleml.library.rounds.changed_frozen import CHANGED_FROZEN, mean_of_changed
@@ -326,7 +326,7 @@ class PartialSum:
             if late_weight is not None and CHANGED_FROZEN in rest:
                 first_values = first_frozen_values(self._step.described_model)
                 first = {name: first_values[name] for name in rest[CHANGED_FROZEN]}
-                rest[CHANGED_FROZEN] = moved(first, first, rest[CHANGED_FROZEN], late_weight)
+                rest[CHANGED_FROZEN] = apply_change(first, first, rest[CHANGED_FROZEN], late_weight)
             merged, others = (update, {}) if self._is_own(rest) else self._split(update, answer, late_weight)
             weight = 1.0 if self._updates.private else rest["data_size"]
             rest["weight"] = self._aggregator.add(answer.client, merged, weight)
@@ -377,7 +377,7 @@ class PartialSum:
             )
         if late_weight is not None:
             before = answer.message.payloads["update"]
-            update = moved(sent, before, update, late_weight, self._entries.untrained(sent))
+            update = apply_change(sent, before, update, late_weight, self._entries.untrained(sent))
         merged, others = self._entries.split(update)
         return merged, others | whole
 
@@ -409,7 +409,7 @@ class PartialSum:
             update = {name: update.get(name, value) for name, value in named(this.sent).items()}
         update = self._separate_changed_frozen(update, rest)
         unchecked = self._entries.without_form(this.sent)
-        update = fitted(self._entries.sent(update), this.sent, unchecked=unchecked)
+        update = validate_update(self._entries.sent(update), this.sent, unchecked=unchecked)
         # for a trainer of one's own, the size 0 alone may mean that it is unknown
         if not rest["data_size"] and is_unchanged(update, given.message.payloads["update"]):
             return None, rest
@@ -445,7 +445,7 @@ class PartialSum:
         if further and self._aggregator.terms_of_sums(True) is None:
             raise changed_frozen_error(further, "a merger other than the mean")
         if further:
-            rest[CHANGED_FROZEN] = fitted(further, {name: first_values[name] for name in further})
+            rest[CHANGED_FROZEN] = validate_update(further, {name: first_values[name] for name in further})
         return values
 
     def _check_training(self, answer: Mapping[str, Any]) -> None:

@@ -18,7 +18,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.library.algorithms import Algorithm
 from roleml.library.models.arrays import named
-from roleml.library.models.entries import Entries, in_form
+from roleml.library.models.entries import Entries, restore_integer_type
 from roleml.library.models.frozen import first_frozen_values
 from roleml.library.rounds.aggregator import Aggregator
 from roleml.library.rounds.round import Round
@@ -87,7 +87,9 @@ class ServerStep:
         )
         if whole:
             forms = this.forms or {}
-            merged = {name: in_form(value, forms.get(name, 0.0)) for name, value in merged.items()}
+            merged = {
+                name: restore_integer_type(value, forms.get(name, 0.0)) for name, value in merged.items()
+            }
             merged = {**this.sent, **this.votes.result(), **merged}
         cohort = replace(this.cohort, clients=sorted(answers), asked=this.asked)
         merged = self.updates.merged(merged, this.sent, cohort)  # the server's noise

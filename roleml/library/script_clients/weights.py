@@ -53,7 +53,7 @@ class ArrayWeights:
 
 class _ModuleWeights(ArrayWeights):
     def kinds(self) -> Mapping[str, Kind]:
-        from roleml.library.models.torch.kinds import module_kinds
+        from roleml.library.models.torch.entry_kinds import module_kinds
 
         kinds = module_kinds(self.model)
         return {name: kinds[name] for name in self._tensors()}

@@ -18,8 +18,8 @@ from torch.utils.hooks import RemovableHandle
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.data.sources import extra
 from roleml.library.models.torch.base import SimpleTorchModel
-from roleml.library.models.torch.batches import OF_CLASSES, as_batch, fitted
-from roleml.library.models.torch.kinds import BATCH_NORM
+from roleml.library.models.torch.batches import CLASS_LOSSES, as_batch, labels_for_loss
+from roleml.library.models.torch.entry_kinds import BATCH_NORM
 from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.library.updates.gaussian import add_noise
 
@@ -173,8 +173,8 @@ def summed_loss(module: nn.Module, criterion: Any, x: Any, y: Any, device: Any) 
     outputs = module(x.requires_grad_().clone() if x.is_floating_point() else x)  # else the hooks warn
     if len(outputs) != len(y):
         raise refusal("its outputs do not have the records in their first dimension; transpose them")
-    y = fitted(criterion, outputs, y)
-    if type(criterion) in OF_CLASSES:
+    y = labels_for_loss(criterion, outputs, y)
+    if type(criterion) in CLASS_LOSSES:
         criterion = copy.copy(criterion)
         criterion.reduction = "sum"
         return outputs, criterion(outputs, y)

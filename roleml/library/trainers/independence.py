@@ -20,7 +20,7 @@ from torch.overrides import TorchFunctionMode
 from roleml.core.actor import rng_state
 from roleml.library.data.loading import Share
 from roleml.library.models.torch.base import SimpleTorchModel
-from roleml.library.models.torch.batches import as_batch, fitted
+from roleml.library.models.torch.batches import as_batch, labels_for_loss
 from roleml.library.models.torch.copies import copy_module
 from roleml.library.trainers.dp_sgd import backward, gradients_of_records, refusal, summed_loss
 
@@ -113,7 +113,7 @@ class _Trial:
         with self._copies(training=True) as (module, criterion):
             x, y = as_batch(module, criterion, *_stacked(records), self._model.device)
             outputs = module(x).detach().requires_grad_()
-            y = fitted(criterion, outputs, y)
+            y = labels_for_loss(criterion, outputs, y)
             together = _slope(criterion(outputs, y), outputs)
             alone = _slope(sum(map(criterion, torch.split(outputs, 1), torch.split(y, 1))), outputs)
         _require(

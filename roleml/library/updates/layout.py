@@ -13,7 +13,7 @@ import numpy.typing as npt
 from roleml.library.models.arrays import as_array, as_like, is_float, is_tensor, leaves, named
 from roleml.library.models.bases import Kind
 from roleml.library.models.entries import Entries
-from roleml.library.models.parameters import fitted
+from roleml.library.models.parameters import validate_update
 
 __all__ = ["Array", "Layout"]
 
@@ -69,7 +69,7 @@ class Layout:
         Raises:
             ValueError: the parameters do not fit the model.
         """
-        params = fitted(params, self.model, unchecked=self._whole)
+        params = validate_update(params, self.model, unchecked=self._whole)
         return self._row_of(params), self._beside(params)
 
     def join(self, row: Array, others: list[Any]) -> Any:

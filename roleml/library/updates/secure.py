@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 import numpy as np
 
 from roleml.library.models.arrays import as_array, as_like, is_float, is_numeric
-from roleml.library.models.entries import in_form
+from roleml.library.models.entries import restore_integer_type
 from roleml.library.secure.messages import require_cryptography
 from roleml.library.secure.vector import BITS
 from roleml.library.updates.clip import Clip
@@ -143,7 +143,7 @@ class SecureSum(Step):
             if (moved := total.get(f"model.{name}")) is not None:
                 mean = as_array(known) + moved / weight
                 value = as_like(np.asarray(mean if is_float(known) else np.rint(mean)), known)
-                others[i] = float(value) if type(known) is float else in_form(value, known)
+                others[i] = float(value) if type(known) is float else restore_integer_type(value, known)
         if self._adaptive is not None:
             self._adaptive.votes.append(float(total["votes"]))
         return layout.join(layout.row + total["update"] * self.unit / weight, others)

@@ -60,9 +60,9 @@ class Lender:
         if shared is not None:
             element.swap(shared.model)
             return shared
-        from roleml.library.models.sharing import shared_form  # needs NumPy
+        from roleml.library.models.sharing import wrap_for_sharing  # needs NumPy
 
-        shared = shared_form(element(), names)
+        shared = wrap_for_sharing(element(), names)
         if shared is not None and shared.is_known_outside():
             shared = None
         with self._lock:
@@ -80,7 +80,7 @@ class Lender:
             return fits and not (is_new and self._compared < COMPARED)
 
     def take_back(self, shared: Shared) -> None:
-        shared.rest()
+        shared.release_weights()
         with self._lock:
             if self._is_open:
                 self._free.append(shared)

@@ -10,7 +10,7 @@ import pytest
 import torch
 
 from roleml.library.federated.schedules import Schedule
-from roleml.library.models.parameters import fitted, moved, size_of
+from roleml.library.models.parameters import apply_change, size_of, validate_update
 from roleml.library.rounds.deadline import RoundDeadline
 from roleml.library.rounds.metrics import checked_test, mode_of, summary
 from roleml.library.rounds.stopping import Goal, Progress
@@ -24,7 +24,7 @@ def changed(**values: Any) -> dict[str, Any]:
 
 def test_a_valid_update_is_accepted_without_a_copy() -> None:
     update = changed(w=np.ones((2, 3), np.float32))
-    got = fitted(update, MODEL)
+    got = validate_update(update, MODEL)
     assert got == update
     assert got["w"] is update["w"]
 
@@ -51,32 +51,35 @@ def test_a_valid_update_is_accepted_without_a_copy() -> None:
 )
 def test_an_invalid_update_is_refused_with_the_reason(update: Any, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
-        fitted(update, MODEL)
+        validate_update(update, MODEL)
 
 
 def test_an_update_gets_the_types_of_the_server() -> None:
-    got = fitted(changed(w=np.ones((2, 3))), MODEL)
+    got = validate_update(changed(w=np.ones((2, 3))), MODEL)
     assert got["w"].dtype == np.float32
-    tensor = fitted({"w": torch.ones(2, dtype=torch.float64)}, {"w": torch.zeros(2)})
+    tensor = validate_update({"w": torch.ones(2, dtype=torch.float64)}, {"w": torch.zeros(2)})
     assert tensor["w"].dtype == torch.float32
 
 
 def test_infinities_are_accepted_if_the_model_has_them() -> None:
     mask = {"mask": torch.tensor([0.0, -torch.inf])}
-    assert fitted(mask, mask)["mask"] is mask["mask"]
+    assert validate_update(mask, mask)["mask"] is mask["mask"]
 
 
 def test_models_may_be_lists_and_numbers() -> None:
-    assert fitted([1, 2.5], [0, 0.0]) == [1, 2.5]
+    assert validate_update([1, 2.5], [0, 0.0]) == [1, 2.5]
     with pytest.raises(ValueError, match="is not a list of 2 values"):
-        fitted([1], [0, 0])
+        validate_update([1], [0, 0])
     with pytest.raises(ValueError, match=r"'\[1\]' has values that are not finite"):
-        fitted([0.0, float("nan")], [0.0, 0.0])
+        validate_update([0.0, float("nan")], [0.0, 0.0])
 
 
 def test_a_change_is_applied_to_another_model() -> None:
     before, after = {"w": np.array([1.0]), "seen": 3}, {"w": np.array([3.0]), "seen": 9}
-    assert moved({"w": np.array([10.0]), "seen": 5}, before, after, 0.5) == {"w": np.array([11.0]), "seen": 5}
+    assert apply_change({"w": np.array([10.0]), "seen": 5}, before, after, 0.5) == {
+        "w": np.array([11.0]),
+        "seen": 5,
+    }
 
 
 def test_the_size_of_a_model_is_that_of_its_arrays() -> None:

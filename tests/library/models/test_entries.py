@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.models.entries import Entries, Votes, in_form, integers_in
+from roleml.library.models.entries import Entries, Votes, integers_in, restore_integer_type
 
 PARAMS = {"w": np.ones(2), "variance": np.ones(2), "head": np.ones(2), "seen": 3, "copy": np.ones(2)}
 
@@ -62,10 +62,10 @@ def test_values_that_are_not_merged_are_those_of_most_clients() -> None:
 
 def test_merged_integers_keep_their_type_if_they_are_still_integers() -> None:
     counts = np.array([3, 4], np.int32)
-    assert in_form(np.array([6.0, 8.0]), counts).dtype == np.int32
-    assert in_form(np.array([3.5, 4.0]), counts).dtype == np.float64
-    assert in_form(np.array(1.0), np.array(True)).dtype == np.bool_
-    assert in_form(np.array(7.0), 3) == 7
+    assert restore_integer_type(np.array([6.0, 8.0]), counts).dtype == np.int32
+    assert restore_integer_type(np.array([3.5, 4.0]), counts).dtype == np.float64
+    assert restore_integer_type(np.array(1.0), np.array(True)).dtype == np.bool_
+    assert restore_integer_type(np.array(7.0), 3) == 7
     integers = integers_in({"seen": 3, "w": 0.5}, None)
     assert integers == {"seen": 3}
     assert integers_in({"seen": 3.5, "w": 0.5}, integers) == {}

@@ -12,10 +12,10 @@ import pytest
 
 from roleml.library.models.arrays import as_labels, as_like, as_metrics, is_float, is_numeric
 from roleml.library.models.bases import can_be_put_away
-from roleml.library.models.entries import Entries, Votes, in_form, integers_in
+from roleml.library.models.data_errors import explain_errors, label_message, width_message
+from roleml.library.models.entries import Entries, Votes, integers_in, restore_integer_type
 from roleml.library.models.files import load_params, model_file, restoring
-from roleml.library.models.mistakes import explaining, wrong_label, wrong_width
-from roleml.library.models.parameters import fitted, is_unchanged, moved, size_of
+from roleml.library.models.parameters import apply_change, is_unchanged, size_of, validate_update
 
 ONE = np.ones(2, np.float32)
 
@@ -40,13 +40,13 @@ ONE = np.ones(2, np.float32)
 )
 def test_an_update_that_does_not_fit_is_refused_with_the_place(update: Any, model: Any, text: str) -> None:
     with pytest.raises(ValueError, match=text):
-        fitted(update, model)
+        validate_update(update, model)
 
 
 def test_an_update_gets_the_float_types_of_the_model_and_may_repeat_its_infinities() -> None:
     model = {"w": ONE, "seen": np.array(1), "mask": np.array([0, -math.inf]), "note": "x", "log": []}
     update = {**model, "w": np.array([2, 3]), "seen": np.array(1.5), "note": "y", "log": [1]}
-    found = fitted(update, model, unchecked=["log"])
+    found = validate_update(update, model, unchecked=["log"])
     np.testing.assert_equal(found, update)
     assert (found["w"].dtype, update["w"].dtype) == (np.float32, np.int64)
 
@@ -65,8 +65,8 @@ def test_a_model_moves_by_a_share_of_a_change_and_statistics_towards_the_new_val
     model = {"w": [10.0], "variance": 10.0, "seen": 10, "note": "x", "mask": -math.inf}
     before = {"w": [1.0], "variance": 1.0, "seen": 1, "note": "y", "mask": -math.inf}
     after = {"w": [5.0], "variance": 6.0, "seen": 5, "note": "z", "mask": -math.inf}
-    assert moved(model, before, after, 0.25, ["variance"]) == {**model, "w": [11], "variance": 9}
-    assert moved([10.0, 10.0], [1.0, 1.0], [5.0, 6.0], 0.25, ["1"]) == [11, 9]
+    assert apply_change(model, before, after, 0.25, ["variance"]) == {**model, "w": [11], "variance": 9}
+    assert apply_change([10.0, 10.0], [1.0, 1.0], [5.0, 6.0], 0.25, ["1"]) == [11, 9]
 
 
 def test_the_size_is_that_of_all_arrays() -> None:
@@ -159,8 +159,8 @@ def test_votes_tell_similar_values_apart(one: Any, other: Any) -> None:
 
 def test_floats_and_texts_have_no_form_of_integers() -> None:
     merged = np.array([2.0, 2.0])
-    assert in_form(merged, ONE) is in_form(merged, "text") is merged
-    assert type(in_form(np.array(2.0), 1)) is int
+    assert restore_integer_type(merged, ONE) is restore_integer_type(merged, "text") is merged
+    assert type(restore_integer_type(np.array(2.0), 1)) is int
     assert integers_in({"a": 1, "b": 2, "c": "x"}, {"a": 0, "c": 0}) == {"a": 1}
     assert integers_in([1], None) == {}
 
@@ -251,7 +251,7 @@ def data(**schema: Any) -> Any:
     ],
 )
 def test_a_wrong_label_is_explained_with_the_classes(label: int, given: Any, end: str) -> None:
-    assert wrong_label(label, given, "X").partition(", and the model has fewer")[0].endswith(end)
+    assert label_message(label, given, "X").partition(", and the model has fewer")[0].endswith(end)
 
 
 @pytest.mark.parametrize(
@@ -263,7 +263,7 @@ def test_a_wrong_label_is_explained_with_the_classes(label: int, given: Any, end
     ],
 )
 def test_a_wrong_width_is_explained_with_the_options_of_the_data(given: Any, end: str) -> None:
-    assert wrong_width(7, 5, given, "X").endswith(end)
+    assert width_message(7, 5, given, "X").endswith(end)
 
 
 @pytest.mark.parametrize(
@@ -285,5 +285,5 @@ def test_a_wrong_width_is_explained_with_the_options_of_the_data(given: Any, end
     ],
 )
 def test_usual_errors_of_torch_are_explained(error: str, text: str) -> None:
-    with pytest.raises(RuntimeError, match=text), explaining(None):
+    with pytest.raises(RuntimeError, match=text), explain_errors(None):
         raise RuntimeError(error)

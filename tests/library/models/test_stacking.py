@@ -17,7 +17,7 @@ from torch.optim.optimizer import register_optimizer_step_post_hook
 import roleml.essentials as rml
 from roleml.core.logs import logged_warnings
 from roleml.library.algorithms.fedprox import near
-from roleml.library.models.torch import batching, stack_check, stacking
+from roleml.library.models.torch import compat, stack_check, stacking
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.models.torch.stacking import Epoch, Stacker
 from roleml.library.models.torch.wrapped import ModuleModel
@@ -286,11 +286,11 @@ def test_the_log_says_once_why_models_are_not_stacked(make: Any, reason: str, ca
 def test_large_models_are_not_stacked(caplog: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stacking, "MOST_PARAMETERS", 72)  # the size of the network
     assert Stacker().start(Model()) is not None
-    assert batching.pays(plain())
-    assert batching.pays(nn.LazyLinear(99))
+    assert compat.pays(plain())
+    assert compat.pays(nn.LazyLinear(99))
     monkeypatch.setattr(stacking, "MOST_PARAMETERS", 71)
     assert Stacker().start(Model()) is None
-    assert not batching.pays(plain())
+    assert not compat.pays(plain())
     assert "a stack is slower for models with more than 71" in caplog.text
 
 
@@ -304,7 +304,7 @@ def test_a_cancelled_task_ends_the_stack() -> None:
 
 def test_the_released_function_trains_one_model() -> None:
     model, expected = Model(seed=0), Model(seed=0)
-    metrics = batching.batching.train(model.module, model.optimizer, model.criterion, DATA[1], "cpu")
+    metrics = compat.batching.train(model.module, model.optimizer, model.criterion, DATA[1], "cpu")
     assert metrics == expected.train(DATA[1])
 
 

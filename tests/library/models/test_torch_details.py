@@ -15,11 +15,11 @@ from torch import nn, optim
 
 import roleml.essentials as rml
 from roleml.core.logs import logged_warnings
-from roleml.library.models.entries import in_form
-from roleml.library.models.parameters import fitted
+from roleml.library.models.entries import restore_integer_type
+from roleml.library.models.parameters import validate_update
 from roleml.library.models.torch.batches import MeanLoss, as_batch, clear_gradients, count_correct, loss_of
 from roleml.library.models.torch.classification import SimpleTorchXYModel
-from roleml.library.models.torch.kinds import module_kinds, origins
+from roleml.library.models.torch.entry_kinds import module_kinds, origins
 from roleml.library.models.torch.loss_terms import add_gradients, backward, expecting_term
 from roleml.library.models.torch.normalisation import fixed_buffers
 from roleml.library.models.torch.wrapped import ModuleModel, Rescaled, TensorBatches
@@ -288,8 +288,10 @@ def test_the_name_of_its_owner_decides_between_entries_with_one_name() -> None:
 
 def test_tensors_and_arrays_are_not_mixed_up() -> None:
     with pytest.raises(ValueError, match="is a ndarray, not a Tensor"):
-        fitted(X.numpy(), X)
-    assert in_form(torch.tensor([2.0, 3]), torch.zeros(2, dtype=torch.int16)).dtype == torch.int16
+        validate_update(X.numpy(), X)
+    assert (
+        restore_integer_type(torch.tensor([2.0, 3]), torch.zeros(2, dtype=torch.int16)).dtype == torch.int16
+    )
 
 
 def test_lenet_has_the_activation_and_the_first_weights_of_the_paper() -> None:

@@ -16,7 +16,7 @@ from torch.optim import lr_scheduler
 from torch.optim.swa_utils import SWALR, AveragedModel
 
 from roleml.library.algorithms import LocalTraining, make_algorithm
-from roleml.library.models.torch import parts
+from roleml.library.models.torch import attributes
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.messaging.codec import Codec
 from tests.actors import at
@@ -311,6 +311,6 @@ def test_a_scheduler_continues_if_only_its_method_is_held() -> None:
     old, new = (torch.optim.lr_scheduler.StepLR(torch.optim.SGD([torch.ones(1)]), 3) for _ in range(2))
     old.optimizer.step()
     old.step()
-    saved = parts.save(parts.parts_in({"step": old.step}, {}.__setitem__, ()), "Model")
-    parts.restore(parts.parts_in({"step": new.step}, {}.__setitem__, ()), saved, "Model", "cpu")
+    saved = attributes.save(attributes.parts_in({"step": old.step}, {}.__setitem__, ()), "Model")
+    attributes.restore(attributes.parts_in({"step": new.step}, {}.__setitem__, ()), saved, "Model", "cpu")
     assert new.last_epoch == 1

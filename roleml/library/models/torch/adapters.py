@@ -9,7 +9,7 @@ import torch
 from peft.utils import ModulesToSaveWrapper
 from torch import nn
 
-__all__ = ["save_statistics", "train_in_float32", "with_layers"]
+__all__ = ["add_missing_layers", "save_statistics", "train_in_float32"]
 
 
 def train_in_float32(module: nn.Module) -> None:
@@ -69,7 +69,7 @@ def save_statistics(model: Any) -> None:
             config.modules_to_save = [*(config.modules_to_save or ()), name]
 
 
-def with_layers(params: Mapping[str, Any], model: Any, layers: Iterable[str]) -> dict[str, Any]:
+def add_missing_layers(params: Mapping[str, Any], model: Any, layers: Iterable[str]) -> dict[str, Any]:
     """Return saved `params`, completed with the peft model's initial weights for `layers` that they lack.
 
     This upgrades the parameters of a version that did not train these layers in full. If `params` has a LoRA

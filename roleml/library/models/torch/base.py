@@ -19,13 +19,13 @@ from roleml.core.logs import warn_once
 from roleml.library.compat import declared
 from roleml.library.models.arrays import leaves, named
 from roleml.library.models.bases import Kind
+from roleml.library.models.torch.attributes import Part, deep_copy, parts_in, restore, save
 from roleml.library.models.torch.devices import choose_device, move
+from roleml.library.models.torch.entry_kinds import module_kinds, origins
 from roleml.library.models.torch.frozen import FrozenRecord, FrozenWeights
-from roleml.library.models.torch.kinds import module_kinds, origins
 from roleml.library.models.torch.loss_terms import expecting_term
 from roleml.library.models.torch.memory import FreeableModel
 from roleml.library.models.torch.normalisation import fixed_buffers
-from roleml.library.models.torch.parts import Part, copied, parts_in, restore, save
 from roleml.library.models.torch.step_hooks import StepHooks
 from roleml.shared.suggestions import nearest
 
@@ -38,7 +38,9 @@ _SEEDED_BUILD = threading.Lock()
 
 
 #: attributes that are saved with the module and the optimiser, or belong to the configuration
-OWN = frozenset({"_module", "_dropped", "optimizer", "device", "copy_on_get_params", "skip_frozen"})
+_BUILT_IN_ATTRIBUTES = frozenset(
+    {"_module", "_dropped", "optimizer", "device", "copy_on_get_params", "skip_frozen"}
+)
 _FROZEN_RECORD = "_SimpleTorchModel__frozen_record"
 
 
@@ -115,7 +117,7 @@ class SimpleTorchModel(FreeableModel, ABC):
         """
         state = self._params_of(self.module)
         if self.copy_on_get_params:
-            return {name: copied(value) for name, value in state.items()}
+            return {name: deep_copy(value) for name, value in state.items()}
         return state
 
     def params_in_place(self) -> Any:
@@ -163,7 +165,7 @@ class SimpleTorchModel(FreeableModel, ABC):
         new = self._with_tied(params)
         replaces_all_dropped = self._dropped.keys() <= new.keys()
         if self._dropped and replaces_all_dropped:
-            current = copied(self._params_in_memory())
+            current = deep_copy(self._params_in_memory())
         else:
             current = self.get_params()
         self.set_params({**params, **{name: new.get(name, value) for name, value in current.items()}})
@@ -176,7 +178,9 @@ class SimpleTorchModel(FreeableModel, ABC):
         list, tuple or dict of them. Functions are left out.
         """
         return {
-            name: value for name, value in vars(self).items() if name not in OWN and name != _FROZEN_RECORD
+            name: value
+            for name, value in vars(self).items()
+            if name not in _BUILT_IN_ATTRIBUTES and name != _FROZEN_RECORD
         }
 
     def state_dict(self) -> dict[str, Any]:
@@ -186,10 +190,10 @@ class SimpleTorchModel(FreeableModel, ABC):
         parts = save(self._parts(), type(self).__qualname__)
         optimizer = self.optimizer.state_dict()
         state = {
-            "module": copied(module),
+            "module": deep_copy(module),
             "dropped": dropped,
-            "optimizer": copied(optimizer),
-            "parts": copied(parts),
+            "optimizer": deep_copy(optimizer),
+            "parts": deep_copy(parts),
         }
         frozen = self._view_frozen_weights().state_dict(self.optimizer)
         if frozen:
@@ -209,7 +213,7 @@ class SimpleTorchModel(FreeableModel, ABC):
             self.set_params(module)
         frozen = self._view_frozen_weights()
         frozen.load_state_dict(state_dict.get("frozen", {}), self.optimizer, state_dict["optimizer"])
-        self.optimizer.load_state_dict(copied(state_dict["optimizer"]))  # it would keep these tensors
+        self.optimizer.load_state_dict(deep_copy(state_dict["optimizer"]))  # it would keep these tensors
         saved = state_dict.get("parts")
         for name, part in (saved or {}).items():
             if "data" in part and "." not in name:

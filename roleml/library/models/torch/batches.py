@@ -15,8 +15,8 @@ from roleml.core.logs import warn_once
 from roleml.library.models.torch.normalisation import outputs_of
 
 __all__ = [
-    "OF_CLASSES",
-    "OF_NUMBERS",
+    "CLASS_LOSSES",
+    "ELEMENTWISE_LOSSES",
     "THRESHOLDS",
     "BroadcastWatch",
     "MeanLoss",
@@ -24,7 +24,7 @@ __all__ = [
     "clear_gradients",
     "computes_ahead",
     "count_correct",
-    "fitted",
+    "labels_for_loss",
     "loss_of",
 ]
 
@@ -34,9 +34,9 @@ Batch = tuple[torch.Tensor, torch.Tensor]
 
 CPU = (torch.device("cpu"), "cpu")
 #: Losses whose labels are the numbers of classes, or a probability for each class.
-OF_CLASSES = frozenset({nn.CrossEntropyLoss, nn.NLLLoss})
+CLASS_LOSSES = frozenset({nn.CrossEntropyLoss, nn.NLLLoss})
 #: Losses that compare each output with its own label. Own classes may need labels of another form.
-OF_NUMBERS = frozenset(
+ELEMENTWISE_LOSSES = frozenset(
     {
         nn.BCELoss,
         nn.BCEWithLogitsLoss,
@@ -79,7 +79,7 @@ def as_batch(
             x = x.to(module_dtype)
         if y.dtype == torch.float64:
             y = y.to(module_dtype)
-    needs_int64 = type(criterion) in OF_CLASSES and y.dtype != torch.int64
+    needs_int64 = type(criterion) in CLASS_LOSSES and y.dtype != torch.int64
     if needs_int64 and (not y.is_floating_point() or y.shape in {(len(y),), (len(y), 1)}):
         classes = y.long()
         if not torch.equal(classes.to(y.dtype), y):
@@ -127,8 +127,8 @@ def loss_of(
     batches are joined, and so are the returned labels.
     """
     outputs, y = outputs_of(module, x, y, before)
-    labels = fitted(criterion, outputs, y)
-    if type(criterion) in OF_CLASSES or not _are_vector_and_column(outputs, labels):
+    labels = labels_for_loss(criterion, outputs, y)
+    if type(criterion) in CLASS_LOSSES or not _are_vector_and_column(outputs, labels):
         return criterion(outputs, labels), y
     with BroadcastWatch() as watch:
         loss = criterion(outputs, labels)
@@ -178,7 +178,7 @@ class MeanLoss:
     def add(self, loss: float, y: torch.Tensor) -> None:
         """Add the loss of a batch, which `criterion` has returned for the labels `y`."""
         weight: float = y.shape[0]
-        if type(self._criterion) in OF_CLASSES and not y.is_floating_point():
+        if type(self._criterion) in CLASS_LOSSES and not y.is_floating_point():
             ignored = self._criterion.ignore_index
             weights = self._criterion.weight
             if isinstance(weights, torch.Tensor):
@@ -207,7 +207,7 @@ def count_correct(criterion: nn.Module, outputs: Any, y: torch.Tensor) -> tuple[
     """
     if not isinstance(outputs, torch.Tensor):
         return 0, 0
-    y = fitted(criterion, outputs, y)
+    y = labels_for_loss(criterion, outputs, y)
     if type(criterion) in THRESHOLDS and outputs.numel() == len(outputs):
         return int(((outputs > THRESHOLDS[type(criterion)]) == (y > 0.5)).sum().item()), len(y)
     if type(criterion) is nn.CrossEntropyLoss and y.is_floating_point():
@@ -220,7 +220,7 @@ def count_correct(criterion: nn.Module, outputs: Any, y: torch.Tensor) -> tuple[
     return int(((outputs.argmax(dim=1) == y) & counted).sum().item()), int(counted.sum().item())
 
 
-def fitted(criterion: nn.Module, outputs: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
+def labels_for_loss(criterion: nn.Module, outputs: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
     """Return the labels `y` with the shape and dtype that a torch loss needs for these outputs.
 
     For a user's own loss, the labels are returned as they are.
@@ -228,13 +228,13 @@ def fitted(criterion: nn.Module, outputs: torch.Tensor, y: torch.Tensor) -> torc
     Raises:
         ValueError: the loss compares each output with a label, and their numbers differ.
     """
-    if type(criterion) in OF_CLASSES:
+    if type(criterion) in CLASS_LOSSES:
         if y.is_floating_point():
             return y.to(outputs.dtype)
         if y.shape[1:] == (1,) and outputs.dim() == 2:  # such as a column of a table
             return y[:, 0]
         return y
-    if type(criterion) not in OF_NUMBERS:
+    if type(criterion) not in ELEMENTWISE_LOSSES:
         return y
     if y.numel() != outputs.numel():
         raise ValueError(

@@ -11,20 +11,20 @@ import torch
 from torch import nn
 
 from roleml.library.models.fields import LABELS, Inputs, NamedPair, RawBatch
-from roleml.library.models.torch.batches import OF_CLASSES, OF_NUMBERS, as_batch, fitted
+from roleml.library.models.torch.batches import CLASS_LOSSES, ELEMENTWISE_LOSSES, as_batch, labels_for_loss
 
 __all__ = [
     "WHOLE",
     "OwnLoss",
     "Parameters",
-    "call",
+    "batch_to_device",
+    "call_loss",
+    "call_module",
     "computing_loss",
     "is_usual",
-    "loss_for",
-    "moved",
-    "own_loss",
+    "loss_in_outputs",
     "prediction_in",
-    "unpacked",
+    "unpack_batch",
 ]
 
 #: the usual names of a parameter that takes all inputs in one dict
@@ -67,7 +67,7 @@ class Parameters(NamedTuple):
             inspect.Parameter.VAR_KEYWORD in kinds,
         )
 
-    def fit(self, keys: Any) -> bool:
+    def accepts_keywords(self, keys: Any) -> bool:
         """Tell whether the function can be called with exactly these `keys` as keyword arguments."""
         keys = set(keys)
         names = set(self.names)
@@ -76,26 +76,26 @@ class Parameters(NamedTuple):
         return keys <= names or (self.takes_any_key and bool(keys & names or not names))
 
 
-def moved(value: Any, device: torch.device | str) -> Any:
+def batch_to_device(value: Any, device: torch.device | str) -> Any:
     """Return a batch of any structure with its tensors on a device."""
     if hasattr(value, "to"):
         return value.to(device)
     if isinstance(value, NamedPair):
-        return NamedPair.of([moved(item, device) for item in value], value.names)
+        return NamedPair.of([batch_to_device(item, device) for item in value], value.names)
     if isinstance(value, Mapping):
-        fields = {key: moved(item, device) for key, item in value.items()}
+        fields = {key: batch_to_device(item, device) for key, item in value.items()}
         if isinstance(value, Inputs):
             return Inputs(fields)
         return fields
     if isinstance(value, tuple | list):
-        items = [moved(item, device) for item in value]
+        items = [batch_to_device(item, device) for item in value]
         if hasattr(value, "_fields"):
             return type(value)(*items)
         return type(value)(items)
     return value
 
 
-def unpacked(
+def unpack_batch(
     batch: Any, module: nn.Module, criterion: Any, device: torch.device | str
 ) -> tuple[Any, dict[Any, Any], int]:
     """Split a batch into `(model inputs, dict of targets on the device, number of samples)`.
@@ -103,12 +103,12 @@ def unpacked(
     A plain batch `(x, y)` is converted to the dtypes of `module` and `criterion`. Its targets are `{0: y}`.
     """
     if isinstance(batch, RawBatch):
-        return batch[0], moved(batch.targets, device), batch.size
+        return batch[0], batch_to_device(batch.targets, device), batch.size
     x, y = as_batch(module, criterion, batch[0], batch[1], device)
     return x, {0: y}, len(y)
 
 
-def call(module: nn.Module, x: Any, device: torch.device | str) -> Any:
+def call_module(module: nn.Module, x: Any, device: torch.device | str) -> Any:
     """Run a module on the inputs `x` of a batch, and return its outputs.
 
     `x` is a tensor, or an `Inputs` dict. The values of such a dict are moved to `device`, and are passed by
@@ -117,16 +117,16 @@ def call(module: nn.Module, x: Any, device: torch.device | str) -> Any:
     if not isinstance(x, Inputs):
         return module(x)
     signature = Parameters.of(module)
-    fields = moved(x, device)
+    fields = batch_to_device(x, device)
     values = list(fields.values())
-    if signature.fit(fields):
+    if signature.accepts_keywords(fields):
         return module(**fields)
     if signature.most == 1 and (len(values) > 1 or (signature.names == ["batch"] and 0 not in fields)):
         has_names = isinstance(next(iter(fields)), str)
         if has_names:
             return module(dict(fields))
         return module(values)
-    if len(values) == 1 and isinstance(values[0], Mapping) and signature.fit(values[0]):
+    if len(values) == 1 and isinstance(values[0], Mapping) and signature.accepts_keywords(values[0]):
         return module(**values[0])
     if len(values) == 1 and isinstance(values[0], tuple | list) and signature.required > 1:
         return module(*values[0])
@@ -144,7 +144,7 @@ def prediction_in(outputs: Any) -> torch.Tensor | None:
     return outputs
 
 
-def own_loss(outputs: Any) -> torch.Tensor | None:
+def loss_in_outputs(outputs: Any) -> torch.Tensor | None:
     """Return the scalar loss in the outputs of a module that computes its own loss, or None.
 
     It is the key or attribute `loss`, the output itself, or the sum of a dict of scalar losses.
@@ -168,7 +168,7 @@ class OwnLoss(nn.Module):
 
     def forward(self, outputs: Any) -> Any:
         """Return the loss that the module has already computed and put into its `outputs`."""
-        return own_loss(outputs)
+        return loss_in_outputs(outputs)
 
 
 @contextmanager
@@ -190,10 +190,10 @@ def computing_loss(module: nn.Module) -> Iterator[None]:
 
 def is_usual(criterion: Any) -> bool:
     """Tell whether a loss is a built-in torch loss of `(prediction, label)`, such as `nn.MSELoss`."""
-    return type(criterion) in OF_CLASSES | OF_NUMBERS
+    return type(criterion) in CLASS_LOSSES | ELEMENTWISE_LOSSES
 
 
-def loss_for(criterion: Any, outputs: Any, targets: Mapping[Any, Any], *, classes_last: bool) -> Any:
+def call_loss(criterion: Any, outputs: Any, targets: Mapping[Any, Any], *, classes_last: bool) -> Any:
     """Call the loss function `criterion` on a module's outputs and a batch's targets. Return the loss.
 
     Several outputs or targets are passed separately or together, whichever fits the loss's signature.
@@ -211,12 +211,12 @@ def loss_for(criterion: Any, outputs: Any, targets: Mapping[Any, Any], *, classe
                 f"{type(criterion).__name__} compares two tensors, but the model returns a "
                 f"{type(outputs).__name__}, and the target is {[type(value).__name__ for value in values]}"
             )
-        if type(criterion) in OF_CLASSES and y.shape != prediction.shape:
+        if type(criterion) in CLASS_LOSSES and y.shape != prediction.shape:
             if classes_last:
                 prediction = prediction.flatten(0, -2)
                 y = y.flatten()
             y = y.long()
-        return criterion(prediction, fitted(criterion, prediction, y))
+        return criterion(prediction, labels_for_loss(criterion, prediction, y))
     signature = Parameters.of(criterion)
     if signature.most <= 1:
         values = []

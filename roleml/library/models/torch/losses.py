@@ -14,10 +14,17 @@ from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["LOSSES", "OWN", "CrossEntropyOfProbabilities", "by_name", "criterion_of", "usual_loss"]
+__all__ = [
+    "LOSSES",
+    "OWN_LOSS",
+    "CrossEntropyOfProbabilities",
+    "criterion_of",
+    "default_loss_name",
+    "resolve_option",
+]
 
 #: the name for the loss that a module computes itself
-OWN = "own"
+OWN_LOSS = "own"
 LOSSES: dict[str, type[nn.Module]] = {
     "cross-entropy": nn.CrossEntropyLoss,
     "nll": nn.NLLLoss,
@@ -52,7 +59,7 @@ class CrossEntropyOfProbabilities(nn.Module):
         return nn.functional.nll_loss(logs, y, ignore_index=self.ignore_index)
 
 
-def by_name(value: Any, known: Mapping[str, Any], option: str) -> Any:
+def resolve_option(value: Any, known: Mapping[str, Any], option: str) -> Any:
     """Resolve an option's value, such as "adam" or "torch.optim.Adam", to the object that it names.
 
     A name without dots is looked up in `known`, and a dotted name is imported. Other values are returned as
@@ -73,12 +80,12 @@ def criterion_of(loss: Any, last: str = "", ignore_index: int | None = None) -> 
             "cross-entropy" give a loss that does not apply this activation again.
         ignore_index: the label to ignore, if the loss is constructed here and supports that.
     """
-    if loss == OWN:
+    if loss == OWN_LOSS:
         return OwnLoss()
     if type(loss) is str and (loss.lower(), last) in (("binary", "Sigmoid"), ("cross-entropy", "Softmax")):
         definition: Any = nn.BCELoss if last == "Sigmoid" else CrossEntropyOfProbabilities
     else:
-        definition = by_name(loss, LOSSES, "loss")
+        definition = resolve_option(loss, LOSSES, "loss")
     if inspect.isfunction(definition):
         definition = _CLASSES.get(definition, definition)
     if not isinstance(definition, type):
@@ -89,7 +96,7 @@ def criterion_of(loss: Any, last: str = "", ignore_index: int | None = None) -> 
     return criterion
 
 
-def usual_loss(result: Any, task: str, outputs: int, match: str | None) -> str:
+def default_loss_name(result: Any, task: str, outputs: int, match: str | None) -> str:
     """Choose the default loss for a task and a module's output: "cross-entropy", "binary" or "mse".
 
     Args:

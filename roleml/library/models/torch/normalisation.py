@@ -10,7 +10,7 @@ from typing import Any
 import torch
 from torch import nn
 
-from roleml.library.models.torch.kinds import BATCH_NORM, modules_of
+from roleml.library.models.torch.entry_kinds import BATCH_NORM, modules_of
 
 __all__ = ["fixed_buffers", "fixed_statistics_of", "norms_of_one", "outputs_of"]
 

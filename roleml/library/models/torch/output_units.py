@@ -11,7 +11,7 @@ import numpy.typing as npt
 import torch
 from torch import nn
 
-from roleml.library.models.torch.trial import FAILURES, eagerly
+from roleml.library.models.torch.trial import FAILURES, eager_mode
 from roleml.library.models.torch.wrapped import ModuleModel
 
 __all__ = ["OutputUnit", "measure_output_unit"]
@@ -117,7 +117,7 @@ def _outputs_with_constant_layers(
             fill(constant)
         return constant
 
-    with eagerly(), ExitStack() as hooks:
+    with eager_mode(), ExitStack() as hooks:
         for layer in model.module.modules():
             if isinstance(layer, _LAYERS):
                 hooks.callback(layer.register_forward_hook(replace_result).remove)

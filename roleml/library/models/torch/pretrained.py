@@ -21,7 +21,7 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.role.helpers import check_cancelled
-from roleml.library.models.torch.adapters import save_statistics, train_in_float32, with_layers
+from roleml.library.models.torch.adapters import add_missing_layers, save_statistics, train_in_float32
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.copies import copy_module
 from roleml.library.models.torch.tokens import Tokens
@@ -96,10 +96,7 @@ class PretrainedModel(SimpleTorchModel):
         else:
             module_key = module
         key = (name, module_key, task, outputs, dtype, self.device)
-        if images:
-            load = _load_for_images
-        else:
-            load = _load_for_texts
+        load = _load_for_images if images else _load_for_texts
         with _loading, torch.random.fork_rng(devices=[]), _silence_transformers():
             torch.default_generator.manual_seed(0)  # the same for the first model as for later ones
             self._base = _bases[key] = _bases.get(key) or load(name, module, task, outputs, dtype)
@@ -214,7 +211,7 @@ class PretrainedModel(SimpleTorchModel):
 
         These are newly initialised layers, such as a pooler, which that version did not train.
         """
-        return with_layers(saved, self._module, self._base.optional)
+        return add_missing_layers(saved, self._module, self._base.optional)
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         """Restore a checkpoint. If it is an older one that lacks layers, its optimiser state is ignored."""

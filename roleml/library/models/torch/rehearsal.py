@@ -19,9 +19,9 @@ from roleml.library.models.arrays import leaves
 from roleml.library.models.frozen import frozen_weights_of
 from roleml.library.models.torch.aliases import address_of
 from roleml.library.models.torch.base import SimpleTorchModel
-from roleml.library.models.torch.calls import call, is_usual, loss_for, unpacked
+from roleml.library.models.torch.calls import call_loss, call_module, is_usual, unpack_batch
 from roleml.library.models.torch.copies import copy_error, copy_module, first_difference
-from roleml.library.models.torch.trial import FAILURES, eagerly
+from roleml.library.models.torch.trial import FAILURES, eager_mode
 
 __all__ = [
     "UntrainedWeights",
@@ -49,9 +49,9 @@ def require_independent_copy(model: SimpleTorchModel, original: nn.Module, batch
     module = model.module.train()
     try:
         with _dry_run():
-            x = unpacked(batch, module, nn.Identity(), model.device)[0]
+            x = unpack_batch(batch, module, nn.Identity(), model.device)[0]
             with _OriginalWatch(original):
-                outputs = call(module, x, model.device)
+                outputs = call_module(module, x, model.device)
                 tensors = [tensor for tensor in leaves(outputs) if getattr(tensor, "requires_grad", False)]
                 # given tensors instead of edges, torch would call the hooks of gradients without the watch
                 edges = [get_gradient_edge(tensor) for tensor in tensors]
@@ -111,9 +111,9 @@ def weights_of_loss(
     used = list(trainable.values())  # if the loss fails
     if batch is not None:
         with _dry_run():
-            x, targets, _ = unpacked(batch, model.module, loss, model.device)
-            outputs = call(model.module.eval(), x, model.device)
-            used = list(_parameters_behind(loss_for(loss, outputs, targets, classes_last=classes_last)))
+            x, targets, _ = unpack_batch(batch, model.module, loss, model.device)
+            outputs = call_module(model.module.eval(), x, model.device)
+            used = list(_parameters_behind(call_loss(loss, outputs, targets, classes_last=classes_last)))
     used_ids = set(map(id, used))
     in_modules = set(map(id, [*model.module.parameters(), *originals.values()]))
     names = {id(weight): name for name, weight in trainable.items()}
@@ -144,7 +144,7 @@ def _dry_run() -> Iterator[None]:
 
     The errors of a model that does not fit its batch are suppressed.
     """
-    with rng_state.seeded("rehearsal"), eagerly(), suppress(*FAILURES):
+    with rng_state.seeded("rehearsal"), eager_mode(), suppress(*FAILURES):
         yield
 
 

@@ -110,7 +110,7 @@ class SharedModel:
             return True
         return False
 
-    def rest(self) -> None:
+    def release_weights(self) -> None:
         """Swap large weights for uninitialised tensors, which use no RAM until the next task writes them."""
         weights = [weight for weight in self._weights.values() if weight.is_cpu]
         if sum(weight.nbytes for weight in weights) >= LARGE_BYTES:

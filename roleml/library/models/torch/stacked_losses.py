@@ -12,12 +12,12 @@ import torch
 from torch import nn
 from torch.func import functional_call, vmap
 
-from roleml.library.models.torch.batches import OF_CLASSES, as_batch, fitted, loss_of
+from roleml.library.models.torch.batches import CLASS_LOSSES, as_batch, labels_for_loss, loss_of
+from roleml.library.models.torch.entry_kinds import BATCH_NORM
 from roleml.library.models.torch.hooks import layer_has_hooks
-from roleml.library.models.torch.kinds import BATCH_NORM
 from roleml.library.models.torch.stacked_steps import Tensors
 
-__all__ = ["Batch", "Losses", "WithLoss"]
+__all__ = ["Batch", "StackedLosses", "WithLoss"]
 
 #: samples and labels, as arrays or tensors
 Batch = tuple[Any, Any]
@@ -48,7 +48,7 @@ class WithLoss(nn.Module):
         return dict(chain(self.named_parameters(), self.named_buffers()))
 
 
-class Losses:
+class StackedLosses:
     """A vectorised forward pass that returns the losses of many clients with the same architecture.
 
     `vmap` computes any module, but costs more than a step of a small one. So a plain sequence of linear
@@ -110,10 +110,7 @@ class Losses:
             module_values = {name.removeprefix("module."): tensor for name, tensor in values.items()}
             outputs = self._vmap_module(module, module_values, x)
         else:
-            if before:
-                previous = self._stack_batches(before)
-            else:
-                previous = ()
+            previous = self._stack_batches(before) if before else ()
             losses, labels = self._vmap_module(self.example, values, x, y, *previous)
             return losses.reshape(len(batches)), labels
         if self._is_cross_entropy and not y.is_floating_point():
@@ -128,7 +125,7 @@ class Losses:
         The mean of that client's losses over several batches needs them.
         """
         criterion = self.example.criterion
-        if type(criterion) in OF_CLASSES and "criterion.weight" in values:
+        if type(criterion) in CLASS_LOSSES and "criterion.weight" in values:
             criterion = copy.deepcopy(criterion)
             criterion.weight = values["criterion.weight"]
         return criterion
@@ -209,7 +206,7 @@ class Losses:
         outputs = outputs.flatten(0, 1)
         losses = nn.functional.cross_entropy(
             outputs,
-            fitted(criterion, outputs, y.flatten(0, 1)),
+            labels_for_loss(criterion, outputs, y.flatten(0, 1)),
             reduction="none",
             ignore_index=self._ignore_index,
             label_smoothing=criterion.label_smoothing,
@@ -238,10 +235,7 @@ def _is_simple_layer(layer: nn.Module) -> bool:
     if type(layer) is nn.Flatten:
         return (layer.start_dim, layer.end_dim) == (1, -1)
     if type(layer) is nn.Linear:
-        if layer.bias is None:
-            expected = ["weight"]
-        else:
-            expected = ["weight", "bias"]
+        expected = ["weight"] if layer.bias is None else ["weight", "bias"]
         return [name for name, _ in layer.named_parameters()] == expected
     return type(layer) in _ELEMENTWISE
 

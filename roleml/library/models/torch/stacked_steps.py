@@ -9,7 +9,7 @@ from typing import Any
 import torch
 from torch.optim import SGD, Adam, AdamW, Optimizer
 
-__all__ = ["OPTIMIZERS", "STEP", "Rule", "Tensors", "rule_of", "step_count"]
+__all__ = ["OPTIMIZERS", "STEP", "Tensors", "UpdateRule", "read_update_rule", "step_count"]
 
 Tensors = dict[str, torch.Tensor]
 
@@ -19,7 +19,7 @@ STEP = "step"
 
 
 @dataclass(frozen=True)
-class Rule:
+class UpdateRule:
     """The update rule of one optimiser parameter group, with torch's names. Only Adam(W) has `betas`."""
 
     lr: float
@@ -44,7 +44,7 @@ class Rule:
             return ()
         return ("momentum_buffer",)
 
-    def with_options(self, options: Mapping[str, Any], known: Set[str]) -> Rule:
+    def with_options(self, options: Mapping[str, Any], known: Set[str]) -> UpdateRule:
         """Return these optimiser settings overridden by `options`, such as `lr`, if named in `known`."""
         if options:
             return replace(self, **_float_options(options, options.keys() & known))
@@ -101,15 +101,15 @@ class Rule:
         )
 
 
-_OPTIONS = frozenset(each.name for each in fields(Rule))
+_OPTIONS = frozenset(each.name for each in fields(UpdateRule))
 
 
-def rule_of(optimizer: Optimizer, group: dict[str, Any]) -> Rule:
+def read_update_rule(optimizer: Optimizer, group: dict[str, Any]) -> UpdateRule:
     """Return the current options of one of an optimiser's `param_groups`."""
     options = _float_options(group, optimizer.defaults.keys())
     if type(optimizer) is AdamW:  # torch 2.6 does not have the option
         options["decoupled_weight_decay"] = True
-    return Rule(**options)
+    return UpdateRule(**options)
 
 
 def _float_options(options: Mapping[str, Any], names: Set[str]) -> dict[str, Any]:

@@ -31,15 +31,22 @@ from roleml.core.logs import warn_once
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.compat import declared
 from roleml.library.models.torch.aliases import address_of, aliases_in
+from roleml.library.models.torch.attributes import deep_copy
 from roleml.library.models.torch.base import warn_of_misspelt
 from roleml.library.models.torch.batches import MeanLoss, clear_gradients
+from roleml.library.models.torch.fast_step import has_plain_step
 from roleml.library.models.torch.hooks import step_hooks, tensor_hooks
-from roleml.library.models.torch.parts import copied
 from roleml.library.models.torch.stack_check import PlainStep, StackCheck, StepResult, step_result
 from roleml.library.models.torch.stacked_embeddings import SeparateEmbeddings
-from roleml.library.models.torch.stacked_losses import Batch, Losses, WithLoss
-from roleml.library.models.torch.stacked_steps import OPTIMIZERS, STEP, Rule, Tensors, rule_of, step_count
-from roleml.library.models.torch.stepping import has_plain_step
+from roleml.library.models.torch.stacked_losses import Batch, StackedLosses, WithLoss
+from roleml.library.models.torch.stacked_steps import (
+    OPTIMIZERS,
+    STEP,
+    Tensors,
+    UpdateRule,
+    read_update_rule,
+    step_count,
+)
 
 __all__ = ["NO_MODEL", "Epoch", "Stacker", "Weights", "is_large", "obstacle"]
 
@@ -115,7 +122,7 @@ def _warn_not_stacked(name: str, reason: str) -> None:
 class _Architecture:
     """The objects that all models with the same layers and optimiser groups share in stacked training."""
 
-    losses: Losses
+    losses: StackedLosses
     #: for each group of the optimiser, the names of the parameters that it trains
     groups: list[list[str]]
     #: the structure of the example of `losses`, which a training must not change
@@ -136,7 +143,7 @@ class Weights:
     #: by the name of the parameter; `STEP` is a number
     state: Mapping[str, Mapping[str, Any]]
     #: the settings of each group of the optimiser, and the names of all its options
-    rules: tuple[Rule, ...]
+    rules: tuple[UpdateRule, ...]
     options: frozenset[str]
 
     def write(self, model: Any) -> None:
@@ -186,7 +193,7 @@ class Stacker:
     def __init__(self, report: Callable[[str, str], None] = _warn_not_stacked) -> None:
         """Create a trainer that computes the models of many clients at once.
 
-        `report` is called with the class name and the reason for each module that it cannot train in this way.
+        `report` gets the class name and the reason for each module that it cannot train in this way.
         """
         self._report = report
         self._architectures: dict[Hashable, _Architecture | None] = {}
@@ -214,7 +221,7 @@ class Stacker:
             key = _structure_fingerprint(with_loss, tensors), *map(tuple, groups)
             if key not in self._architectures:
                 self._architectures[key] = None
-                losses = Losses(with_loss, model.device)
+                losses = StackedLosses(with_loss, model.device)
                 check = StackCheck(with_loss, [name for group in groups for name in group], model.device)
                 structure = _structure_fingerprint(losses.example, losses.example.tensors())
                 self._architectures[key] = _Architecture(losses, groups, structure, check)
@@ -229,23 +236,23 @@ class Stacker:
             architecture,
             {name: tensor.detach().clone() for name, tensor in tensors.items()},
             {
-                name: {**copied(state), STEP: float(state.get(STEP, 1))}
+                name: {**deep_copy(state), STEP: float(state.get(STEP, 1))}
                 for name, state in states.items()
                 if state
             },
-            tuple(rule_of(optimizer, group) for group in optimizer.param_groups),
+            tuple(read_update_rule(optimizer, group) for group in optimizer.param_groups),
             frozenset(optimizer.param_groups[0]),
         )
 
     def train(self, epochs: Sequence[Epoch]) -> None:
         """Train one epoch for each of many clients, and set each epoch's new `weights` and its `metrics`.
 
-        Clients with the same architecture and optimiser settings signature a stack: one vectorised computation.
+        Clients with the same architecture and optimiser settings form a stack: one vectorised computation.
 
         If a stack fails, its epochs stay as they were, without `metrics`. Their models can then train them
         one after the other, so that only the client that has caused an error raises it.
         """
-        stacks: dict[tuple[tuple[Rule, ...], Hashable], list[Epoch]] = defaultdict(list)
+        stacks: dict[tuple[tuple[UpdateRule, ...], Hashable], list[Epoch]] = defaultdict(list)
         for epoch in epochs:
             if not all(map(_is_xy_batch, epoch.batches)):
                 self._refuse(epoch, "a batch is not a pair of arrays with a row for each sample")
@@ -269,7 +276,7 @@ class Stacker:
         self._report(type(epoch.weights.architecture.losses.example.module).__qualname__, reason)
 
 
-def _optimizer_rules(epoch: Epoch) -> tuple[Rule, ...] | None:
+def _optimizer_rules(epoch: Epoch) -> tuple[UpdateRule, ...] | None:
     """Return the settings of each optimiser group, overridden by the epoch's options, such as `lr`.
 
     Return None if one of these options is not a number.
@@ -298,7 +305,7 @@ class _Stack:
     each as `(row, index of its batch)`.
     """
 
-    def __init__(self, epochs: Sequence[Epoch], rules: Sequence[Rule]) -> None:
+    def __init__(self, epochs: Sequence[Epoch], rules: Sequence[UpdateRule]) -> None:
         """Stack the clients' weights and optimiser states, so that each tensor has a row per client.
 
         `epochs` has each client's weights and batches, and `rules` the settings of each optimiser group.
@@ -474,7 +481,7 @@ class _Stack:
 
     def _previous_batch(self, row: int, batch_index: int) -> Batch | None:
         """Return client `row`'s previous batch if batch norm needs it for a one-sample batch, or None."""
-        batches = self._batches[row]
+        batches: list[Batch] = self._batches[row]
         if batch_index and self._architecture.losses.needs_previous_batch(batches[batch_index]):
             return batches[batch_index - 1]
         return None

@@ -9,13 +9,13 @@ import torch
 from torch import nn
 
 from roleml.core.role.helpers import check_cancelled
-from roleml.library.models.mistakes import explaining
+from roleml.library.models.data_errors import explain_errors
 from roleml.library.models.torch.batches import (
-    OF_NUMBERS,
+    ELEMENTWISE_LOSSES,
     MeanLoss,
     as_batch,
     count_correct,
-    fitted,
+    labels_for_loss,
 )
 
 __all__ = ["default_xy_scores", "default_xy_test"]
@@ -35,14 +35,14 @@ def default_xy_test(
     mean = MeanLoss(criterion)
     correct = 0
     classified = 0
-    with torch.no_grad(), explaining(data):
+    with torch.no_grad(), explain_errors(data):
         for x, y in data:
             check_cancelled()
             if not len(y):
                 continue
             x, y = as_batch(module, criterion, x, y, device)
             outputs = module(x)
-            mean.add(criterion(outputs, fitted(criterion, outputs, y)).item(), y)
+            mean.add(criterion(outputs, labels_for_loss(criterion, outputs, y)).item(), y)
             batch_correct, batch_classified = count_correct(criterion, outputs, y)
             correct += batch_correct
             classified += batch_classified
@@ -66,6 +66,6 @@ def default_xy_scores(
         return outputs.sigmoid()
     if isinstance(criterion, nn.PoissonNLLLoss) and criterion.log_input:
         return outputs.exp()
-    if isinstance(criterion, tuple(OF_NUMBERS)) or outputs.numel() == len(outputs):
+    if isinstance(criterion, tuple(ELEMENTWISE_LOSSES)) or outputs.numel() == len(outputs):
         return outputs
     return outputs.softmax(dim=1)

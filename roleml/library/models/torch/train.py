@@ -9,10 +9,10 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.role.helpers import check_cancelled
-from roleml.library.models.mistakes import explaining
+from roleml.library.models.data_errors import explain_errors
 from roleml.library.models.torch.batches import MeanLoss, as_batch, clear_gradients, computes_ahead, loss_of
+from roleml.library.models.torch.fast_step import fast_step_function
 from roleml.library.models.torch.loss_terms import backward
-from roleml.library.models.torch.stepping import step_of
 
 __all__ = ["default_xy_train"]
 
@@ -33,7 +33,7 @@ def default_xy_train(
     `{}`. If the last batch has one sample, batch normalisation may need the batch before it, too: see
     `outputs_of`.
     """
-    with explaining(data):
+    with explain_errors(data):
         return _train_epoch(module, optimizer, criterion, data, device)
 
 
@@ -50,7 +50,7 @@ def _train_epoch(
     previous_batch = None
     is_asynchronous = computes_ahead(device)
     unread: list[tuple[torch.Tensor, torch.Tensor]] = []
-    step = step_of(optimizer, device)
+    step = fast_step_function(optimizer, device)
     for x, y in data:
         check_cancelled()
         if not len(y):

@@ -14,22 +14,34 @@ from torch import nn
 
 from roleml.library.models.arrays import are_distributions
 from roleml.library.models.fields import Inputs, RawBatch
-from roleml.library.models.torch.batches import OF_CLASSES, OF_NUMBERS, THRESHOLDS, BroadcastWatch
+from roleml.library.models.torch.batches import CLASS_LOSSES, ELEMENTWISE_LOSSES, THRESHOLDS, BroadcastWatch
 from roleml.library.models.torch.calls import (
     Parameters,
-    call,
+    call_loss,
+    call_module,
     computing_loss,
     is_usual,
-    loss_for,
-    own_loss,
+    loss_in_outputs,
     prediction_in,
-    unpacked,
+    unpack_batch,
 )
 from roleml.library.models.torch.copies import copy_module
-from roleml.library.models.torch.losses import OWN, CrossEntropyOfProbabilities, criterion_of, usual_loss
+from roleml.library.models.torch.losses import (
+    OWN_LOSS,
+    CrossEntropyOfProbabilities,
+    criterion_of,
+    default_loss_name,
+)
 from roleml.shared.errors import option_error
 
-__all__ = ["FAILURES", "Settings", "SwappedDimensionsError", "convert_inputs", "findings_of", "tried"]
+__all__ = [
+    "FAILURES",
+    "SwappedDimensionsError",
+    "TrialSettings",
+    "convert_inputs",
+    "probe_module",
+    "try_forward",
+]
 
 #: the errors of a module or a loss that does not fit a batch
 FAILURES = (RuntimeError, AssertionError, LookupError, TypeError, AttributeError, ValueError)
@@ -46,7 +58,7 @@ class SwappedDimensionsError(ValueError):
     """Outputs and labels have time and samples in different dimensions. A square batch would hide that."""
 
 
-class Settings(NamedTuple):
+class TrialSettings(NamedTuple):
     """The options of a model that its trial needs: see `ModuleModel`."""
 
     task: str
@@ -56,8 +68,12 @@ class Settings(NamedTuple):
     checks_loss: bool
 
 
-def findings_of(
-    module: nn.Module, sample: Any, zeros: tuple[Sequence[int], str], settings: Settings, device: torch.device
+def probe_module(
+    module: nn.Module,
+    sample: Any,
+    zeros: tuple[Sequence[int], str],
+    settings: TrialSettings,
+    device: torch.device,
 ) -> tuple[dict[str, Any], bool]:
     """Run a user's module and loss on one batch, to find out how to train and evaluate the module.
 
@@ -65,7 +81,7 @@ def findings_of(
     not need to be sent the findings. The dict may have these keys:
 
     - `last`: the module's last operation, such as "Sigmoid".
-    - `match`: the layout of the outputs relative to the labels; see `match_of`.
+    - `match`: the layout of the outputs relative to the labels; see `output_layout`.
     - `link`: "sigmoid" or "softmax", if the loss applies that to the outputs first.
     - `loss`: the name of the default loss, if the user has chosen none.
     - `ignored`: the label that metrics leave out.
@@ -92,19 +108,19 @@ def findings_of(
     shape, dtype = zeros
     blank = torch.zeros(2, *shape, dtype=getattr(torch, dtype), device=device)
     if sample is not None:
-        x, targets, size = unpacked(sample, module, nn.Identity(), device)
+        x, targets, size = unpack_batch(sample, module, nn.Identity(), device)
     else:
         x = blank
         targets = {}
         size = 2
 
     # 1. Run the module.
-    outputs, input_dtype = tried(module.eval(), x, device)
+    outputs, input_dtype = try_forward(module.eval(), x, device)
     gets_targets = isinstance(x, Inputs) and bool(targets.keys() & x.keys())
     is_detector = gets_targets and isinstance(outputs, list)
     if is_detector:
         with computing_loss(module):
-            outputs, _ = tried(module, x, device)
+            outputs, _ = try_forward(module, x, device)
     uses_logits = hasattr(outputs, "logits") and not is_raw
     loss_input = outputs.logits if uses_logits else outputs
     prediction = prediction_in(outputs)
@@ -113,9 +129,9 @@ def findings_of(
     match = _match_first_target(prediction, targets, settings)
 
     # 2. Choose the loss.
-    returns_loss = settings.loss is None and is_raw and own_loss(outputs) is not None
+    returns_loss = settings.loss is None and is_raw and loss_in_outputs(outputs) is not None
     if returns_loss and (size > 1 or outputs is not prediction):
-        loss = OWN
+        loss = OWN_LOSS
     elif settings.loss:
         loss = settings.loss
     else:
@@ -123,8 +139,8 @@ def findings_of(
             result = loss_input
         else:
             result = prediction
-        loss = usual_loss(result, task, settings.outputs, match)
-    if last is None and task != "regression" and type(loss) is str and loss != OWN:
+        loss = default_loss_name(result, task, settings.outputs, match)
+    if last is None and task != "regression" and type(loss) is str and loss != OWN_LOSS:
         _require_logits(prediction)
     criterion = criterion_of(loss, last or "", settings.ignore_index)
     findings: dict[str, Any] = {"last": last or "", "converts": input_dtype, "logits": uses_logits}
@@ -144,7 +160,7 @@ def findings_of(
         )
         if match == "classes" and not is_usual(criterion) and _are_embeddings(criterion, loss_input, targets):
             match = None
-    if loss == OWN and match == "classes-last" and not _has_unshifted_labels(outputs, y):
+    if loss == OWN_LOSS and match == "classes-last" and not _has_unshifted_labels(outputs, y):
         match = None
     is_binary = task == "classification" and match == "each"
     # one output of a layer is a logit, unless a loss of differences compares it with 0 and 1
@@ -174,7 +190,7 @@ def findings_of(
 
 
 def _match_first_target(
-    prediction: torch.Tensor | None, targets: dict[Any, Any], settings: Settings
+    prediction: torch.Tensor | None, targets: dict[Any, Any], settings: TrialSettings
 ) -> str | None:
     """Return the layout in which a module predicts a batch's first target, or None if it does not.
 
@@ -183,7 +199,9 @@ def _match_first_target(
     """
     y = next(iter(targets.values()), None)
     user_loss = settings.loss and criterion_of(settings.loss)
-    match = match_of(prediction, y, settings.task, settings.outputs, usual=type(user_loss) in OF_CLASSES)
+    match = output_layout(
+        prediction, y, settings.task, settings.outputs, usual=type(user_loss) in CLASS_LOSSES
+    )
     if _has_swapped_dimensions(prediction, y):
         _refuse_swapped_dimensions(user_loss, prediction, y)
         match = None
@@ -193,7 +211,7 @@ def _match_first_target(
 
 
 def _add_activation(
-    findings: dict[str, Any], criterion: Any, outputs: Any, targets: dict[Any, Any], settings: Settings
+    findings: dict[str, Any], criterion: Any, outputs: Any, targets: dict[Any, Any], settings: TrialSettings
 ) -> None:
     """Set `findings["link"]` to "sigmoid" or "softmax" if the loss applies that to a module's outputs.
 
@@ -281,9 +299,9 @@ def _ignores_change(
     made_up = (steps**2 * 2**0.5 % 1).reshape(outputs.shape)
     made_up = made_up.to(torch.promote_types(outputs.dtype, torch.float32)).to(outputs.device)
     try:
-        with eagerly():
+        with eager_mode():
             first, second = (
-                loss_for(_copy_loss(loss, outputs.device), values, targets, classes_last=False).item()
+                call_loss(_copy_loss(loss, outputs.device), values, targets, classes_last=False).item()
                 for values in (made_up, change(made_up))
             )
     except FAILURES:  # it needs real outputs
@@ -301,7 +319,7 @@ def _copy_loss(loss: Any, device: torch.device | str) -> Any:
 def _accepts_input(module: nn.Module, x: torch.Tensor) -> bool:
     """Tell whether `module(x)` runs without an error."""
     try:
-        with eagerly(), torch.no_grad():
+        with eager_mode(), torch.no_grad():
             module(x)
     except FAILURES:
         return False
@@ -320,7 +338,7 @@ def _try_loss(
         match: "classes-last" if the class scores are in the last dimension of the outputs.
         ignored: the label that the loss must ignore, or None.
     """
-    if ignored is not None and type(criterion) in OF_NUMBERS:
+    if ignored is not None and type(criterion) in ELEMENTWISE_LOSSES:
         raise ValueError(
             f"{type(criterion).__name__} cannot ignore the label {ignored}; use a 'loss' that does"
         )
@@ -330,8 +348,8 @@ def _try_loss(
         candidates.append(outputs.logits)
     for candidate in candidates:
         try:
-            with eagerly(), BroadcastWatch() as watch:
-                loss = loss_for(criterion, candidate, targets, classes_last=match == "classes-last")
+            with eager_mode(), BroadcastWatch() as watch:
+                loss = call_loss(criterion, candidate, targets, classes_last=match == "classes-last")
         except FAILURES as error:
             errors.append(error)
             continue
@@ -356,7 +374,7 @@ def _has_unshifted_labels(outputs: Any, y: Any) -> bool:
 
     That is so for token classification, but not for a language model, which predicts the next token.
     """
-    loss = own_loss(outputs)
+    loss = loss_in_outputs(outputs)
     logits = prediction_in(outputs)
     assert loss is not None
     assert logits is not None
@@ -379,13 +397,13 @@ def _require_logits(prediction: Any) -> None:
 
 
 @contextmanager
-def eagerly() -> Iterator[None]:
+def eager_mode() -> Iterator[None]:
     """Turn `torch.compile` off and gradients on within the context, so that autograd sees each operation."""
     with _STANCE, torch.compiler.set_stance("force_eager"), torch.enable_grad():
         yield
 
 
-def tried(module: nn.Module, x: Any, device: torch.device | str) -> tuple[Any, str | None]:
+def try_forward(module: nn.Module, x: Any, device: torch.device | str) -> tuple[Any, str | None]:
     """Run a module on the batch `x`. If it rejects the dtype of `x`, try again with a more suitable one.
 
     Return the outputs, and the name of that other dtype or None. The module gets a hook that casts later
@@ -395,9 +413,9 @@ def tried(module: nn.Module, x: Any, device: torch.device | str) -> tuple[Any, s
         ValueError: the module fails.
     """
     try:
-        with eagerly():
+        with eager_mode():
             try:
-                return call(module, x, device), None
+                return call_module(module, x, device), None
             except (RuntimeError, ValueError) as error:
                 dtype = _alternative_dtype(module, x)
                 if dtype is None:
@@ -436,7 +454,9 @@ def last_operation(result: Any) -> str | None:
     return ""
 
 
-def match_of(prediction: torch.Tensor | None, y: Any, task: str, classes: int, *, usual: bool) -> str | None:
+def output_layout(
+    prediction: torch.Tensor | None, y: Any, task: str, classes: int, *, usual: bool
+) -> str | None:
     """Infer from their shapes how a module's `prediction` corresponds to the labels `y`.
 
     Return "each" for one output per label, "classes" for class scores in the second dimension, "classes-last"

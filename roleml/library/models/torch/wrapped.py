@@ -17,15 +17,27 @@ from torch.optim import Optimizer
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.arrays import as_metrics
 from roleml.library.models.fields import IGNORED, Inputs, NamedPair, RawBatch
-from roleml.library.models.torch.batches import OF_CLASSES, MeanLoss, as_batch, clear_gradients
-from roleml.library.models.torch.calls import call, computing_loss, loss_for, moved, prediction_in, unpacked
+from roleml.library.models.torch.batches import CLASS_LOSSES, MeanLoss, as_batch, clear_gradients
+from roleml.library.models.torch.calls import (
+    batch_to_device,
+    call_loss,
+    call_module,
+    computing_loss,
+    prediction_in,
+    unpack_batch,
+)
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.models.torch.copies import copy_error, copy_module
 from roleml.library.models.torch.devices import move
 from roleml.library.models.torch.frozen import training_unfrozen
 from roleml.library.models.torch.loss_terms import backward
-from roleml.library.models.torch.losses import LOSSES, CrossEntropyOfProbabilities, by_name, criterion_of
-from roleml.library.models.torch.trial import Settings, convert_inputs, findings_of, tried
+from roleml.library.models.torch.losses import (
+    LOSSES,
+    CrossEntropyOfProbabilities,
+    criterion_of,
+    resolve_option,
+)
+from roleml.library.models.torch.trial import TrialSettings, convert_inputs, probe_module, try_forward
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
@@ -52,7 +64,7 @@ class ModuleModel(SimpleTorchXYModel):
 
     trains_as_usual = can_drop_gradients = True
 
-    #: the result of the trial: see `findings_of`
+    #: the result of the trial: see `probe_module`
     __found: Mapping[str, Any] = MappingProxyType({})
     __is_usual = True
 
@@ -112,12 +124,12 @@ class ModuleModel(SimpleTorchXYModel):
             device = self.device
         move(network, device)
         if trial is None:
-            settings = Settings(task, outputs, loss, ignore_index, checks_loss=evaluate is None)
-            findings, self.__is_usual = findings_of(network, sample, (shape, dtype), settings, device)
+            settings = TrialSettings(task, outputs, loss, ignore_index, checks_loss=evaluate is None)
+            findings, self.__is_usual = probe_module(network, sample, (shape, dtype), settings, device)
         else:
             findings = dict(trial)
             if is_lazy:
-                tried(network.eval(), torch.zeros(2, *shape, dtype=getattr(torch, dtype)), device)
+                try_forward(network.eval(), torch.zeros(2, *shape, dtype=getattr(torch, dtype)), device)
             if findings.get("converts"):
                 convert_inputs(network, findings["converts"])
         self.__found = findings
@@ -243,7 +255,7 @@ class ModuleModel(SimpleTorchXYModel):
     def outputs(self, x: Any) -> Any:
         """Return the module's outputs for a batch, as they are."""
         with torch.no_grad():
-            return call(self.module.eval(), self.__inputs(x), self.device)
+            return call_module(self.module.eval(), self.__inputs(x), self.device)
 
     def __to_scores(self, prediction: torch.Tensor) -> torch.Tensor:
         """Convert the module's raw output to class probabilities, or to the values of a regression.
@@ -292,17 +304,17 @@ class ModuleModel(SimpleTorchXYModel):
     def __forward(self, batch: Any, mean: MeanLoss) -> tuple[Any, Any, Any]:
         """Run one batch forward, and add its loss to the running `mean`. Return `(outputs, loss, labels)`."""
         check_cancelled()
-        x, targets, size = unpacked(batch, self.module, self.criterion, self.device)
-        outputs = call(self.module, x, self.device)
+        x, targets, size = unpack_batch(batch, self.module, self.criterion, self.device)
+        outputs = call_module(self.module, x, self.device)
         if self.__found.get("logits") and isinstance(x, Inputs):
             loss_input = outputs.logits
         else:
             loss_input = outputs
-        loss = loss_for(
+        loss = call_loss(
             self.criterion, loss_input, targets, classes_last=self.__found["match"] == "classes-last"
         )
         y: Any = next(iter(targets.values()), None)
-        if type(self.criterion) in OF_CLASSES and self.__found["match"] != "each":
+        if type(self.criterion) in CLASS_LOSSES and self.__found["match"] != "each":
             mean.add(loss.item(), y.flatten().long())
         else:
             mean.add(loss.item(), torch.empty(size))  # only the number of samples counts
@@ -372,7 +384,7 @@ class TensorBatches:
         for batch in self._batches:
             check_cancelled()
             if isinstance(batch, RawBatch):
-                yield moved(batch.whole, self._device)
+                yield batch_to_device(batch.whole, self._device)
             else:
                 tensors = tuple(self._as_tensor_or_texts(array) for array in batch)
                 if isinstance(batch, NamedPair):
@@ -484,7 +496,7 @@ def make_optimizer(
 
     `optimizer` is a name in `OPTIMIZERS`, a class or function, or its dotted name.
     """
-    constructor = by_name(optimizer, OPTIMIZERS, "optimizer")
+    constructor = resolve_option(optimizer, OPTIMIZERS, "optimizer")
     if not callable(constructor):
         raise option_error(
             "optimizer",

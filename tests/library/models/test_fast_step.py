@@ -10,13 +10,13 @@ from torch import nn
 from torch.optim import SGD
 from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
 
-from roleml.library.models.torch.stepping import step_of
+from roleml.library.models.torch.fast_step import fast_step_function
 
 
 def trained(options: dict[str, Any], *, quickly: bool) -> Any:
     weights = [nn.Parameter(torch.linspace(-1, size, size)) for size in (7, 40, 3)]
     optimizer = SGD([{"params": weights[::2]}, {"params": weights[1:2], "lr": 0.03}], **options)
-    step = step_of(optimizer, "cpu") if quickly else optimizer.step
+    step = fast_step_function(optimizer, "cpu") if quickly else optimizer.step
     for number in range(4):
         optimizer.zero_grad()
         torch.cat(weights[: 2 + number % 2]).sin().sum().backward()  # the last one has gradients at times
@@ -53,7 +53,7 @@ def test_weights_and_state_have_the_bits_of_torchs_step(options: dict[str, Any])
 def test_a_hook_runs_even_if_it_is_added_during_the_epoch(register: Any) -> None:
     optimizer = SGD([torch.zeros(1)])
     calls: list[int] = []
-    step = step_of(optimizer, "cpu")
+    step = fast_step_function(optimizer, "cpu")
     with register(optimizer, lambda *_: calls.append(1)):
         step()
     step()
@@ -67,11 +67,11 @@ def test_a_step_of_ones_own_runs(place: str, monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(
         optimizer if place == "object" else type(optimizer), "step", lambda *_: calls.append(1)
     )
-    step_of(optimizer, "cpu")()
+    fast_step_function(optimizer, "cpu")()
     assert calls == [1]
 
 
 def test_plain_sgd_avoids_the_wrappers(monkeypatch: pytest.MonkeyPatch) -> None:
     optimizer = SGD([torch.zeros(1)])
     monkeypatch.setattr(torch.autograd.profiler, "record_function", None)
-    step_of(optimizer, torch.device("cpu"))()
+    fast_step_function(optimizer, torch.device("cpu"))()

@@ -12,13 +12,13 @@ from unittest.mock import Mock
 import pytest
 import torch
 
-from roleml.library.models.torch import parts
-from roleml.library.models.torch.parts import parts_in, restore, save
+from roleml.library.models.torch import attributes
+from roleml.library.models.torch.attributes import parts_in, restore, save
 
 
 @pytest.fixture
 def warned(monkeypatch: pytest.MonkeyPatch) -> Mock:
-    monkeypatch.setattr(parts, "warn_once", warn := Mock())
+    monkeypatch.setattr(attributes, "warn_once", warn := Mock())
     return warn
 
 

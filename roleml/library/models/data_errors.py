@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-__all__ = ["explaining", "wrong_label", "wrong_width"]
+__all__ = ["explain_errors", "label_message", "width_message"]
 
 
-def wrong_label(label: int, data: Any, option: str = "the size of its last layer") -> str:
+def label_message(label: int, data: Any, option: str = "the size of its last layer") -> str:
     """Return the error message for a class label that is outside the range of a model's outputs.
 
     Args:
@@ -38,7 +38,7 @@ def wrong_label(label: int, data: Any, option: str = "the size of its last layer
     )
 
 
-def wrong_width(given: int, needed: int, data: Any, option: str = "the size of that layer") -> str:
+def width_message(given: int, needed: int, data: Any, option: str = "the size of that layer") -> str:
     """Return the error message for a layer that expects `needed` input features, but gets `given`.
 
     Args:
@@ -55,7 +55,7 @@ def wrong_width(given: int, needed: int, data: Any, option: str = "the size of t
 
 
 @contextmanager
-def explaining(data: Any) -> Iterator[None]:
+def explain_errors(data: Any) -> Iterator[None]:
     """Prepend advice to torch's errors about wrong labels, shapes or dtypes, within the context.
 
     `data` are the batches in use, whose classes or shape the advice mentions. The error is raised again.
@@ -73,7 +73,7 @@ def _advice_for_torch_error(error: str, data: Any) -> str | None:
     """Return how to fix the mismatch of model and `data` behind a torch error, or None if it is unknown."""
     match = re.match(r"Target (-?\d+) is out of bounds", error)
     if match:
-        return wrong_label(int(match[1]), data)
+        return label_message(int(match[1]), data)
     match = re.search(r"to have (\d+) channels, but got (\d+) channels", error)
     if match:
         grey = {("1", "3"): "true", ("3", "1"): "false"}.get((match[1], match[2]))
@@ -84,7 +84,7 @@ def _advice_for_torch_error(error: str, data: Any) -> str | None:
         return f"the model needs {match[1]} channels, and gets {match[2]}; {hint}, or change its in_channels"
     match = re.search(r"shapes cannot be multiplied \(\d+x(\d+) and (\d+)x", error)
     if match:
-        return wrong_width(int(match[1]), int(match[2]), data)
+        return width_message(int(match[1]), int(match[2]), data)
     if re.search(r"must have the same dtype|^Input type \(\w+( \w+)?\) and", error):
         return "the samples and the model have different types of numbers; pass x.astype('float32')"
     return None

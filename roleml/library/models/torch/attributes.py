@@ -20,7 +20,7 @@ from roleml.core.logs import warn_once
 from roleml.messaging.codec import Codec
 from roleml.messaging.exceptions import EncodeError
 
-__all__ = ["Part", "copied", "parts_in", "restore", "save"]
+__all__ = ["Part", "deep_copy", "parts_in", "restore", "save"]
 
 logger = logging.getLogger("roleml.models")
 
@@ -105,12 +105,12 @@ def restore(
             continue  # such as None, until the first training makes a scheduler
         entry = unused.pop(part.name, {})
         if part.is_data and "data" in entry:
-            data = copied(entry["data"])
+            data = deep_copy(entry["data"])
             if entry["accelerated"]:
                 data = _to_device(data, device)
             part.write(data)
         elif not part.is_data and "state" in entry:
-            part.write(copied(entry["state"]))
+            part.write(deep_copy(entry["state"]))
         elif entry or ((saved is None or not part.is_data) and _is_saved(part)):
             not_restored.append(part.name)
     if not_restored:
@@ -125,12 +125,12 @@ def restore(
         )
 
 
-def copied(value: Any) -> Any:
+def deep_copy(value: Any) -> Any:
     """Return a deep copy. For dicts of tensors, this is several times as fast as `copy.deepcopy`."""
     if isinstance(value, torch.Tensor):
         return value.detach().clone()
     if type(value) is dict:
-        return {key: copied(item) for key, item in value.items()}
+        return {key: deep_copy(item) for key, item in value.items()}
     if type(value) in SIMPLE:
         return value
     return copy.deepcopy(value)

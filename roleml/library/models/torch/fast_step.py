@@ -11,14 +11,14 @@ from torch.optim.sgd import sgd
 
 from roleml.library.models.torch.hooks import hooks_at, step_hooks
 
-__all__ = ["has_plain_step", "step_of"]
+__all__ = ["fast_step_function", "has_plain_step"]
 
 #: The options of SGD that define its step, and those that only choose an implementation.
 FORMULA = frozenset({"lr", "momentum", "dampening", "weight_decay", "nesterov", "maximize"})
 VARIANTS = frozenset({"foreach", "fused", "differentiable"})
 
 
-def step_of(optimizer: Optimizer, device: torch.device | str) -> Callable[[], object]:
+def fast_step_function(optimizer: Optimizer, device: torch.device | str) -> Callable[[], object]:
     """Return a faster equivalent of `optimizer.step`, with identical results. Use it for one epoch.
 
     Only torch's own SGD on the CPU gets faster, and only while it has no hooks.
