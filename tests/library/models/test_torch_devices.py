@@ -93,7 +93,7 @@ def test_the_log_says_once_what_auto_is(
     machine: Machine, caplog: pytest.LogCaptureFixture, kind: str | None, chosen: str
 ) -> None:
     machine(kind, 1)
-    devices._tell_auto.cache_clear()
+    devices._log_auto_device.cache_clear()
     caplog.set_level(logging.INFO, "roleml")
     assert {choose_device("auto") for _ in range(3)} == {torch.device(chosen)}
     assert [record.getMessage() for record in caplog.records] == [
