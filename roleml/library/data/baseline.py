@@ -24,12 +24,15 @@ class Baseline(NamedTuple):
 
 def baseline_of(data: Data, part: str) -> Baseline | None:
     """Return the trivial model's scores on a part, or None if the task has no such model."""
-    schema, y = data.schema, data.targets.y
-    train, tested = y[data.indices("train")], y[data.indices(part)]
+    schema = data.schema
+    y = data.targets.y
+    train = y[data.indices("train")]
+    tested = y[data.indices(part)]
     if not len(train) or not len(tested):
         return None
     if schema.task == "classification":
-        known, counts = _counts(data, train), _counts(data, tested)
+        known = _counts(data, train)
+        counts = _counts(data, tested)
         accuracy = float(counts[known.argmax()] / max(counts.sum(), 1))
         return Baseline(f"the most common class, {schema.classes[known.argmax()]!r}", {"accuracy": accuracy})
     if schema.task == "multilabel":
@@ -47,7 +50,8 @@ def rare_classes(data: Data) -> dict[str, float]:
     if data.schema.task != "classification":
         return {}
     counts = _counts(data, data.targets.y[data.indices("train")])
-    shares, usual = counts / max(counts.sum(), 1), 1 / max(int(np.count_nonzero(counts)), 1)
+    shares = counts / max(counts.sum(), 1)
+    usual = 1 / max(int(np.count_nonzero(counts)), 1)
     order = np.argsort(shares, kind="stable")
     return {data.schema.classes[at]: float(shares[at]) for at in order if 0 < shares[at] < _RARE * usual}
 

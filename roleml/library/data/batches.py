@@ -61,7 +61,10 @@ def as_labels(y: Any) -> Array:
 
 def combine(samples: Iterable[tuple[Any, Any]]) -> tuple[Array, Array]:
     """Make a batch: the samples stacked along a new first axis, and their labels as in `as_labels`."""
-    arrays = samples.arrays() if isinstance(samples, Samples) else None
+    if isinstance(samples, Samples):
+        arrays = samples.arrays()
+    else:
+        arrays = None
     if arrays is not None:
         return arrays[0], as_labels(arrays[1])
     x, y = zip(*samples, strict=True)
@@ -70,7 +73,9 @@ def combine(samples: Iterable[tuple[Any, Any]]) -> tuple[Array, Array]:
 
 def _as_classes(labels: Array) -> Array:
     """Return the numbers of classes as int64, also if a table has them as 0.0 and 1.0."""
-    return labels.astype(np.int64) if labels.dtype.kind == "f" and has_classes(labels) else labels
+    if labels.dtype.kind == "f" and has_classes(labels):
+        return labels.astype(np.int64)
+    return labels
 
 
 def labelled_batches(
@@ -104,7 +109,9 @@ def labelled_batches(
     """
     check_part(part, validation)
     check_share(client, clients, alpha)
-    whole = XYDataset(np.asarray(x) if isinstance(x, list | tuple) else x, _numbered(y))
+    if isinstance(x, list | tuple):
+        x = np.asarray(x)
+    whole = XYDataset(x, _numbered(y))
     options = DataOptions(clients=clients, alpha=alpha, seed=seed, test=test_fraction, validation=validation)
     content = hashlib.sha256(whole.y.tobytes()).digest(), whole.y.shape, whole.y.dtype.str
     labels, parts = _divided.get(content, vars(options), lambda: _divide(whole.y.copy(), options))
@@ -124,13 +131,15 @@ def _numbered(y: Any) -> Array:
 
 
 def _divide(labels: Array, options: DataOptions) -> tuple[Array, Parts]:
-    labels, alpha = _as_classes(labels), options.alpha
+    labels = _as_classes(labels)
+    alpha = options.alpha
     if labels.ndim == 1 and np.isnan(labels).any():
         raise ValueError(f"sample {np.isnan(labels).argmax()} has no label; leave out such samples")
     classes = has_classes(labels)
     if alpha is not None and not classes:
         raise ValueError(f"alpha={alpha} divides classes, and these labels have no classes; remove it")
-    return labels, Parts(labels if classes else np.zeros(len(labels), int), options, classes=classes)
+    strata = labels if classes else np.zeros(len(labels), int)
+    return labels, Parts(strata, options, classes=classes)
 
 
 def in_batches(
@@ -150,7 +159,9 @@ def in_batches(
 def sampler_for(client: int | None, seed: int, *, shuffle: bool) -> Any:
     """Return the sampler for a client's batches, whose order does not depend on other clients."""
     order = {"type": "random-oneoff", "options": {"seed": 1000 * seed + (client or 0)}}
-    return order if shuffle else "sequential"
+    if shuffle:
+        return order
+    return "sequential"
 
 
 def _in_order(dataset: Dataset, batch_size: int, part: str, client: int | None, seed: int) -> DatasetView:

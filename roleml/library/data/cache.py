@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
@@ -17,8 +18,10 @@ __all__ = ["Cache"]
 T = TypeVar("T")
 
 _MOST_RESULTS = 4
-#: up to so many paths are checked for each use, and all of them at most once in `_CHECK_S`
-_FEW, _CHECK_S = 100, 5.0
+#: the number of paths that are checked for changes on each use of a result
+_FEW = 100
+#: the minimum time between two checks of all paths
+_CHECK_S = 5.0
 
 
 @dataclass
@@ -31,8 +34,8 @@ class _Entry(Generic[T]):
 
     def is_current(self) -> bool:
         due = time.monotonic() > self.checked_s + _CHECK_S
-        checked = zip(range(len(self.stamps) if due else _FEW), self.stamps.items(), strict=False)
-        current = all(_stamp(path) == stamp for _, (path, stamp) in checked)
+        count = len(self.stamps) if due else _FEW
+        current = all(_stamp(path) == stamp for path, stamp in islice(self.stamps.items(), count))
         if due:
             self.checked_s = time.monotonic()
         return current
@@ -53,7 +56,10 @@ class Cache(Generic[T]):
         `known_as` identifies the sources, if that is quicker than to compare their parts.
         """
         arguments = (os.getcwd(), sources, options)
-        key = _key(arguments if known_as is None else (os.getcwd(), known_as, options))
+        if known_as is None:
+            key = _key(arguments)
+        else:
+            key = _key((os.getcwd(), known_as, options))
         with self._lock:
             entry = self._entries.pop(key, None)
             if anew or entry is None or not entry.is_current():
@@ -77,14 +83,21 @@ def _key(value: Any) -> Hashable:
 
 def _paths(source: Any) -> Iterator[str]:
     """Yield the paths that a source names: folders first, as they show that files came or went."""
-    if isinstance(source, str | os.PathLike) and os.path.exists(path := os.path.expanduser(source)):
-        found = list(folders_in(Path(path))) if os.path.isdir(path) else []
+    if isinstance(source, str | os.PathLike):
+        path = os.path.expanduser(source)
+        if not os.path.exists(path):
+            return
+        folders = []
+        if os.path.isdir(path):
+            folders = list(folders_in(Path(path)))
         yield path
-        yield from (str(folder) for folder, _ in found)
-        yield from (os.path.join(folder, name) for folder, names in found for name in names)
-    elif isinstance(source, Mapping | list):
-        for each in source.values() if isinstance(source, Mapping) else source:
-            yield from _paths(each)
+        yield from (str(folder) for folder, _ in folders)
+        yield from (os.path.join(folder, name) for folder, names in folders for name in names)
+    elif isinstance(source, Mapping):
+        yield from _paths(list(source.values()))
+    elif isinstance(source, list):
+        for inner_source in source:
+            yield from _paths(inner_source)
 
 
 def _stamp(path: str) -> object:

@@ -56,7 +56,8 @@ def decisions_of_first_guesses(
     if isinstance(data.source, TableSource):
         if not is_read_by_caller:
             return _decisions_about_table(reading, data)
-        if month_types := _types_of_months(data):
+        month_types = _types_of_months(data)
+        if month_types:
             raise ValueError(
                 f"version 5c1518a did not read months as dates; add types={month_types} to your call of "
                 "'read' to continue it"
@@ -109,7 +110,10 @@ def _types_of_months(data: Data) -> dict[str, str]:
             different = len(np.unique(months))
             has_many = different > min(1000, max(20, len(months) / 2))
             are_all_different = different == len(months) > 7
-            types[name] = "text" if has_many or are_all_different else "category"
+            if has_many or are_all_different:
+                types[name] = "text"
+            else:
+                types[name] = "category"
     return types
 
 
@@ -171,7 +175,10 @@ def _positions_of_one_pass(datasets: list[Any]) -> Array:
     begin = 0
     for items in datasets:
         positions = {index: begin + at for at, index in enumerate(items.indices.tolist())}
-        drawn = _indices_of_one_pass(items.loader) if _was_read_once(items.loader) else list(positions)
+        if _was_read_once(items.loader):
+            drawn = _indices_of_one_pass(items.loader)
+        else:
+            drawn = list(positions)
         if len(set(drawn)) < len(drawn) or not positions.keys() >= set(drawn):
             raise ValueError(
                 "version 5c1518a drew the samples of a loader once, with repetitions, so its test part may "
@@ -211,7 +218,10 @@ def _require_repeatable_order(loader: Any, *, knows_generators: bool) -> None:
         with rng_state.seeded(seed):
             orders.append([list(map(int, batch)) for batch in loader.batch_sampler])
     if orders[0] != orders[1]:
-        cause = "the program sets no seed" if knows_generators else "it has not stored that order"
+        if knows_generators:
+            cause = "the program sets no seed"
+        else:
+            cause = "it has not stored that order"
         raise ValueError(
             f"version 5c1518a divided the samples in the random order of the loader, and {cause}, so the "
             "samples that it held out are unknown"
@@ -236,7 +246,8 @@ def _indices_of_one_pass(loader: Any) -> list[int]:
 
 def _parts_in_order(data: Data, order: Array) -> Parts:
     """Divide the samples as if the source had only those in `order`, in that order."""
-    source, targets = data.source, data.targets
+    source = data.source
+    targets = data.targets
     parts = Parts(
         targets.strata[order],
         data.options,

@@ -30,7 +30,9 @@ def count_samples(data: Any) -> int | None:
         data = data.source
     if isinstance(data, Mapping) or (isinstance(data, tuple) and data and hasattr(data[0], "shape")):
         size = samples_in(data, is_batch=True)  # all data in one batch
-        return len(data) if size is None else size
+        if size is None:
+            return len(data)
+        return size
     if isinstance(data, list | tuple):
         if not data or samples_in(data[0]) is None:
             return len(data)
@@ -40,7 +42,9 @@ def count_samples(data: Any) -> int | None:
         return _count_loaded(data, utils)
     if isinstance(data, DatasetBatchView):
         return _in_passes(len(data), data)
-    return _count_indexed(data, utils) if isinstance(data, Dataset) else None
+    if isinstance(data, Dataset):
+        return _count_indexed(data, utils)
+    return None
 
 
 def counted(data: Any) -> Any:
@@ -85,7 +89,9 @@ def _size_in(data: Any, item: Any) -> int:
     utils = sys.modules.get("torch.utils.data")
     loads_batches = utils is not None and isinstance(data, utils.DataLoader) and data.batch_size is not None
     size = samples_in(item, is_batch=loads_batches)
-    return 1 if size is None else size
+    if size is None:
+        return 1
+    return size
 
 
 class CountedData:
@@ -101,7 +107,8 @@ class CountedData:
         vars(self).update(_data=data, _samples=None)  # the number in the longest pass; None before the first
 
     def __iter__(self) -> Iterator[Any]:
-        read, longest = 0, self._samples or 0
+        read = 0
+        longest = self._samples or 0
         vars(self)["_samples"] = longest
         for item in self._data:
             read += _size_in(self._data, item)
@@ -152,16 +159,23 @@ def samples_in(item: Any, *, is_batch: bool = False) -> int | None:
     label for each word, unless the caller knows that `item` is a batch.
     """
     if hasattr(item, "shape"):
-        return int(item.shape[0]) if len(item.shape) > (0 if is_batch else 1) else None
+        min_dimensions = 1 if is_batch else 2
+        if len(item.shape) >= min_dimensions:
+            return int(item.shape[0])
+        return None
     if isinstance(item, list) and item and all(isinstance(each, tuple | Mapping) for each in item):
         return len(item)
-    parts = list(item.values()) if isinstance(item, Mapping) else item
+    parts: Any = item
+    if isinstance(item, Mapping):
+        parts = list(item.values())
     if not isinstance(parts, list | tuple) or not parts:
         return None
     if isinstance(item, Mapping) and not is_batch and all(map(_is_text, parts)):
         return None
     size = _length(parts[-1])
-    return None if hasattr(parts[0], "shape") and _length(parts[0]) != size else size
+    if hasattr(parts[0], "shape") and _length(parts[0]) != size:
+        return None
+    return size
 
 
 def _is_text(part: Any) -> bool:
@@ -175,8 +189,12 @@ def _is_text(part: Any) -> bool:
 
 def _length(part: Any) -> int | None:
     if hasattr(part, "shape"):
-        return int(part.shape[0]) if len(part.shape) else None
-    return len(part) if isinstance(part, list) else samples_in(part)
+        if len(part.shape):
+            return int(part.shape[0])
+        return None
+    if isinstance(part, list):
+        return len(part)
+    return samples_in(part)
 
 
 def _count_indexed(data: Any, utils: Any) -> int | None:
@@ -197,13 +215,21 @@ def _count_indexed(data: Any, utils: Any) -> int | None:
 
 def _count_loaded(loader: Any, utils: Any) -> int | None:
     if isinstance(loader.dataset, utils.IterableDataset):
-        return len(loader.dataset) if hasattr(loader.dataset, "__len__") else None
+        if hasattr(loader.dataset, "__len__"):
+            return len(loader.dataset)
+        return None
     batches = loader.batch_sampler
     if isinstance(batches, utils.BatchSampler):
-        return _in_passes(len(batches.sampler), batches) if hasattr(batches.sampler, "__len__") else None
-    return sum(map(len, batches)) if isinstance(batches, list | tuple) else None
+        if hasattr(batches.sampler, "__len__"):
+            return _in_passes(len(batches.sampler), batches)
+        return None
+    if isinstance(batches, list | tuple):
+        return sum(map(len, batches))
+    return None
 
 
 def _in_passes(size: int, batches: Any) -> int:
     """Return the number of samples that passes read."""
-    return 0 if batches.drop_last and size < batches.batch_size else size
+    if batches.drop_last and size < batches.batch_size:
+        return 0
+    return size

@@ -52,7 +52,9 @@ class Data:
     def __init__(
         self, name: str, source: Source, options: DataOptions, stored_parts: Mapping[str, Any] | None = None
     ) -> None:
-        self.name, self.source, self.options = name, source, options
+        self.name = name
+        self.source = source
+        self.options = options
         self.targets = targets = Targets(name, source, options)
         self.warnings = [*source.warnings, *targets.warnings]
         self._division_error: tuple[str, str] | None = None
@@ -62,7 +64,10 @@ class Data:
             self.parts = Parts.of(stored_parts, targets.usable)
         #: the names of the clients; empty if the samples are not divided
         self.clients = self.parts.clients
-        self.schema = Schema.of(options.schema) if options.schema else self._measure()
+        if options.schema:
+            self.schema = Schema.of(options.schema)
+        else:
+            self.schema = self._measure()
         self._take = self.preparation.encoder(source)
         self.warnings += getattr(self._take, "warnings", [])
         shape = self._shape()
@@ -102,14 +107,21 @@ class Data:
         if self._unfit:
             raise ValueError(self._unfit)
         if not len(self.parts.indices(part)) and (part == "train" or not self.options.share(part)):
-            hint = "" if part == "train" else f"; add '{part}: 0.1' to the options of all parts"
+            if part == "train":
+                hint = ""
+            else:
+                hint = f"; add '{part}: 0.1' to the options of all parts"
             raise ValueError(f"{self.name} has no {self.source.noun} in the part {part!r}{hint}")
         is_device = bool(self.options.schema) and not self.clients  # its log goes to others
         for warning in (*self.warnings, *self._of_transforms()):
-            warn_once(logger, warning.unquoted if is_device and isinstance(warning, Quoting) else warning)
-        indices, finish = self.indices(part, client), Finish(self.schema, part, self.options)
+            if is_device and isinstance(warning, Quoting):
+                warning = warning.unquoted
+            warn_once(logger, warning)
+        indices = self.indices(part, client)
+        finish = Finish(self.schema, part, self.options)
         share = Share(self._take, indices, self.targets.y[indices], self.schema, finish)
-        share.data, share.datasets = self, self.source.datasets
+        share.data = self
+        share.datasets = self.source.datasets
         return share
 
     def batches(self, part: str = "train", client: int | str | None = None) -> Batches:
@@ -117,8 +129,9 @@ class Data:
         share = self.share(part, client)
         if part == "train" and client is None:
             self.log_leaks()
-        number = self.clients.index(client) if isinstance(client, str) else client
-        return Batches(share, part, self.options, number, self.options.seed)
+        if isinstance(client, str):
+            client = self.clients.index(client)
+        return Batches(share, part, self.options, client, self.options.seed)
 
     def sample(self, size: int) -> Any:
         """Return the first samples for training as one batch. The random generators stay as they are."""
@@ -151,9 +164,13 @@ class Data:
     def preparation(self) -> Preparation:
         """The way from new samples to the model's inputs."""
         options = self.options
-        if (datasets := self.source.datasets) is not None and datasets.raw:
+        datasets = self.source.datasets
+        if datasets is not None and datasets.raw:
             options = replace(options, raw=True, columns=list(datasets.layout.columns))
-        styles = self.source.styles if isinstance(self.source, TableSource) else {}
+        if isinstance(self.source, TableSource):
+            styles = self.source.styles
+        else:
+            styles = {}
         return Preparation(self.schema, options, bool(self.source.files), styles)
 
     def encode(self, samples: Any) -> Array:
@@ -167,7 +184,8 @@ class Data:
         if self.options.schema and len(schema.target_mean) == 1 and self.size():  # its mean is of other data
             schema = replace(schema, target_mean=[float(self.targets.y[self.indices()].mean(dtype=float))])
         notes = [*self.source.notes[:10], *self.targets.notes, *self._of_datasets(), *self.leaks]
-        if (own := self.source.batch_size) not in (None, self.options.batch_size):
+        own = self.source.batch_size
+        if own not in (None, self.options.batch_size):
             notes.append(f"the loader's batch size is not used; for its batches, add 'batch_size: {own}'")
         return [
             *describe(Path(self.name).name or self.name, self.source, schema, self.parts),
@@ -182,7 +200,9 @@ class Data:
     @property
     def lacking_columns(self) -> str | None:
         """The warning of `describe` for files that lack inputs which other files have."""
-        return self._unfit if isinstance(self.source, TableSource) and self.source.inputs else None
+        if isinstance(self.source, TableSource) and self.source.inputs:
+            return self._unfit
+        return None
 
     @cached_property
     def leaks(self) -> list[str]:
@@ -191,7 +211,9 @@ class Data:
 
     def log_leaks(self) -> None:
         """Warn of the `leaks` if these are the data of one machine, which has no summary to show them."""
-        for note in self.leaks if not self.clients or self.options.schema else ():
+        if self.clients and not self.options.schema:
+            return
+        for note in self.leaks:
             warn_once(logger, note)
 
     @property
@@ -224,7 +246,8 @@ class Data:
         return self  # data never change, and configurations are copied for each client
 
     def _divide(self) -> Parts:
-        source, options = self.source, self.options
+        source = self.source
+        options = self.options
         self._division_error = error_of_division(self.targets, options)
         if self._division_error is None:
             self.warnings += warnings_of_division(self.targets, options)
@@ -245,18 +268,25 @@ class Data:
         """Return the shape of one sample, or `()` if raw samples have several."""
         if not self.source.raw:
             with rng_state.preserved() if self.source.datasets else nullcontext():
-                return Finish(self.schema, "test", self.options)(self._take(self.indices("all")[:1])).shape[
-                    1:
-                ]
-        shapes, layout = self.source.datasets.shapes, self.source.datasets.layout
-        return tuple(*shapes) if len(shapes) == len(layout.columns) == 1 else ()
+                transform = Finish(self.schema, "test", self.options)
+                first_batch = self._take(self.indices("all")[:1])
+                return transform(first_batch).shape[1:]
+        shapes = self.source.datasets.shapes
+        layout = self.source.datasets.layout
+        if len(shapes) == len(layout.columns) == 1:
+            return tuple(*shapes)
+        return ()
 
     def _of_datasets(self) -> Iterator[str]:
-        if (datasets := self.source.datasets) is None:
+        datasets = self.source.datasets
+        if datasets is None:
             return
         layout = datasets.layout
         if datasets.raw or len(layout.keys) > 2:
-            target = f"the target is {some(layout.target)}" if layout.target else "there is no target"
+            if layout.target:
+                target = f"the target is {some(layout.target)}"
+            else:
+                target = "there is no target"
             yield (
                 f"of the fields {some(layout.keys)}, the model gets {some(layout.columns)}, and {target}; "
                 "else set 'columns' and 'target'"
@@ -282,7 +312,8 @@ class Data:
         raise ValueError(f"{self.name} has {self.source.noun} without columns; pass a table")
 
     def _measure(self) -> Schema:
-        source, targets = self.source, self.targets
+        source = self.source
+        targets = self.targets
         train = self.indices("train" if self.size("train") else "all")
         if not len(train):
             raise ValueError(f"{self.name} has no {source.noun} that can be used: {some(self.warnings)}")
@@ -300,19 +331,22 @@ class Data:
 
     def _why_unfit(self) -> str | None:
         """Return why a model cannot get the rows of a table, although its columns can be read."""
-        if not isinstance(source := self.source, TableSource):
+        source = self.source
+        if not isinstance(source, TableSource):
             return None
         if not source.inputs:
             return (
                 f"{self.name} has no inputs, only {some(self.kinds)}; set 'delimiter', 'columns' or 'files'"
             )
-        gaps = [
-            f"{grid.name} lacks the columns {some(lacking)}"
-            for grid in source.table.grids
-            if (lacking := sorted(set(source.inputs) - set(grid.names)))
-        ]
+        gaps = []
+        for grid in source.table.grids:
+            lacking = sorted(set(source.inputs) - set(grid.names))
+            if lacking:
+                gaps.append(f"{grid.name} lacks the columns {some(lacking)}")
         advice = "add them, even if empty, or use 'rename' or 'ignore'"
-        return "; ".join([*gaps[:3], advice]) if gaps else None
+        if gaps:
+            return "; ".join([*gaps[:3], advice])
+        return None
 
 
 _sources: Cache[Source] = Cache()
@@ -361,7 +395,10 @@ def batches(
     """
     if not isinstance(source, Data):  # else they have their seed
         options["seed"] = seed
-    data = (read if client is None else shared)(source, **options)
+    if client is None:
+        data = read(source, **options)
+    else:
+        data = shared(source, **options)
     return data.batches(part, client)
 
 
@@ -374,16 +411,19 @@ def table(
 
 def _read(source: Any, given: dict[str, Any], *, anew: bool) -> Data:
     token = source.token if isinstance(source, Named) else None
-    source, given = with_objects(source), with_objects(given)
+    source = with_objects(source)
+    given = with_objects(given)
     given = dict(given)
     decided = given.pop(STORED_DECISIONS, None)
     decisions = _checked_decisions(decided, source)
     if "schema" in decisions:
         given["schema"] = decisions["schema"]
     if isinstance(source, Data):
-        data, options = source, DataOptions.checked({**vars(source.options), **given})
+        data = source
+        options = DataOptions.checked({**vars(source.options), **given})
         for name in given.keys() - _BATCHING:
-            if given[name] is not (own := getattr(data.options, name)) and given[name] != own:
+            used_value = getattr(data.options, name)
+            if given[name] is not used_value and given[name] != used_value:
                 raise ValueError(f"the data are already read and divided; pass {name!r} to 'read'")
     else:
         options = DataOptions.checked(given)

@@ -32,7 +32,9 @@ def fields_of(batch: Any) -> dict[Any, Any]:
     if isinstance(batch, Mapping):
         return dict(batch)
     is_packed = hasattr(batch, "batch_sizes")  # a PackedSequence is a tuple
-    return dict(enumerate(batch)) if isinstance(batch, tuple | list) and not is_packed else {0: batch}
+    if isinstance(batch, tuple | list) and not is_packed:
+        return dict(enumerate(batch))
+    return {0: batch}
 
 
 @dataclass(frozen=True)
@@ -59,23 +61,32 @@ class Layout:
             return [by_text[str(name)] for name in listed(value)]
 
         columns = named("columns", options.columns or options.text)
-        usual = [key for key in LABELS if key in keys][:1] if 0 not in keys else list(keys[1:][-1:])
+        if 0 not in keys:
+            usual = [key for key in LABELS if key in keys][:1]
+        else:
+            usual = list(keys[1:][-1:])
         if columns and 0 in keys:
             usual = [key for key in keys if key not in columns][-1:]
         target = named("target", options.target) or usual
         columns = columns or [key for key in keys if key not in target]
-        if 0 in target and not options.columns:  # an autoencoder
-            columns = [0] if len(keys) <= 2 else columns
-        unlabelled = options.raw and options.target is False
-        return Layout(tuple(keys), tuple(columns or keys), () if unlabelled else tuple(target))
+        if 0 in target and not options.columns and len(keys) <= 2:  # an autoencoder
+            columns = [0]
+        if options.raw and options.target is False:
+            target = []
+        return Layout(tuple(keys), tuple(columns or keys), tuple(target))
 
     def split(self, batch: Any, size: int) -> RawBatch:
         """Return a batch with its inputs and targets. New samples may lack the targets."""
-        fields = fields_of(batch) if self.keys != (0,) or len(fields_of(batch)) == 1 else {0: batch}
+        if self.keys != (0,) or len(fields_of(batch)) == 1:
+            fields = fields_of(batch)
+        else:
+            fields = {0: batch}
         targets = {key: fields[key] for key in self.target if key in fields}
         inputs = Inputs({key: fields[key] for key in self.columns if key in fields})
         made = RawBatch((inputs, next(iter(targets.values()), None)))
-        made.whole, made.targets, made.size = batch, targets, size
+        made.whole = batch
+        made.targets = targets
+        made.size = size
         return made
 
 
@@ -87,12 +98,16 @@ def collate(items: Sequence[Any]) -> Any:
         numbers = field = _writable(field)
         while isinstance(numbers, list) and numbers:
             numbers = numbers[0]
-        return torch.as_tensor(field) if isinstance(field, list) and isinstance(numbers, Number) else field
+        if isinstance(field, list) and isinstance(numbers, Number):
+            return torch.as_tensor(field)
+        return field
 
     def with_tensors(item: Any) -> Any:
         if isinstance(item, Mapping):
             return {key: converted(each) for key, each in item.items()}
-        return tuple(map(converted, item)) if type(item) is tuple else _writable(item)
+        if type(item) is tuple:
+            return tuple(map(converted, item))
+        return _writable(item)
 
     try:
         return torch.utils.data.default_collate(list(map(with_tensors, items)))
@@ -105,7 +120,9 @@ def collate(items: Sequence[Any]) -> Any:
 
 def _writable(value: Any) -> Any:
     """Copy an array that is read-only, as those of pandas are, since torch warns of it."""
-    return value.copy() if isinstance(value, np.ndarray) and not value.flags.writeable else value
+    if isinstance(value, np.ndarray) and not value.flags.writeable:
+        return value.copy()
+    return value
 
 
 def new_batches(
@@ -128,7 +145,10 @@ def new_batches(
     ):
         fields = fields_of(samples)
         rows = zip(*fields.values(), strict=True)
-        samples = [row if 0 in fields else dict(zip(fields, row, strict=True)) for row in rows]
+        if 0 in fields:
+            samples = list(rows)
+        else:
+            samples = [dict(zip(fields, row, strict=True)) for row in rows]
     items = Items(samples)
     size = getattr(samples, "batch_size", None) or size
 
@@ -189,17 +209,28 @@ class Items:
         """
         from torch.utils import data
 
-        sampler, indices = self.sampler, self.indices[positions]
+        sampler = self.sampler
+        indices = self.indices[positions]
         if type(sampler) in (data.WeightedRandomSampler, data.RandomSampler):
             count = max(1, round(len(sampler) * len(indices) / len(self)))
             if isinstance(sampler, data.RandomSampler):
                 return [list(data.RandomSampler(range(len(indices)), sampler.replacement, count))]
             weights = sampler.weights[indices]
-            most = count if sampler.replacement and weights.any() else int(weights.count_nonzero())
+            if sampler.replacement and weights.any():
+                most = count
+            else:
+                most = int(weights.count_nonzero())
             count = min(count, most)
-            return [list(data.WeightedRandomSampler(weights, count, sampler.replacement))] if count else []
+            if count:
+                return [list(data.WeightedRandomSampler(weights, count, sampler.replacement))]
+            return []
         places = {index: at for at, index in enumerate(indices.tolist())}
-        return [own for each in self._pass() if (own := [places[at] for at in each if at in places])]
+        batches = []
+        for batch in self._pass():
+            selected = [places[index] for index in batch if index in places]
+            if selected:
+                batches.append(selected)
+        return batches
 
     def keep_drawn(self) -> None:
         """Leave out the items that a random sampler does not draw."""
@@ -217,11 +248,15 @@ class Items:
     def _pass(self) -> list[list[int]]:
         with self._lock:
             drawn = self._drawn_by(self.sampler)
-        return [list(map(int, each)) for each in (drawn if self.draws_batches else [drawn])]
+        if self.draws_batches:
+            return [list(map(int, batch)) for batch in drawn]
+        return [list(map(int, drawn))]
 
     def _drawn_by(self, sampler: Any) -> list[Any]:
-        most = len(sampler) if hasattr(sampler, "__len__") else 0
-        drawn = list(islice(sampler, (most := max(most, _MOST_DRAWS * len(self.dataset))) + 1))
+        most = _MOST_DRAWS * len(self.dataset)
+        if hasattr(sampler, "__len__"):
+            most = max(most, len(sampler))
+        drawn = list(islice(sampler, most + 1))
         if len(drawn) > most:
             raise ValueError(
                 f"the loader's sampler, a {type(sampler).__name__}, does not end; let it end after an "
@@ -232,9 +267,15 @@ class Items:
     def _take_from(self, loader: Any) -> None:
         from torch.utils import data
 
-        self.collate = None if loader.collate_fn is data.default_collate else loader.collate_fn
+        if loader.collate_fn is data.default_collate:
+            self.collate = None
+        else:
+            self.collate = loader.collate_fn
         self.draws_batches = type(loader.batch_sampler) is not data.BatchSampler
-        sampler = self.sampler = loader.batch_sampler if self.draws_batches else loader.batch_sampler.sampler
+        sampler = loader.batch_sampler
+        if not self.draws_batches:
+            sampler = sampler.sampler
+        self.sampler = sampler
         if type(sampler) is data.WeightedRandomSampler:
             self.indices = np.arange(len(sampler.weights))
         elif type(sampler) in (data.SequentialSampler, data.RandomSampler):
@@ -245,9 +286,10 @@ class Items:
             if isinstance(sampler, Iterator):
                 self.sampler = self._drawn_by(sampler)
             is_subset = type(sampler) is data.SubsetRandomSampler
-            passes = (
-                [as_array(sampler.indices)] if is_subset else [np.concatenate(self._pass()) for _ in range(2)]
-            )
+            if is_subset:
+                passes = [as_array(sampler.indices)]
+            else:
+                passes = [np.concatenate(self._pass()) for _ in range(2)]
             if set(passes[0].tolist()) == set(passes[-1].tolist()):  # else it may draw any item
                 self.indices = np.array(list(dict.fromkeys(passes[0].tolist())), np.int64)
             selects = is_subset or isinstance(

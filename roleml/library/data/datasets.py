@@ -28,7 +28,9 @@ def plain(label: Any) -> Any:
     """Return a label without tensors."""
     if not hasattr(label, "shape"):
         return label
-    return as_array(label) if label.shape else label.item()
+    if label.shape:
+        return as_array(label)
+    return label.item()
 
 
 class _MissingItemError(ValueError):
@@ -101,12 +103,17 @@ class Datasets:
     def classes(self, at: int) -> list[str] | None:
         """Return the names of the classes that a dataset of torchvision has."""
         dataset = self.each[at].dataset
-        return list(map(name_of, getattr(dataset, "classes", ()))) if self._is_unchanged(at) else None
+        if self._is_unchanged(at):
+            return list(map(name_of, getattr(dataset, "classes", ())))
+        return None
 
     def pairs(self, at: int, positions: Array) -> tuple[Any, list[Any]]:
         """Return samples of one dataset and their labels."""
-        items, (x,), (y,) = self.each[at].read(positions.tolist()), self.layout.columns, self.layout.target
-        if (own := self._collates[at]) is not None:
+        items = self.each[at].read(positions.tolist())
+        (x,) = self.layout.columns
+        (y,) = self.layout.target
+        own = self._collates[at]
+        if own is not None:
             fields = fields_of(own(items))
             return fields[x], list(map(plain, fields[y]))
         return [item[x] for item in items], [plain(item[y]) for item in items]
@@ -122,9 +129,12 @@ class Datasets:
 
     def drawn(self, indices: Array, size: int, *, drop_last: bool) -> Iterator[list[int]]:
         """Yield the batches of a pass as the samplers draw them, as places in `indices`."""
-        where, single, batches = self._where(indices), [], []
+        where = self._where(indices)
+        single = []
+        batches = []
         for at in np.unique(where):
-            places, items = np.flatnonzero(where == at), self.each[at]
+            places = np.flatnonzero(where == at)
+            items = self.each[at]
             if items.sampler is None:
                 single += places.tolist()
                 continue
@@ -138,8 +148,10 @@ class Datasets:
         yield from batches
         whole, rest = divmod(len(single), size)
         ends = [*range(size, len(single) + 1, size)]
-        if rest and not drop_last:  # batch normalisation cannot train on one sample
-            ends[whole - (rest == 1 and whole > 0) :] = [len(single)]
+        if rest and not drop_last:
+            if rest == 1 and whole > 0:  # batch normalisation cannot train on one sample
+                ends.pop()
+            ends.append(len(single))
         yield from (single[begin:end] for begin, end in pairwise([0, *ends]))
 
     def has_sampler(self, indices: Array) -> bool:
@@ -170,7 +182,8 @@ class Datasets:
         at = next((at for at, each in enumerate(self.each) if len(each)), None)
         if at is None:
             raise ValueError("the data have no samples")
-        items, own = self.each[at], self._collates[at]
+        items = self.each[at]
+        own = self._collates[at]
         first = self._present(at, [0])
         keys = list(fields_of(own(first) if own else first[0]))
         if own and len(keys) != len(fields_of(own(self._present(at, [0, len(items) - 1])))):
@@ -190,27 +203,38 @@ class Datasets:
         items = self.each[at]
         if not len(items):
             return []
-        first, known = self._label(at, 0), getattr(items.dataset, "targets", None)
+        first = self._label(at, 0)
+        known = getattr(items.dataset, "targets", None)
         if known is not None and self._is_unchanged(at) and self.layout.target == (1,) and type(first) is int:
             return list(as_array(known)[items.indices].tolist())
         return [first, *(self._label(at, position) for position in range(1, len(items)))]
 
     def _label(self, at: int, position: int) -> Any:
         """Return the label of an item, and record whether the item is a plain pair."""
-        (item,), own = self._present(at, [position]), self._collates[at]
-        inputs, y = self.layout.split(own([item]) if own else item, 1)
+        (item,) = self._present(at, [position])
+        own = self._collates[at]
+        if own:
+            item = own([item])
+        inputs, y = self.layout.split(item, 1)
         x: Any = next(iter(inputs.values()), None)
         if own:
             stacked = [getattr(each, "shape", ())[:1] == (1,) or _is_one_text(each) for each in (x, y)]
             self.raw |= not all(stacked)
-            x, y = (each[0] if is_stacked else each for each, is_stacked in zip((x, y), stacked, strict=True))
+            if stacked[0]:
+                x = x[0]
+            if stacked[1]:
+                y = y[0]
         self.raw |= not (_is_array(x) and _is_array(y))
         self.shapes.add(tuple(getattr(x, "shape", ())))
         self.has_pixels |= hasattr(x, "getbands") or ("uint" in str(getattr(x, "dtype", "")) and x.ndim > 1)
         if hasattr(y, "getbands"):  # a mask as an image of Pillow
             return np.asarray(y)
         is_numbers = self.raw and isinstance(y, list) and all(isinstance(each, Number) for each in y)
-        return np.array(y) if is_numbers else plain(y) if _is_array(y) else None
+        if is_numbers:
+            return np.array(y)
+        if _is_array(y):
+            return plain(y)
+        return None
 
 
 def _is_one_text(value: Any) -> bool:

@@ -16,7 +16,8 @@ from roleml.library.data.targets import Targets
 __all__ = ["aligned", "describe", "plot"]
 
 _PURPOSES = ("to train", "to choose the model", "to test it")
-_MOST_CLIENTS, _MOST_CLASSES = 20, 40
+_MOST_CLIENTS = 20
+_MOST_CLASSES = 40
 
 
 def describe(name: str, source: Source, schema: Schema, parts: Parts) -> list[tuple[str, str]]:
@@ -25,37 +26,57 @@ def describe(name: str, source: Source, schema: Schema, parts: Parts) -> list[tu
     purposes = ", ".join(
         f"{size:,} {purpose}" for size, purpose in zip(sizes, _PURPOSES, strict=True) if size
     )
-    classes = f"({some(schema.classes, 10)})"
-    labels = {
-        "classification": f" of {len(schema.classes):,} class{'es' * (len(schema.classes) > 1)} {classes}",
-        "multilabel": f" with any of {len(schema.classes):,} labels {classes}"
-        if len(schema.classes) > 1
-        else " with one label that is present or absent",
-        "regression": " with a number to predict" if schema.outputs == 1 else " with numbers to predict",
-    }
-    lines = [(name, f"{sum(sizes):,} {source.noun}{labels.get(schema.task, '')}: {purposes}")]
+    lines = [(name, f"{sum(sizes):,} {source.noun}{_describe_task(schema)}: {purposes}")]
     if parts.clients:
         own = sorted(len(parts.indices("train", client)) for client in range(len(parts.clients)))
-        names = f" ({some(parts.clients, 5)})" if parts.natural and parts.clients[0] != "0" else ""
-        amount = f"{own[0]:,}" if own[0] == own[-1] else f"{own[0]:,} to {own[-1]:,}"
+        if parts.natural and parts.clients[0] != "0":
+            names = f" ({some(parts.clients, 5)})"
+        else:
+            names = ""
+        if own[0] == own[-1]:
+            amount = f"{own[0]:,}"
+        else:
+            amount = f"{own[0]:,} to {own[-1]:,}"
         lines.append(("clients", f"{len(own):,}{names}, with {amount} {source.noun} each"))
     if parts.held_out:
         lines.append(
             ("held out", f"{len(parts.held_out):,} more ({some(parts.held_out, 5)}), which do not train")
         )
     if schema.target:
-        scale = f", mean {schema.target_mean[0]:,.6g}" if len(schema.target_mean) == 1 else ""
+        if len(schema.target_mean) == 1:
+            scale = f", mean {schema.target_mean[0]:,.6g}"
+        else:
+            scale = ""
         lines.append(("target", some(schema.target) + scale))
     if isinstance(source, TableSource):
         kinds: dict[str, list[str]] = {}
         for each in schema.inputs:
-            count = f" ({len(each.categories)})" if each.categories else ""
-            kinds.setdefault("categories" if count else f"{each.kind}s", []).append(each.name + count)
+            if each.categories:
+                kinds.setdefault("categories", []).append(f"{each.name} ({len(each.categories)})")
+            else:
+                kinds.setdefault(f"{each.kind}s", []).append(each.name)
         lines.append(("columns", "; ".join(f"{kind}: {some(names)}" for kind, names in kinds.items())))
         gaps = {name: len(source.parts) - source.table.columns[name].filled for name in source.inputs}
         if any(gaps.values()):
             lines.append(("missing", some(f"{count:,} in {name}" for name, count in gaps.items() if count)))
     return lines
+
+
+def _describe_task(schema: Schema) -> str:
+    """Return the phrase about the labels that follows "100 images", such as " of 2 classes (cat, dog)"."""
+    count = len(schema.classes)
+    classes = f"({some(schema.classes, 10)})"
+    if schema.task == "classification":
+        return f" of {count:,} class{'es' * (count > 1)} {classes}"
+    if schema.task == "multilabel":
+        if count > 1:
+            return f" with any of {count:,} labels {classes}"
+        return " with one label that is present or absent"
+    if schema.task == "regression":
+        if schema.outputs == 1:
+            return " with a number to predict"
+        return " with numbers to predict"
+    return ""
 
 
 def plot(targets: Targets, parts: Parts, marks: str) -> list[str]:
@@ -73,14 +94,23 @@ def plot(targets: Targets, parts: Parts, marks: str) -> list[str]:
         counts = np.array([np.bincount(each, minlength=width) for each in own])
     heights = np.ceil(counts / max(counts.max(), 1) * (len(marks) - 1)).astype(int)[:, :_MOST_CLASSES]
     named = 0 < len(targets.classes) <= 10
-    titles = [name[:8] for name in targets.classes] if named else ["."] * heights.shape[1]
-    title = " ".join(titles) if named else some(targets.classes, 5)
-    lines = [("client", f"{'samples':>9}  {'low to high' if targets.task == 'regression' else title}")]
+    if named:
+        titles = [name[:8] for name in targets.classes]
+        title = " ".join(titles)
+    else:
+        titles = ["."] * heights.shape[1]
+        title = some(targets.classes, 5)
+    if targets.task == "regression":
+        title = "low to high"
+    lines = [("client", f"{'samples':>9}  {title}")]
     for (name, share), row in zip(shares.items(), heights, strict=True):
         bars = (" " * named).join(marks[height] * len(each) for height, each in zip(row, titles, strict=True))
         lines.append((name, f"{len(share):>9,}  {bars}"))
     more = len(parts.clients) - _MOST_CLIENTS
-    return aligned(lines) + [f"and {more:,} more"] * (more > 0)
+    chart = aligned(lines)
+    if more > 0:
+        chart.append(f"and {more:,} more")
+    return chart
 
 
 def aligned(lines: Sequence[tuple[str, str]]) -> list[str]:

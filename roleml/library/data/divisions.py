@@ -64,7 +64,8 @@ class ClassesPerClient(Division):
     count: int
 
     def split(self, labels: Array, clients: int, seed: int) -> list[Array]:
-        classes, generator = np.unique(labels), generator_of(seed)
+        classes = np.unique(labels)
+        generator = generator_of(seed)
         if not self.count <= len(classes) <= self.count * clients:
             raise option_error(
                 "classes_per_client",
@@ -73,9 +74,9 @@ class ClassesPerClient(Division):
             )
         owners: list[list[int]] = [[] for _ in classes]
         for client in range(clients):
-            for at in sorted(generator.permutation(len(classes)), key=lambda at: len(owners[at]))[
-                : self.count
-            ]:
+            shuffled = generator.permutation(len(classes))
+            least_used_first = sorted(shuffled, key=lambda at: len(owners[at]))
+            for at in least_used_first[: self.count]:
                 owners[at].append(client)
         shares: list[list[Array]] = [[] for _ in range(clients)]
         for label, own in zip(classes, owners, strict=True):
@@ -97,7 +98,8 @@ class Sizes(Division):
     sizes: Sequence[float] | float
 
     def split(self, labels: Array, clients: int, seed: int) -> list[Array]:
-        generator, weights = generator_of(seed), np.array(self.sizes, float)
+        generator = generator_of(seed)
+        weights = np.array(self.sizes, float)
         if weights.ndim == 0 and weights >= 0:
             weights = generator.lognormal(0, weights, clients)
         if weights.shape != (clients,) or not (np.isfinite(weights) & (weights > 0)).all():
@@ -122,7 +124,9 @@ def division_of(options: DataOptions) -> Division:
         return Dirichlet(options.alpha)
     if options.classes_per_client is not None:
         return ClassesPerClient(options.classes_per_client)
-    return Equal() if options.sizes is None else Sizes(options.sizes)
+    if options.sizes is None:
+        return Equal()
+    return Sizes(options.sizes)
 
 
 def error_of_division(targets: Targets, options: DataOptions) -> tuple[str, str] | None:

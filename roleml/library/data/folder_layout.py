@@ -38,7 +38,10 @@ def folders_in(root: Path) -> Iterator[tuple[Path, list[str]]]:
 
     for name, folders, files in os.walk(root, onerror=fail, followlinks=True):
         folder = Path(name)
-        above = {each.resolve() for each in (folder, *folder.parents)} if folders else set()
+        if folders:
+            above = {each.resolve() for each in (folder, *folder.parents)}
+        else:
+            above = set()
         folders[:] = [each for each in folders if _shown(each) and (folder / each).resolve() not in above]
         yield folder, list(filter(_shown, files))
 
@@ -59,7 +62,9 @@ def placed(files: Sequence[Placed], classes: Collection[str] = ()) -> list[Place
     for part in {each.part for each in found}:
         own = [each.names for each in found if each.part == part and each.names]
         others = {each.names[0] for each in found if each.part != part and each.names}
-        kept = {*classes, *(others if len(others) > 1 else ())}
+        kept = set(classes)
+        if len(others) > 1:
+            kept |= others
         depth = 0
         while own and all(len(names) > depth + 1 and names[depth] == own[0][depth] for names in own):
             if own[0][depth] in kept:
@@ -98,7 +103,9 @@ def _with_parts(files: Sequence[Placed], depth: int, classes: Collection[str]) -
             yield from _with_parts(inside, depth + 1, classes)
         elif name in parts:
             # in north_train and south_train, the rest of the name is a client
-            rest = (_split(name)[1],) if list(parts.values()).count(parts[name]) > 1 else ()
+            rest = []
+            if list(parts.values()).count(parts[name]) > 1:
+                rest.append(_split(name)[1])
             for file, names, _ in inside:
                 yield Placed(file, (*names[:depth], *filter(None, rest), *names[depth + 1 :]), parts[name])
 
@@ -109,17 +116,26 @@ def _is_for_training(inside: Sequence[Placed], depth: int) -> bool:
     if PART_NAMES.get(names[depth].lower()) != "train":
         return False
     below = {each.names[depth + 1 : depth + 2] for each in inside}
-    return file.parent.name != names[depth] if below == {()} else len(below) > 1 and () not in below
+    if below == {()}:
+        return file.parent.name != names[depth]
+    return len(below) > 1 and () not in below
 
 
 def _parts_among(names: Sequence[str]) -> dict[str, str]:
     """Return the parts among the names in one folder. `train` beside `bus` and `car` is a class."""
     exact = {name: PART_NAMES[name.lower()] for name in names if name.lower() in PART_NAMES}
-    similar = {name: part for name in names if (part := _split(name)[0])}
-    for found in (similar if 2 * len(similar) > len(names) else {}, exact):
-        if {"train"} < set(found.values()):
-            return found
-    return exact if len(exact) == len(names) else {}
+    similar = {}
+    for name in names:
+        part, _ = _split(name)
+        if part:
+            similar[name] = part
+    if 2 * len(similar) > len(names) and {"train"} < set(similar.values()):
+        return similar
+    if {"train"} < set(exact.values()):
+        return exact
+    if len(exact) == len(names):
+        return exact
+    return {}
 
 
 def _split(name: str) -> tuple[str | None, str]:

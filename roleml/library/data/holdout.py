@@ -33,7 +33,8 @@ def check_keys(source: Source, options: DataOptions) -> None:
     if source.groups is None and options.holds_out_clients and any(source.owners):
         source.groups = group_keys(source.owners)
     for option, keys in (("group", source.groups), ("time_column", source.times)):
-        if (name := getattr(options, option)) is None:
+        name = getattr(options, option)
+        if name is None:
             continue
         if keys is None:
             raise option_error(
@@ -41,7 +42,8 @@ def check_keys(source: Source, options: DataOptions) -> None:
                 f"is {name!r}, but the {source.noun} have no columns; pass a table, which may "
                 "name image files, or pass your own parts as 'test' and 'validation'",
             )
-        lacking = (keys == NO_GROUP if option == "group" else np.isnan(keys)) & (source.parts == 0)
+        is_empty = keys == NO_GROUP if option == "group" else np.isnan(keys)
+        lacking = is_empty & (source.parts == 0)
         if lacking.any() and np.array_equal(lacking, source.parts == 0):
             raise option_error(
                 option,
@@ -63,17 +65,21 @@ def hold_out(
     option = "time_column" if groups is None else "group"
     subject = f"{option!r} is {getattr(options, option)!r}"
     lacking = [part for part in ("test", "validation") if PARTS.index(part) not in parts]
-    shares = {PARTS.index(part): share for part in lacking if (share := options.share(part))}
+    shares = {PARTS.index(part): options.share(part) for part in lacking if options.share(part)}
     if not shares and not (parts > 0).any():
         raise ValueError(f"{subject}, but all samples are for training; remove it, or add 'test: 0.2'")
-    given, train = parts > 0, np.flatnonzero(parts == 0)
+    given = parts > 0
+    train = np.flatnonzero(parts == 0)
     keys = times if groups is None else groups
     assert keys is not None
     values, first, unit, sizes = np.unique(
         keys[train], return_index=True, return_inverse=True, return_counts=True
     )
     if len(values) <= len(shares):
-        advice = "add 'validation: 0'" if len(values) == 2 else "pass your own part as 'test'"
+        if len(values) == 2:
+            advice = "add 'validation: 0'"
+        else:
+            advice = "pass your own part as 'test'"
         raise ValueError(
             f"{subject}, which has too few different values: {len(values)} for {len(shares) + 1} parts; "
             f"choose another column, or {advice}"
@@ -113,7 +119,8 @@ def _at_random(sizes: Array, bucket: Array, shares: dict[int, float]) -> Array:
     order = np.argsort(bucket, kind="stable")
     ends = np.cumsum(sizes[order])
     _, first, place = np.unique(bucket[order], return_index=True, return_inverse=True)
-    begins, totals = (ends - sizes[order])[first], np.add.reduceat(sizes[order], first)
+    begins = (ends - sizes[order])[first]
+    totals = np.add.reduceat(sizes[order], first)
     middles = (ends - sizes[order] / 2 - begins[place]) / totals[place]
     found = np.array([*shares, 0])[np.searchsorted(np.cumsum(list(shares.values())), middles)]
     found = found[np.argsort(order)]
@@ -127,17 +134,20 @@ def _at_random(sizes: Array, bucket: Array, shares: dict[int, float]) -> Array:
 def _in_order(sizes: Array, shares: dict[int, float]) -> Array:
     """Return the part of each unit: the first ones are for testing, and the last ones for training."""
     middles = (np.cumsum(sizes) - sizes / 2) / sizes.sum()
-    found, begin = np.zeros(len(sizes), np.int8), 0
+    found = np.zeros(len(sizes), np.int8)
+    begin = 0
     for at, (part, share) in enumerate(zip(shares, np.cumsum(list(shares.values())), strict=True)):
         end = min(max(int(np.searchsorted(middles, share)), begin + 1), len(sizes) - len(shares) + at)
-        found[begin:end], begin = part, end
+        found[begin:end] = part
+        begin = end
     return found
 
 
 def _refuse_shared(subject: str, parts: Array, groups: Array) -> None:
     for first, second in ((0, 2), (0, 1), (1, 2)):
         both = np.intersect1d(groups[parts == first], groups[parts == second])
-        if count := np.count_nonzero(both != NO_GROUP):
+        count = np.count_nonzero(both != NO_GROUP)
+        if count:
             raise ValueError(
                 f"{subject}, but the data define their own parts, and {count:,} of its values are in both "
                 f"{PARTS[first]!r} and {PARTS[second]!r}; pass the data as one part, or remove 'group'"

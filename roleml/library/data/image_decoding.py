@@ -20,8 +20,16 @@ __all__ = ["Deep", "Picture", "UnreadableError", "decode", "picture_of"]
 #: the errors of Pillow's decoders for damaged files
 _DAMAGED = (OSError, SyntaxError, ValueError, EOFError, IndexError, struct.error)
 #: tags of TIFF 6.0
-_BITS, _COMPRESSION, _PHOTOMETRIC, _CHANNELS, _PLANAR, _FORMAT = 258, 259, 262, 277, 284, 339
-_UNSIGNED, _SIGNED, _FLOAT = 1, 2, 3
+_BITS = 258
+_COMPRESSION = 259
+_PHOTOMETRIC = 262
+_CHANNELS = 277
+_PLANAR = 284
+_FORMAT = 339
+#: values of the tag for the sample format
+_UNSIGNED = 1
+_SIGNED = 2
+_FLOAT = 3
 
 
 class UnreadableError(ValueError):
@@ -58,7 +66,8 @@ def decode(file: Path, mode: str, size: int) -> tuple[Picture, bool]:
             return picture_of(image), pages
         # Pillow keeps the high bytes of colours, so the opposite byte order gives the low ones
         big = packing[-1] == "B" or (packing[-1] == "N" and sys.byteorder == "big")
-        low = _load(file, mode, size, packing[:-1] + ("L" if big else "B"))[0]
+        opposite_order = "L" if big else "B"
+        low = _load(file, mode, size, packing[:-1] + opposite_order)[0]
     except UnreadableError:
         raise
     except Image.DecompressionBombError as error:
@@ -68,22 +77,28 @@ def decode(file: Path, mode: str, size: int) -> tuple[Picture, bool]:
     except _DAMAGED as error:
         raise UnreadableError("damaged" if file.exists() else "not found") from error
     values = np.asarray(image, np.float32) * 256 + np.asarray(low)
-    opacity = values[..., 3:] / 65535 if image.mode == "RGBA" else _opacity(image, values)
+    if image.mode == "RGBA":
+        opacity = values[..., 3:] / 65535
+    else:
+        opacity = _opacity(image, values)
     return Deep(values[..., :3], "integers of 16 bits", 65535, opacity=opacity), pages
 
 
 def picture_of(image: Image.Image) -> Picture:
     """Return an image of 8 unsigned bits as it is, and any other with the meaning of its values."""
     tags = getattr(image, "tag_v2", {})
-    bits, signed = tags.get(_BITS, (16,))[0], tags.get(_FORMAT, (_UNSIGNED,))[0] == _SIGNED
+    bits = tags.get(_BITS, (16,))[0]
+    signed = tags.get(_FORMAT, (_UNSIGNED,))[0] == _SIGNED
     if not signed and not image.mode.startswith(("I", "F")):
         return image
     values: Array = np.atleast_3d(np.asarray(image))
     if tags and image.mode in ("L", "I") and bits == 8 * values.itemsize:
         values = values.view(f"{'i' if signed else 'u'}{values.itemsize}")
-    kind, white = f"integers of {bits} bits", 2 ** (bits - signed) - 1
+    kind = f"integers of {bits} bits"
+    white = 2 ** (bits - signed) - 1
     if image.mode == "F":
-        kind, white = "floats", 1
+        kind = "floats"
+        white = 1
     return Deep(values.astype(np.float32), kind, white, tags.get(_PHOTOMETRIC) == 0, _opacity(image, values))
 
 
@@ -94,13 +109,15 @@ def _load(file: Path, mode: str, size: int, packing: str = "") -> tuple[Image.Im
         if image.format == "TIFF" and _is_misread(image.tag_v2):
             raise UnreadableError(_kind_of_tiff(file))
         image.draft(mode, (size, size))  # large JPEG files are read several times faster
-        if packing:
-            image.tile = [
-                tile._replace(args=packing if image.format == "PNG" else (packing, *tile.args[1:]))
-                for tile in image.tile
-            ]
+        if packing and image.format == "PNG":
+            image.tile = [tile._replace(args=packing) for tile in image.tile]
+        elif packing:
+            image.tile = [tile._replace(args=(packing, *tile.args[1:])) for tile in image.tile]
         elif image.format in ("PNG", "TIFF") and image.tile:
-            packing = image.tile[0].args if image.format == "PNG" else image.tile[0].args[0]
+            if image.format == "PNG":
+                packing = image.tile[0].args
+            else:
+                packing = image.tile[0].args[0]
         pages = image.format == "TIFF" and image.is_animated
         image.load()
         with suppress(SyntaxError, struct.error):  # the pixels do not depend on damaged EXIF data
@@ -119,10 +136,13 @@ def _opacity(image: Image.Image, values: Array) -> Array | float:
 
 def _is_misread(tags: Any) -> bool:
     """Tell whether Pillow returns wrong values for a TIFF file, without an error."""
-    deep, packed = tags.get(_BITS, (1,))[0] > 8, tags.get(_COMPRESSION, 1) != 1
+    deep = tags.get(_BITS, (1,))[0] > 8
+    packed = tags.get(_COMPRESSION, 1) != 1
     planes = tags.get(_PLANAR) == 2 and tags.get(_CHANNELS, 1) > 1
     swapped = tags.prefix == b"MM" and tags.get(_FORMAT, (_UNSIGNED,))[0] != _UNSIGNED
-    return bool(deep and (swapped if packed else planes))
+    if packed:
+        return bool(deep and swapped)
+    return bool(deep and planes)
 
 
 def _kind_of_tiff(file: Path) -> str | None:
@@ -134,7 +154,10 @@ def _kind_of_tiff(file: Path) -> str | None:
         opened.seek(tags.next or 0)
         tags.load(opened)
         if _BITS in tags:
-            numbers = "floats" if tags.get(_FORMAT, (_UNSIGNED,))[0] == _FLOAT else "integers"
+            if tags.get(_FORMAT, (_UNSIGNED,))[0] == _FLOAT:
+                numbers = "floats"
+            else:
+                numbers = "integers"
             return (
                 f"Pillow cannot read this TIFF of {tags.get(_CHANNELS, 1)} x {tags[_BITS][0]}-bit {numbers}; "
                 "save it as PNG, or pass arrays"

@@ -29,7 +29,8 @@ def read_folders(pieces: Sequence[Piece], options: ReadOptions) -> Source:
             "by", f"is {options.by!r}, but {pieces[0].content} has no table; write 'by: folder'"
         )
     classes = set(map(name_of, listed(options.classes) or (options.schema or {}).get("classes", ())))
-    images, labels = [], []
+    images = []
+    labels = []
     notes: list[str] = []
     warnings: list[str] = []
     for root, client, part in pieces:
@@ -53,15 +54,21 @@ def read_folders(pieces: Sequence[Piece], options: ReadOptions) -> Source:
             owned = nested and len(names) > 1  # the test images may be those of all clients
             if nested and not owned and (part or own_part or "train") == "train":
                 raise ValueError(f"{file} lacks a folder: 'by: folder' needs paths such as north/cat/1.jpg")
-            inner = names[1:] if owned else names
+            inner = names
+            owner = None
+            if owned:
+                owner = names[0]
+                inner = names[1:]
             labels.append(next((name for name in inner if name in classes), inner[0]))
-            images.append(Piece(file, client or (names[0] if owned else None), part or own_part))
+            images.append(Piece(file, client or owner, part or own_part))
     files = [image.content for image in images]
     if not classes:
         labels = _in_one_spelling(labels, images)
     take = ImageFiles(files, options)
     source = Source("images", take, np.array(labels, object), *Source.places(images), files=files)
-    source.task, source.notes, source.warnings = "classification", notes, warnings
+    source.task = "classification"
+    source.notes = notes
+    source.warnings = warnings
     take.check(source)
     return source
 
@@ -88,18 +95,24 @@ def named_images(rows: Source, names: Sequence[str], tables: Sequence[Path], opt
             found = [each for each in found if each.parent.name.startswith(table.stem)] or found
         if len(found) > 1:
             raise ValueError(f"{name!r} may be {found[0]} or {found[1]}; write its folder in the table, too")
-        return found[0] if found else file
+        if found:
+            return found[0]
+        return file
 
     files = [find(name or "(no name)", table) for name, table in zip(names, tables, strict=True)]
     take = ImageFiles(files, options)
     source = Source("images", take, rows.labels, rows.parts, rows.owners, rows.target, files=files)
-    source.classes, source.notes, source.warnings = rows.classes, rows.notes, rows.warnings
+    source.classes = rows.classes
+    source.notes = rows.notes
+    source.warnings = rows.warnings
     take.check(source)
     return source
 
 
 def _images_in(root: Path, classes: Collection[str], warnings: list[str]) -> list[Placed]:
-    images, others, depth = [], Counter[str](), len(root.parts)
+    images = []
+    others = Counter[str]()
+    depth = len(root.parts)
     for file in files_in(root):
         names = tuple(map(name_of, file.parts[depth:-1]))
         if is_image(file):
@@ -125,7 +138,8 @@ def _images_in(root: Path, classes: Collection[str], warnings: list[str]) -> lis
                 "may have two classes; remove the link"
             )
             break
-    if lost := {each.file for each in images} - {each.file for each in found}:
+    lost = {each.file for each in images} - {each.file for each in found}
+    if lost:
         warnings.append(
             f"{len(lost):,} images are left out, as they are not in the folder of a class and a part: "
             f"{some(sorted(lost), 3)}"

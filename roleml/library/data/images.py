@@ -54,7 +54,8 @@ class ImageFolderDataset(Share):
             raise ValueError(f"{folder} has no images; if a column names them, set 'files'")
         vars(self).update(vars(self.data.share(part, client)))
         self.files = [self.data.source.files[index] for index in self.indices]
-        self.size, self.mode = size, "L" if grey else "RGB"
+        self.size = size
+        self.mode = "L" if grey else "RGB"
 
 
 def images(folder: str | os.PathLike[str], batch_size: int = 32, seed: int = 0, **which: Any) -> Batches:

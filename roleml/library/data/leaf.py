@@ -37,7 +37,8 @@ def read_leaf(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     An image of FEMNIST has the shape `(1, 28, 28)`. A line of Shakespeare is the ASCII codes of its
     characters, and its class is the next character. A tweet of Sent140 is a text.
     """
-    users, sizes = [], []
+    users = []
+    sizes = []
 
     def batches() -> Iterator[tuple[Any, Any]]:
         for file, _, part in pieces:
@@ -62,8 +63,15 @@ def read_leaf(pieces: Sequence[Piece], options: ReadOptions) -> Source:
 
 def _sample(x: Any, y: Any) -> Any:
     if isinstance(x, str):
-        return np.frombuffer(x.encode("ascii", "replace"), np.uint8) if isinstance(y, str) else x
+        if isinstance(y, str):
+            return np.frombuffer(x.encode("ascii", "replace"), np.uint8)
+        return x
     if isinstance(x[-1], str):
-        return x[4] if len(x) > 4 else x[-1]  # id, date, query, user, text
+        # id, date, query, user, text
+        if len(x) > 4:
+            return x[4]
+        return x[-1]
     values = np.array(x, np.float32)
-    return values.reshape(1, 28, 28) if values.size == 784 else values
+    if values.size == 784:
+        return values.reshape(1, 28, 28)
+    return values

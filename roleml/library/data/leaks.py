@@ -24,13 +24,20 @@ from roleml.library.data.targets import Targets
 __all__ = ["leaks"]
 
 #: the rows and the columns among which identifiers, counters and dates are looked for
-_ROWS, _COLUMNS = 10_000, 60
-#: the cells of the sample in which all inputs are compared with the target, and its least and most rows
-_CELLS, _LEAST_ROWS, _MOST_ROWS = 1_000_000, 64, 2000
-#: the least number of values of a column that is an identifier by its name, and by its values alone
-_NAMED_VALUES, _OTHER_VALUES = 10, 20
-#: A column decides another if it leaves this share of the differences that chance gives, of at least so many.
-_LEFT, _BY_CHANCE = 0.05, 15
+_ROWS = 10_000
+_COLUMNS = 60
+#: the size of the subsample in which all inputs are compared with the target: its cells, and its row limits
+_CELLS = 1_000_000
+_LEAST_ROWS = 64
+_MOST_ROWS = 2000
+#: the distinct values that an identifier needs if its name suggests one, such as `patient_id`
+_NAMED_VALUES = 10
+#: the distinct values that an identifier with any other name needs
+_OTHER_VALUES = 20
+#: A column determines another if its equal rows differ there at most this often, relative to random rows.
+_LEFT = 0.05
+#: the differences that chance must predict before their absence counts as evidence
+_BY_CHANCE = 15
 #: the rank correlation from which a column gives a number away
 _CORRELATION = 0.999
 _BIRTH = re.compile(r"birth|born|\bdob\b")
@@ -38,13 +45,15 @@ _BIRTH = re.compile(r"birth|born|\bdob\b")
 
 def leaks(source: Source, targets: Targets, parts: Parts, options: DataOptions) -> list[str]:
     """Return the notes on some data. Data without a test or validation part have none."""
-    train, held = parts.indices("train"), np.concatenate([parts.indices("validation"), parts.indices("test")])
+    train = parts.indices("train")
+    held = np.concatenate([parts.indices("validation"), parts.indices("test")])
     if not len(train) or not len(held) or source.datasets is not None:
         return []
     notes: list[str] = []
     if source.labels is not None and targets.y.ndim <= 2:
         notes += _Search(source, targets, train, held, options).notes()
-    if share := copied_share(source, targets.y, train, held):
+    share = copied_share(source, targets.y, train, held)
+    if share:
         notes.append(
             f"{share:.0%} of the {source.noun} for testing and validation are copies of training "
             f"{source.noun}, so the score is too good; remove the copies, or name a column that they share "
@@ -59,8 +68,12 @@ class _Search:
     def __init__(
         self, source: Source, targets: Targets, train: Array, held: Array, options: DataOptions
     ) -> None:
-        self._source, self._options, self._train, self._held = source, options, train, held
-        self._y, self._are_classes = targets.y.reshape(len(targets.y), -1), targets.task != "regression"
+        self._source = source
+        self._options = options
+        self._train = train
+        self._held = held
+        self._y = targets.y.reshape(len(targets.y), -1)
+        self._are_classes = targets.task != "regression"
         self._rows = rows = source if isinstance(source, TableSource) else source.listing
         self._has_own_test = bool((source.parts == 2).any())
         if rows is not None:
@@ -68,19 +81,29 @@ class _Search:
             self._kinds = {name: each.kind for name, each in columns if name not in source.target}
             self._inputs = [name for name in rows.inputs if self._kinds[name] not in ("text", "vector")]
         else:
-            shape = source.take(train[:1]).shape if source.noun == "samples" else ()
+            if source.noun == "samples":
+                shape = source.take(train[:1]).shape
+            else:
+                shape = ()
             self._inputs = [f"f{at}" for at in range(shape[1] if len(shape) == 2 else 0)]
             self._kinds = dict.fromkeys(self._inputs, "number")
 
     def notes(self) -> Iterator[str]:
-        every, groups = np.sort(np.concatenate([self._train, self._held])), self._source.groups
-        columns = self._suspects(sample := _sample(every))
-        if groups is not None:
+        every = np.sort(np.concatenate([self._train, self._held]))
+        groups = self._source.groups
+        sample = _sample(every)
+        columns = self._suspects(sample)
+        if groups is None:
+            identifier = self._identifier(columns, sample)
+        else:
             sample = _sample(self._independent(every, groups))
-        identifier = self._identifier(columns if groups is None else self._suspects(sample), sample)
+            identifier = self._identifier(self._suspects(sample), sample)
         if identifier:
             groups = groups_in(self._rows.table, [identifier])
-            remedy = "pass the data as one part, and" if self._has_own_test else "to keep them together,"
+            if self._has_own_test:
+                remedy = "pass the data as one part, and"
+            else:
+                remedy = "to keep them together,"
             note = (
                 f"rows with the same {identifier!r} are in several parts, so the test score says little "
                 f"about new ones; {remedy} write 'group: {identifier}'"
@@ -88,7 +111,8 @@ class _Search:
             if identifier in self._inputs and not names_entity(identifier):
                 note += f", or 'ignore: [{identifier}]' if it is a code for the target"
             yield note
-        time, inputs = key_of(self._options.time_column), set(self._inputs)
+        time = key_of(self._options.time_column)
+        inputs = set(self._inputs)
         counters = [
             name
             for name, values in columns.items()
@@ -97,23 +121,28 @@ class _Search:
             and key_of(name) != time
             and self._counts(values)
         ]
-        for name in counters[:1]:
+        if counters:
+            name = counters[0]
             yield (
                 f"the column {name!r} counts the rows, so the model can learn their order; write 'ignore: "
                 f"[{some(counters)}]', or 'time_column: {name}' if it is a time"
             )
         dates = [name for name, values in columns.items() if self._is_time(name, values)]
-        for name in () if self._options.time_column or self._has_own_test else dates[:1]:
+        if dates and not self._options.time_column and not self._has_own_test:
+            name = dates[0]
             yield (
                 f"the parts ignore the order of the dates in {name!r}, so the model learns from the future; "
                 f"to test on the latest rows, write 'time_column: {name}'"
             )
         told = {identifier, *counters}
-        if telling := [
-            name for name in self._telling(self._independent(self._train, groups)) if name not in told
-        ]:
-            remedy = f"write 'ignore: [{some(telling)}]'" if self._rows else "remove it"
-            which = f"{'each of the columns' if telling[1:] else 'the column'} {some(map(repr, telling), 3)}"
+        telling = [name for name in self._telling(self._independent(self._train, groups)) if name not in told]
+        if telling:
+            if self._rows:
+                remedy = f"write 'ignore: [{some(telling)}]'"
+            else:
+                remedy = "remove it"
+            subject = "each of the columns" if len(telling) > 1 else "the column"
+            which = f"{subject} {some(map(repr, telling), 3)}"
             yield f"{which} alone gives the target away; if new rows will not have it, {remedy}"
 
     def _independent(self, rows: Array, groups: Array | None) -> Array:
@@ -122,7 +151,9 @@ class _Search:
             return rows
         _, first, group = np.unique(groups[rows], return_index=True, return_inverse=True)
         y = self._y[rows, 0]
-        return np.sort(rows[first]) if np.mean(y != y[first][group]) <= _LEFT * _chance_to_differ(y) else rows
+        if np.mean(y != y[first][group]) <= _LEFT * _chance_to_differ(y):
+            return np.sort(rows[first])
+        return rows
 
     def _suspects(self, sample: Array) -> dict[str, Array]:
         """Return the first and the last columns, the dates, and the identifiers by name, as numbers."""
@@ -134,7 +165,9 @@ class _Search:
         texts = {name for name in chosen if self._kinds[name] == "text"}
         others = [name for name in chosen if name not in texts]
         found = dict(zip(others, self._numbers(sample, others).T, strict=True))
-        for name in texts if self._source.noun != "texts" else texts - set(self._rows.inputs):
+        if self._source.noun == "texts":
+            texts -= set(self._rows.inputs)
+        for name in texts:
             keys = group_keys(self._rows.table.values(name, sample))
             found[name] = np.where(keys, keys, np.nan)
         return {name: found[name] for name in chosen if name in found}
@@ -150,17 +183,21 @@ class _Search:
 
     def _identifier(self, columns: dict[str, Array], sample: Array) -> str | None:
         """Return the column that most likely names things with rows in several parts, such as patients."""
-        options, found = self._options, []
-        is_held, y = np.isin(sample, self._held), self._y[sample, 0].astype(float)
+        options = self._options
+        found = []
+        is_held = np.isin(sample, self._held)
+        y = self._y[sample, 0].astype(float)
         least = max(3, 0.05 * is_held.sum() * len(sample) / (len(self._train) + len(self._held)))
         clients = set(map(key_of, listed(options.by)))
         for name, values in columns.items():
-            known, is_named = values[~np.isnan(values)], names_entity(name)
+            known = values[~np.isnan(values)]
+            is_named = names_entity(name)
             if self._kinds[name] == "date" or (known % 1).any():
                 continue
             count = len(np.unique(known))
             is_client = key_of(name) in clients
-            if count < (_NAMED_VALUES if is_named or is_client else _OTHER_VALUES):
+            min_count = _NAMED_VALUES if is_named or is_client else _OTHER_VALUES
+            if count < min_count:
                 continue
             if np.isin(values[is_held], values[~is_held]).sum() < least:
                 continue
@@ -177,7 +214,9 @@ class _Search:
                 )
             if is_identifier:
                 found.append((decides, is_named, count, name))
-        return max(found)[-1] if found else None
+        if found:
+            return max(found)[-1]
+        return None
 
     def _counts(self, values: Array) -> bool:
         """Tell whether a column numbers the rows: in their order, also anew in each file, or shuffled."""
@@ -201,12 +240,18 @@ class _Search:
         found = np.zeros(len(self._inputs), bool)
         shuffled = generator_of(0).permutation(train)
         for target in self._y.T[:5]:
-            rows = _of_each(shuffled, target[shuffled], size) if self._are_classes else shuffled[:size]
-            x, y = self._numbers(rows, self._inputs).T, target[rows]
+            if self._are_classes:
+                rows = _of_each(shuffled, target[shuffled], size)
+            else:
+                rows = shuffled[:size]
+            x = self._numbers(rows, self._inputs).T
+            y = target[rows]
             order = np.argsort(x, axis=1)
             x = np.take_along_axis(x, order, axis=1)
-            changes, same = np.diff(y[order], axis=1) != 0, np.diff(x, axis=1) == 0
-            both_missing, neither_missing = np.isnan(x[:, :-1]), ~np.isnan(x[:, 1:])
+            changes = np.diff(y[order], axis=1) != 0
+            same = np.diff(x, axis=1) == 0
+            both_missing = np.isnan(x[:, :-1])
+            neither_missing = ~np.isnan(x[:, 1:])
             for pairs in (same, same | both_missing):
                 found |= _are_few(changes, pairs, y, 0)
             if self._are_classes:  # each class may have its own range
@@ -237,14 +282,18 @@ def _chance_to_differ(values: Array) -> float:
 def _are_few(changes: Array, pairs: Array, y: Array, needed: int) -> Array:
     """Tell for each column whether the target hardly changes within these pairs of neighbouring rows."""
     by_chance = pairs.sum(axis=1) * _chance_to_differ(y) - needed
-    is_evident = (by_chance >= _BY_CHANCE) & (pairs.mean(axis=1) >= 0.5) if len(y) > 1 else False
+    if len(y) > 1:
+        is_evident = (by_chance >= _BY_CHANCE) & (pairs.mean(axis=1) >= 0.5)
+    else:
+        is_evident = False
     return np.asarray(is_evident & ((changes & pairs).sum(axis=1) - needed <= _LEFT * by_chance))
 
 
 def _is_property(values: Array, same: Array, is_number: bool) -> bool:
     """Tell whether values are equal for the `same` identifier. Those that follow its number are formulas."""
     values = np.nan_to_num(values, nan=np.finfo(np.float32).min)
-    steps, chance = np.diff(values), _chance_to_differ(values)
+    steps = np.diff(values)
+    chance = _chance_to_differ(values)
     if same.sum() * chance < _BY_CHANCE or np.count_nonzero(steps[same]) > _LEFT * same.sum() * chance:
         return False
     turns = np.count_nonzero(np.diff(np.sign(steps[~same & (steps != 0)])))
@@ -253,7 +302,8 @@ def _is_property(values: Array, same: Array, is_number: bool) -> bool:
 
 def _rank_correlation(y: Array, order: Array, present: Array) -> Array:
     """Return Spearman's correlation of each column with `y`, or 0 if it has few values. `order` sorts it."""
-    ranks = np.searchsorted(ordered := np.sort(y), y) + np.searchsorted(ordered, y, "right")
+    ordered = np.sort(y)
+    ranks = np.searchsorted(ordered, y) + np.searchsorted(ordered, y, "right")
     count = np.maximum(present.sum(axis=1, keepdims=True), 1)
     a, b = (
         (each - (each * present).sum(axis=1, keepdims=True) / count) * present

@@ -30,17 +30,25 @@ class Finish:
     """The last steps for the samples of a part: augmentation, other transforms, and normalisation."""
 
     def __init__(self, schema: Schema, part: str, options: BatchOptions) -> None:
-        own = options.transforms.get(part) if isinstance(options.transforms, Mapping) else options.transforms
-        given = [*(listed(options.augment) if part == "train" else ()), *listed(own)]
-        self._transforms, self._schema = list(map(_transform, given)), schema
+        if isinstance(options.transforms, Mapping):
+            own = options.transforms.get(part)
+        else:
+            own = options.transforms
+        augmentations = listed(options.augment) if part == "train" else []
+        given = [*augmentations, *listed(own)]
+        self._transforms = list(map(_transform, given))
+        self._schema = schema
         self._augmenting = len(given) - len(listed(own))
 
     def pair(self, x: Array, y: Array) -> tuple[Array, Array]:
         """Return samples and labels. `augment` moves a mask or a target image together with its input."""
         if not self._augmenting or not has_pixels(x.shape[1:], y.shape[1:]):
             return self(x), y
-        first, rest = self._transforms[: self._augmenting], self._transforms[self._augmenting :]
-        is_mask, samples, labels = self._schema.task != "regression", [], []
+        first = self._transforms[: self._augmenting]
+        rest = self._transforms[self._augmenting :]
+        is_mask = self._schema.task != "regression"
+        samples = []
+        labels = []
         for sample, label in zip(x, y, strict=True):
             with noted(
                 f"'augment' gets a sample of the shape {sample.shape} with its target of {label.shape}"
@@ -52,7 +60,9 @@ class Finish:
 
     def warnings(self, shape: tuple[int, ...], labels: tuple[int, ...]) -> list[str]:
         """Return the transforms that may move the pixels of samples, and not those of their targets."""
-        return unpaired(self._transforms, self._augmenting) if has_pixels(shape, labels) else []
+        if has_pixels(shape, labels):
+            return unpaired(self._transforms, self._augmenting)
+        return []
 
     def __call__(self, x: Array) -> Array:
         if self._transforms:
@@ -85,7 +95,11 @@ class Share:
     def __init__(
         self, take: Callable[[Array], Array], indices: Array, y: Array, schema: Schema, finish: Finish
     ) -> None:
-        self._take, self.indices, self.y, self.schema, self.finish = take, indices, y, schema, finish
+        self._take = take
+        self.indices = indices
+        self.y = y
+        self.schema = schema
+        self.finish = finish
         #: the names of the classes; a label is a position in this list
         self.classes = schema.classes
 
@@ -174,13 +188,20 @@ class Batches(DatasetBatchView):
     def _batches(self) -> Iterator[Any]:
         if self.modifier is not identity or self.combiner is not combine:
             return super()._batches()
-        share, batches = self.dataset, self._index_batches()
-        read = _ahead(self.__read, batches, self.prefetch) if self.prefetch else map(self.__read, batches)
+        share = self.dataset
+        batches = self._index_batches()
+        if self.prefetch:
+            read = _ahead(self.__read, batches, self.prefetch)
+        else:
+            read = map(self.__read, batches)
         if share.datasets is not None and share.datasets.raw:
             return read
         # transforms draw from the generator of torch, as dropout does, so they run in the model's thread
         pairs = (share.finish.pair(x, y) for x, y in read)
-        if share.datasets is None or 0 in (layout := share.datasets.layout).keys:
+        if share.datasets is None:
+            return pairs
+        layout = share.datasets.layout
+        if 0 in layout.keys:  # the items are tuples, whose fields have no names
             return pairs
         return (NamedPair.of(pair, (*layout.columns, *layout.target)) for pair in pairs)
 
@@ -210,7 +231,11 @@ def _transform(given: Any) -> Any:
         return given
     if not isinstance(given, str) and not (isinstance(given, Mapping) and len(given) == 1):
         raise ValueError(f"{given!r} is not a transform; write a name, or {{RandomCrop: {{size: 32}}}}")
-    name, arguments = (given, {}) if isinstance(given, str) else next(iter(given.items()))
+    if isinstance(given, str):
+        name = given
+        arguments: Any = {}
+    else:
+        name, arguments = next(iter(given.items()))
     if "." in name:
         found = load_definition(name)
     else:
@@ -221,4 +246,6 @@ def _transform(given: Any) -> Any:
     if not isinstance(found, type) and not arguments:
         return found
     with noted(f"this is the transform {name}"):
-        return found(**arguments) if isinstance(arguments, Mapping) else found(arguments)
+        if isinstance(arguments, Mapping):
+            return found(**arguments)
+        return found(arguments)

@@ -30,7 +30,8 @@ def has_pixels(sample: tuple[int, ...], label: tuple[int, ...]) -> bool:
 def together(transforms: Sequence[Any], x: Array, y: Array, *, is_mask: bool) -> tuple[Array, Array]:
     """Return a sample and its target, moved in the same way. Colours and noise change only the sample."""
     torch = extra("torch", "vision", "a transform")
-    image, target = torch.tensor(x), torch.tensor(y)
+    image = torch.tensor(x)
+    target = torch.tensor(y)
     for transform in transforms:
         if not _is_v2(transform):
             image = transform(image)
@@ -39,7 +40,8 @@ def together(transforms: Sequence[Any], x: Array, y: Array, *, is_mask: bool) ->
         moves = any(_MOVING.search(name) or "Resize" in name for name in _names(transform))
         kind = kinds.Image if moves and not is_mask else kinds.Mask  # a mask is not interpolated
         image, target = transform(kinds.Image(image), kind(target))
-    image, target = np.asarray(image), np.asarray(target)
+    image = np.asarray(image)
+    target = np.asarray(target)
     return image.reshape(image.shape[-x.ndim :]), target.reshape(target.shape[-y.ndim :])
 
 

@@ -41,7 +41,8 @@ def read_idx(path: str | os.PathLike[str]) -> npt.NDArray[Any]:
         data = gzip.decompress(data)
     if len(data) < 4 or data[:2] != b"\0\0" or data[2] not in _TYPES:
         raise ValueError(f"{path} is not an IDX file: it begins with {data[:4]!r}")
-    kind, dimensions = np.dtype(_TYPES[data[2]]), data[3]
+    kind = np.dtype(_TYPES[data[2]])
+    dimensions = data[3]
     begin = 4 + 4 * dimensions
     if len(data) < begin:
         raise ValueError(f"{path} ends within its own header")
@@ -85,7 +86,8 @@ class MNISTDataset(XYDataset):
             raise ValueError(f"unknown part {part!r}: choose 'train' or 'test'")
         check_share(client, clients, alpha)
         # a client with a share is probably not the only one on this machine
-        images, labels = (_read if clients is None else _read_for_all)(os.fspath(root), part, name)
+        read = _read if clients is None else _read_for_all
+        images, labels = read(os.fspath(root), part, name)
         y = labels.astype(np.int64)
         chosen = np.arange(len(y))
         if client is not None and clients is not None:
@@ -99,7 +101,8 @@ def read_parts(folder: Path) -> dict[str, tuple[npt.NDArray[Any], npt.NDArray[An
     parts = [
         part for part, word in _FILES.items() if any(re.search(f"{word}-images", name) for name in names)
     ]
-    return {part: (each.x, each.y) for part in parts for each in [MNISTDataset(folder, part)]}
+    datasets = {part: MNISTDataset(folder, part) for part in parts}
+    return {part: (dataset.x, dataset.y) for part, dataset in datasets.items()}
 
 
 def _read(root: str, part: Any, name: str) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
@@ -110,7 +113,9 @@ def _read(root: str, part: Any, name: str) -> tuple[npt.NDArray[Any], npt.NDArra
     if images.ndim != 3 or labels.ndim != 1 or len(images) != len(labels):
         raise ValueError(f"images {images.shape} and labels {labels.shape} in {root} do not match")
     # EMNIST stores its images column by column
-    return images.transpose(0, 2, 1) if files[0].name.startswith("emnist") else images, labels
+    if files[0].name.startswith("emnist"):
+        images = images.transpose(0, 2, 1)
+    return images, labels
 
 
 _read_for_all = read_once(_read)

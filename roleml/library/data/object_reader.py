@@ -43,9 +43,14 @@ def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     Raises:
         ValueError: the samples have different shapes, or do not match their labels.
     """
-    contents = [_as_items(piece.content) if options.raw else piece.content for piece in pieces]
+    contents = [piece.content for piece in pieces]
+    if options.raw:
+        contents = list(map(_as_items, contents))
     itemised = [at for at, each in enumerate(contents) if _has_items(each, options)]
-    datasets = Datasets([contents[at] for at in itemised], options) if itemised else None
+    if itemised:
+        datasets = Datasets([contents[at] for at in itemised], options)
+    else:
+        datasets = None
     if (
         datasets is not None
         and datasets.raw
@@ -95,14 +100,16 @@ def _refuse_arrays(_: Array) -> Array:
 
 
 def _of_pairs(pieces: Sequence[Piece], found: Sequence[_Samples], options: ReadOptions) -> Source:
-    sizes, filled = [each.size for each in found], [each for each in found if each.size]
+    sizes = [each.size for each in found]
+    filled = [each for each in found if each.size]
     begins = np.cumsum([0, *sizes])
     if not filled:
         raise ValueError("the data have no samples")
 
     def gathered(indices: Array, read: Callable[[int, Array], tuple[Array, ...]]) -> list[Array]:
         where = np.searchsorted(begins, indices, side="right") - 1
-        if len(places := sorted(set(where.tolist()))) == 1:
+        places = sorted(set(where.tolist()))
+        if len(places) == 1:
             return list(read(places[0], indices - begins[places[0]]))
         own = [read(at, indices[where == at] - begins[at]) for at in places]
         _check_shapes(each[0].shape[1:] for each in own)
@@ -113,7 +120,8 @@ def _of_pairs(pieces: Sequence[Piece], found: Sequence[_Samples], options: ReadO
         return gathered(indices, lambda at, own: (_stacked(found[at].take(own), options),))[0]
 
     def read_pairs(at: int, own: Array) -> tuple[Array, Array]:
-        if (pairs := found[at].pairs) is None:
+        pairs = found[at].pairs
+        if pairs is None:
             assert labels is not None
             return _stacked(found[at].take(own), options), labels[begins[at] + own]
         x, y = pairs(own)
@@ -128,13 +136,19 @@ def _of_pairs(pieces: Sequence[Piece], found: Sequence[_Samples], options: ReadO
     labels = None
     if filled[0].labels is not None:
         of_pieces = [_labels(each.labels, each.classes) for each in filled]
-        if len(shapes := {each.shape[1:] for each in of_pieces}) > 1:
+        shapes = {each.shape[1:] for each in of_pieces}
+        if len(shapes) > 1:
             raise ValueError(
                 f"the labels have different shapes, {some(sorted(shapes), 3)}; give them the same form in "
                 "all parts and clients"
             )
         labels = np.concatenate(of_pieces)
-    noun = "texts" if first.dtype == object else "images" if first.ndim == 4 else "samples"
+    if first.dtype == object:
+        noun = "texts"
+    elif first.ndim == 4:
+        noun = "images"
+    else:
+        noun = "samples"
     source = Source(noun, take, labels, *Source.places(pieces, sizes))
     if labels is not None and any(each.pairs for each in found):
         source.take_pairs = take_pairs
@@ -161,7 +175,10 @@ def is_itemised(data: Any, options: ReadOptions) -> bool:
 
 def image_column(dataset: Any) -> str | None:
     """Return the column with the images of a Hugging Face dataset, if there is one."""
-    features = dataset.features if hasattr(dataset, "column_names") and hasattr(dataset, "features") else {}
+    if hasattr(dataset, "column_names") and hasattr(dataset, "features"):
+        features = dataset.features
+    else:
+        features = {}
     return next((name for name, kind in (features or {}).items() if type(kind).__name__ == "Image"), None)
 
 
@@ -173,7 +190,8 @@ def stored(batches: Iterable[tuple[Any, Any]], options: ReadOptions) -> tuple[Ar
     with Store() as store:
         for samples, y in batches:
             x = _stacked(samples, options)
-            first = x if first is None else first
+            if first is None:
+                first = x
             _check_shapes((first.shape[1:], x.shape[1:]))
             labels.extend(map(plain, y))
             if x.dtype == object:
@@ -213,18 +231,20 @@ def _has_indices(data: Any) -> bool:
 def _samples(data: Any, options: ReadOptions) -> _Samples:
     if isinstance(data, tuple):
         x, y = data
-        is_image = y is x and _has_pixels(x)
-        return _pair(x, _stacked(x, options) if is_image else y)  # an autoencoder's target is its input
-    if column := image_column(data):
+        if y is x and _has_pixels(x):  # an autoencoder's target is its input
+            y = _stacked(x, options)
+        return _pair(x, y)
+    column = image_column(data)
+    if column:
         return _of_hugging_face(data, column, options)
     if hasattr(data, "shape") or isinstance(data, list):
         return _pair(data, None)
     if not hasattr(data, "__iter__"):
         raise ValueError(f"a {type(data).__name__} is not data; pass a path, (x, y), a table or a dataset")
-    pairs = (_split(each, options) for each in data)
-    return _pair(
-        *stored(pairs if hasattr(data, "batch_sampler") else (([x], [y]) for x, y in pairs), options)
-    )
+    pairs = (_split(item, options) for item in data)
+    if not hasattr(data, "batch_sampler"):  # single samples become batches of one
+        pairs = (([x], [y]) for x, y in pairs)
+    return _pair(*stored(pairs, options))
 
 
 def _pair(x: Any, y: Any) -> _Samples:
@@ -237,8 +257,11 @@ def _pair(x: Any, y: Any) -> _Samples:
     if not hasattr(x, "shape"):
         return _Samples(size, lambda indices: [x[at] for at in indices.tolist()], y)
     array = as_array(x)
-    for block in blocks(np.arange(size if array.dtype.kind == "f" else 0)):
-        if len(wrong := np.argwhere(~np.isfinite(array[block]))):
+    if array.dtype.kind != "f":
+        return _Samples(size, array.__getitem__, y)
+    for block in blocks(np.arange(size)):
+        wrong = np.argwhere(~np.isfinite(array[block]))
+        if len(wrong):
             raise ValueError(
                 f"sample {block[wrong[0, 0]]} of x has NaN or infinity; replace such values, or pass a "
                 "DataFrame, whose missing values are filled in"
@@ -247,7 +270,8 @@ def _pair(x: Any, y: Any) -> _Samples:
 
 
 def _of_dataset(datasets: Datasets, at: int) -> _Samples:
-    pairs, labels = partial(datasets.pairs, at), datasets.labels[at]
+    pairs = partial(datasets.pairs, at)
+    labels = datasets.labels[at]
     return _Samples(len(labels), lambda indices: pairs(indices)[0], labels, datasets.classes(at), pairs=pairs)
 
 
@@ -259,11 +283,18 @@ def _of_hugging_face(dataset: Any, column: str, options: ReadOptions) -> _Sample
     for name in {*target, *keys} - set(dataset.column_names):
         raise ValueError(f"the dataset has no column {name!r}{did_you_mean(name, names)}")
     columns = [list(dataset[name]) for name in target]
-    labels = np.column_stack(columns) if len(columns) > 1 else next(iter(columns), None)
-    classes = getattr(dataset.features[target[0]], "names", None) if len(target) == 1 else None
+    if len(columns) > 1:
+        labels: Any = np.column_stack(columns)
+    else:
+        labels = next(iter(columns), None)
+    if len(target) == 1:
+        classes = getattr(dataset.features[target[0]], "names", None)
+    else:
+        classes = None
     owners = dataset[options.by] if options.by else None
     found = _Samples(len(dataset), lambda indices: dataset[indices.tolist()][column], labels, classes, owners)
-    if keys := [*listed(options.group), *listed(options.time_column)]:
+    keys = [*listed(options.group), *listed(options.time_column)]
+    if keys:
         table = {name: list(dataset[name]) for name in keys}
         rows = read_tables(
             [Piece(table)],
@@ -271,7 +302,8 @@ def _of_hugging_face(dataset: Any, column: str, options: ReadOptions) -> _Sample
                 target=False, group=options.group, time_column=options.time_column, dates=options.dates
             ),
         )
-        found.groups, found.times = rows.groups, rows.times
+        found.groups = rows.groups
+        found.times = rows.times
     return found
 
 
@@ -297,8 +329,12 @@ def _labels(given: Any, classes: list[str] | None) -> Array:
     except ValueError:  # lists of different lengths
         return np.array(list(map(as_cell, given)), object)
     if labels.dtype.kind not in "fiub":
-        names = map(as_cell, labels[:, 0] if labels.shape[1:] == (1,) else labels)
-        names = map(name_of, labels) if labels.ndim == 1 else names
+        if labels.ndim == 1:
+            names = map(name_of, labels)
+        elif labels.shape[1:] == (1,):
+            names = map(as_cell, labels[:, 0])
+        else:
+            names = map(as_cell, labels)
         return np.array([None if name in ("", "nan", "<NA>") else name for name in names], object)
     if classes and labels.ndim == 1:
         labels = np.array([*classes, None], object)[np.nan_to_num(labels, nan=-1).astype(int)]
@@ -316,9 +352,13 @@ def _stacked(samples: Any, options: ReadOptions) -> Array:
         samples = list(map(as_array, samples))
         _check_shapes(each.shape for each in samples)
     x = as_array(samples)
-    x = x[:, None] if x.ndim == 1 else x
+    if x.ndim == 1:
+        x = x[:, None]
     if _has_pixels(x):
-        deep = options.pixel_range if x.dtype == np.uint16 else None
+        if x.dtype == np.uint16:
+            deep = options.pixel_range
+        else:
+            deep = None
         black, white = np.array(deep or (0, np.iinfo(x.dtype).max), np.float32)
         x = ((x - black) / (white - black)).clip(0, 1)
     try:
@@ -333,5 +373,6 @@ def _has_pixels(x: Any) -> bool:
 
 
 def _check_shapes(shapes: Iterable[tuple[int, ...]]) -> None:
-    if len(found := set(shapes)) > 1:
+    found = set(shapes)
+    if len(found) > 1:
         raise ValueError(f"the samples have different shapes, {some(sorted(found), 3)}; resize or pad them")

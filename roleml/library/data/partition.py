@@ -86,7 +86,9 @@ def split_dirichlet(labels: Any, parts: int, *, alpha: float, seed: int = 0) -> 
     def draw(_: Any) -> npt.NDArray[np.float64]:
         shares = generator.dirichlet(np.full(parts, alpha))
         # with a very small alpha, the shares underflow to NaN; one part then gets everything
-        return shares if np.isfinite(shares).all() else np.eye(parts)[generator.randint(parts)]
+        if np.isfinite(shares).all():
+            return shares
+        return np.asarray(np.eye(parts)[generator.randint(parts)])
 
     return _split_labels(labels, parts, draw, generator)
 
@@ -97,12 +99,15 @@ def split_alike(labels: Any, others: Sequence[Any], *, seed: int = 0) -> list[In
     `others` are the labels of the other dataset's parts. The part with most samples of a label there also
     gets most samples of that label here.
     """
-    labels, others = _labels(labels), [_labels(other) for other in others]
+    labels = _labels(labels)
+    others = [_labels(other) for other in others]
     _check_parts(len(labels), len(others))
 
     def shares(label: Any) -> npt.NDArray[np.float64]:
         owned = np.array([np.count_nonzero(other == label) for other in others])
-        return owned / owned.sum() if owned.any() else np.full(len(owned), 1 / len(owned))
+        if owned.any():
+            return np.asarray(owned / owned.sum())
+        return np.full(len(owned), 1 / len(owned))
 
     return _split_labels(labels, len(others), shares, generator_of(seed))
 
@@ -115,7 +120,8 @@ def split_for_test(labels: Any, fraction: float) -> tuple[Indices, Indices]:
     """
     if not 0 < fraction < 1:
         raise ValueError(f"the fraction for testing must be between 0 and 1, not {fraction}")
-    labels, shares = np.asarray(labels), np.array([1 - fraction, fraction])
+    labels = np.asarray(labels)
+    shares = np.array([1 - fraction, fraction])
     if has_classes(labels, max(2, 0.6 / shares.min())):  # with 0.5 samples, rounding leaves a set empty
         train, test = _split_labels(labels, 2, lambda _: shares, generator_of(0))
         return train, test
@@ -198,7 +204,9 @@ def describe_labels(labels: Any) -> str:
         return f"{len(labels)} samples"
     counts = count_labels(labels)
     listed = ", ".join(f"{label} x{count}" for label, count in counts.items())
-    return f"{sum(counts.values())} samples: {listed}" if counts else "no samples"
+    if counts:
+        return f"{sum(counts.values())} samples: {listed}"
+    return "no samples"
 
 
 def generator_of(seed: int) -> np.random.RandomState:

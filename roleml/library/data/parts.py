@@ -54,17 +54,23 @@ class Parts:
             groups: a number for each sample; samples with the same one stay in one part.
             times: the time of each sample; the latest samples are for testing.
         """
-        self._strata, self._options, self._classes = strata, options, classes
-        parts = np.zeros(len(strata), np.int8) if given is None else given.copy()
-        count = options.clients or (len(options.sizes) if isinstance(options.sizes, Sized) else 0)
-        names = (
-            []
-            if owners is None or options.by is False
-            else in_natural_order(set(owners[parts >= 0]) - {None})
-        )
+        self._strata = strata
+        self._options = options
+        self._classes = classes
+        if given is None:
+            parts = np.zeros(len(strata), np.int8)
+        else:
+            parts = given.copy()
+        count = options.clients or 0
+        if not count and isinstance(options.sizes, Sized):
+            count = len(options.sizes)
+        if owners is None or options.by is False:
+            names = []
+        else:
+            names = in_natural_order(set(owners[parts >= 0]) - {None})
         places = {name: at for at, name in enumerate(order)}
         names.sort(key=lambda name: places.get(name, len(places)))
-        #: True if the data say whose each sample is
+        #: True if the data assign each sample to a client, as a column or a folder for each site does
         self.natural = bool(names) and options.ways in ([], ["by"])
         if options.ways and not self.natural and not count:
             raise option_error(options.ways[0], "divides the samples among clients; add 'clients'")
@@ -77,21 +83,28 @@ class Parts:
         if groups is None and times is None:
             self._hold_out(parts, owner, len(names))
         else:
-            hold_out(parts, owner, strata if classes else np.zeros_like(strata), options, groups, times)
+            labels = strata if classes else np.zeros_like(strata)
+            hold_out(parts, owner, labels, options, groups, times)
             if self.natural:
-                count = 0 if count == len(names) else count
+                if count == len(names):
+                    count = 0
                 names, owner = self._training_clients(names, owner, parts)
         self._indices: dict[str, Array] = {part: np.flatnonzero(parts == at) for at, part in enumerate(PARTS)}
         #: the names of the clients
-        self.clients = names if self.natural and count in (0, len(names)) else list(map(str, range(count)))
+        if self.natural and count in (0, len(names)):
+            self.clients = names
+        else:
+            self.clients = list(map(str, range(count)))
         if self.natural and len(self.clients) != len(names):
             owner = self._grouped(owner, len(names))
         self._shares: dict[str, list[Array]] = {}
         for part, indices in self._indices.items():
-            if self.natural and (part == "train" or (owner[indices] >= 0).any()):
+            if not self.natural:
+                shares = self._divide(part, division_of(options))
+            elif part == "train" or (owner[indices] >= 0).any():
                 shares = _members(owner[indices], len(self.clients))
             else:
-                shares = self._divide(part, None if self.natural else division_of(options))
+                shares = self._divide(part, None)
             self._shares[part] = [indices[share] for share in shares]
 
     def indices(self, part: str, client: int | str | None = None) -> Array:
@@ -161,13 +174,19 @@ class Parts:
         group = owner[train] + 1
         group[np.bincount(group)[group] < SPLIT_ALONE] = 0
         for members in _members(group, clients + 1):
-            rest, left = train[members], 1.0
+            rest = train[members]
+            left = 1.0
             for part in lacking:
-                if (share := self._options.share(part)) and len(rest) > 1:
-                    labels = self._strata[rest] if self._classes else np.empty((len(rest), 0))
+                share = self._options.share(part)
+                if share and len(rest) > 1:
+                    if self._classes:
+                        labels = self._strata[rest]
+                    else:
+                        labels = np.empty((len(rest), 0))
                     kept, held = split_for_test(labels, share / left)
                     parts[rest[held]] = PARTS.index(part)
-                    rest, left = rest[kept], left - share
+                    rest = rest[kept]
+                    left = left - share
 
     def _training_clients(self, names: list[str], owner: Array, parts: Array) -> tuple[list[str], Array]:
         """Return the clients that have samples for training. They get those of the others in turn."""
@@ -196,7 +215,9 @@ class Parts:
         return np.asarray(client[owner])
 
     def _divide(self, part: str, division: Division | None) -> list[Array]:
-        labels, count, seed = self._strata[self._indices[part]], len(self.clients), self._options.seed
+        labels = self._strata[self._indices[part]]
+        count = len(self.clients)
+        seed = self._options.seed
         if not count:
             return []
         if part == "train" and division is not None:
@@ -216,8 +237,10 @@ class Parts:
                 return division.split(labels, count, seed)
             return split_alike(labels, trained, seed=seed)
         # not all clients get a sample: each goes to the owner of a random one with its label
-        known, owners = np.concatenate(trained), np.arange(count).repeat(list(map(len, trained)))
-        generator, chosen = generator_of(seed), np.zeros(len(labels), int)
+        known = np.concatenate(trained)
+        owners = np.arange(count).repeat(list(map(len, trained)))
+        generator = generator_of(seed)
+        chosen = np.zeros(len(labels), int)
         for label in np.unique(labels):
             alike = owners[known == label] if label in known else owners
             chosen[labels == label] = generator.choice(alike, np.count_nonzero(labels == label))

@@ -33,7 +33,8 @@ class ImageFiles:
     """Image files that are read as they are needed."""
 
     def __init__(self, files: Sequence[Path], options: ReadOptions) -> None:
-        self._files, self._options = files, options
+        self._files = files
+        self._options = options
         self._kept: dict[int, Array] = {}
 
     def __call__(self, indices: Array) -> Array:
@@ -45,7 +46,10 @@ class ImageFiles:
         Raises:
             ValueError: all files are damaged, or the values of black and white are unknown.
         """
-        damaged, stacks, brightest, room = [], [], 0.0, KEPT_BYTES if self._options.keep else 0
+        damaged = []
+        stacks = []
+        brightest = 0.0
+        room = KEPT_BYTES if self._options.keep else 0
         for index, file in enumerate(self._files):
             if index and index % 20_000 == 0:
                 logger.info("checked %d of %d images", index, len(self._files))
@@ -61,7 +65,8 @@ class ImageFiles:
             pixels = _scaled(image, self._options, file)
             if pixels.dtype != np.uint8:
                 brightest = max(brightest, pixels.max())
-            if (room := room - pixels.nbytes) >= 0:
+            room = room - pixels.nbytes
+            if room >= 0:
                 self._kept[index] = pixels
         if len(damaged) == len(self._files):
             raise ValueError(f"none of the images can be read: {some(damaged, 3)}")
@@ -69,8 +74,9 @@ class ImageFiles:
             text = f"{len(damaged):,} of {len(self._files):,} images are left out"
             source.warnings.append(Quoting.of(text, some(damaged, 20)))
         if stacks:
-            source.warnings.append(warning := Quoting(f"only the first page is read of {some(stacks, 3)}"))
+            warning = Quoting(f"only the first page is read of {some(stacks, 3)}")
             warning.unquoted = "only the first page is read of some images"
+            source.warnings.append(warning)
         if 0 < brightest < 0.07:
             source.warnings.append(
                 "the images with more than 8 bits are nearly black; if they use 12 of 16 bits, write "
@@ -113,7 +119,8 @@ def new_images(given: Any, options: ReadOptions, others: Collection[str]) -> Arr
         given = [given]
     if not isinstance(given, list | tuple) and getattr(given, "ndim", 0) != 1:
         return None
-    if not (every := list(given)):
+    every = list(given)
+    if not every:
         raise ValueError("the list of images is empty")
     if all(isinstance(each, Image.Image) for each in every):
         return np.stack([as_pixels(_upright(each), options) for each in every])
@@ -132,11 +139,16 @@ def new_images(given: Any, options: ReadOptions, others: Collection[str]) -> Arr
 
 def _upright(image: Image.Image) -> Image.Image:
     is_turned = image.getexif().get(ExifTags.Base.Orientation, 1) != 1
-    return ImageOps.exif_transpose(image) if is_turned else image  # a copy loses the tags of a TIFF file
+    # a copy loses the tags of a TIFF file
+    if is_turned:
+        return ImageOps.exif_transpose(image)
+    return image
 
 
 def _from_0_to_1(pixels: Array) -> Array:
-    return pixels / np.float32(255) if pixels.dtype == np.uint8 else pixels
+    if pixels.dtype == np.uint8:
+        return np.asarray(pixels / np.float32(255))
+    return pixels
 
 
 def _scaled(image: Picture, options: ReadOptions, name: object) -> Array:
@@ -149,23 +161,29 @@ def _scaled(image: Picture, options: ReadOptions, name: object) -> Array:
         if options.grey and shades.shape[2] == 3:
             shades = shades @ _LUMA
         squares = [ImageOps.fit(Image.fromarray(each), size) for each in np.moveaxis(shades, 2, 0)]
-        return np.array(squares * (1 if options.grey else 3 // len(squares))).clip(0, 1)
+        if not options.grey:
+            squares *= 3 // len(squares)  # a grey image gets three equal channels
+        return np.array(squares).clip(0, 1)
     if image.has_transparency_data:
         image = Image.alpha_composite(Image.new("RGBA", image.size, "white"), image.convert("RGBA"))
     elif image.mode == "LAB":  # Pillow cannot make it grey directly
         image = image.convert("RGB")
-    pixels = np.asarray(ImageOps.fit(image.convert("L" if options.grey else "RGB"), size), np.uint8)
+    mode = "L" if options.grey else "RGB"
+    pixels = np.asarray(ImageOps.fit(image.convert(mode), size), np.uint8)
     return np.moveaxis(np.atleast_3d(pixels), 2, 0)
 
 
 def _range_of(image: Deep, name: object) -> tuple[float, float]:
     """Return the values of black and white, as the format defines them."""
     finite = image.values[np.isfinite(image.values)]
-    low, high = finite.min(initial=0), finite.max(initial=0)
+    low = finite.min(initial=0)
+    high = finite.max(initial=0)
     if low < -0.01 or high > 1.01 * image.white or image.white >= 2**16:
         ends = f"[{np.floor(low):.0f}, {np.ceil(high):.0f}]"
         raise ValueError(
             f"{name} has {image.kind} from {low:.7g} to {high:.7g}, and its format does not define black and "
             f"white; write both for all images, as in 'pixel_range: {ends}'"
         )
-    return (image.white, 0) if image.inverted else (0, image.white)
+    if image.inverted:
+        return (image.white, 0)
+    return (0, image.white)

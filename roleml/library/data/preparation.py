@@ -59,13 +59,18 @@ class Preparation:
         )
         options = replace(options, group=None, time_column=None)
         finish = Finish(self.schema, "test", options)
-        samples = list(samples) if isinstance(samples, Iterator) else samples
+        if isinstance(samples, Iterator):
+            samples = list(samples)
         if self.of_files:
             from roleml.library.data.pixels import new_images  # needs Pillow
 
-            groups = _groups(samples, size) if isinstance(samples, list | tuple) else iter([samples])
+            if isinstance(samples, list | tuple):
+                groups = _groups(samples, size)
+            else:
+                groups = iter([samples])
             images = (new_images(each, options, (*FORMATS, ".gz", ".npz")) for each in groups)
-            if (first := next(images)) is not None:
+            first = next(images)
+            if first is not None:
                 yield finish(first)
                 for pixels in images:
                     if pixels is None:
@@ -81,18 +86,24 @@ class Preparation:
                 "that name no file; encode them as for the training. For LEAF's Shakespeare, pass the ASCII "
                 "codes of each line, as in np.array([list(line.encode())])"
             )
-        source = open_source(self._as_rows(samples) if self.schema.inputs else samples, options)
+        if self.schema.inputs:
+            samples = self._as_rows(samples)
+        source = open_source(samples, options)
         if source.noun == "rows" and not self.schema.inputs:
             raise ValueError(f"the model was not trained on a table; pass samples of the shape {self._shape}")
         if source.noun != "rows" and self.schema.inputs and self.schema.shape:
             raise ValueError(f"the model was trained on a table; pass rows with {self._columns}")
         take = self.encoder(source)
-        grids = source.table.grids if isinstance(source, TableSource) else []
+        if isinstance(source, TableSource):
+            grids = source.table.grids
+        else:
+            grids = []
         guesses = [note for grid in grids for note in grid.notes]  # such as lines that get no prediction
         for warning in (*guesses, *getattr(take, "warnings", [])):
             warn_once(logger, warning)
+        channels = 1 if options.grey else 3
         for x in map(take, _groups(np.arange(len(source.parts)), size)):
-            if self.of_files and (x.ndim != 4 or x.shape[1] != (1 if options.grey else 3)):
+            if self.of_files and (x.ndim != 4 or x.shape[1] != channels):
                 raise ValueError(
                     f"the array has the shape {x.shape}, which is not (images, channels, height, width); "
                     "pass files or images of Pillow, which are scaled as in training"

@@ -46,7 +46,8 @@ def open_source(source: Any, options: DataOptions) -> Source:
     given = [Piece(source), *(each for each in own if not isinstance(each.content, int | float | None))]
     warnings: list[str] = []
     pieces = [piece for each in given for piece in _pieces(each, options, warnings)]
-    if isinstance(first := pieces[0].content, tuple) and is_frame(first[0]):
+    first = pieces[0].content
+    if isinstance(first, tuple) and is_frame(first[0]):
         options = replace(options, target=_target_names(*first))
         pieces = [each._replace(content=_joined(options.target, *each.content)) for each in pieces]
     kinds = {_kind(piece.content, options) for piece in pieces}
@@ -76,9 +77,15 @@ def _kind(content: Any, options: DataOptions) -> str:
     if is_itemised(content, options):
         return "arrays"
     if isinstance(content, Path):
-        return "image folders" if content.is_dir() else "files of LEAF" if is_leaf(content) else "tables"
+        if content.is_dir():
+            return "image folders"
+        if is_leaf(content):
+            return "files of LEAF"
+        return "tables"
     rows = isinstance(content, list) and content and isinstance(content[0], Mapping)
-    return "tables" if rows or (is_frame(content) and not image_column(content)) else "arrays"
+    if rows or (is_frame(content) and not image_column(content)):
+        return "tables"
+    return "arrays"
 
 
 def _pieces(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator[Piece]:
@@ -86,8 +93,10 @@ def _pieces(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
     content, client, part = piece
     if isinstance(content, str | os.PathLike):
         path = Path(content).expanduser().absolute()
-        if (loaded := _loaded(path, os.fspath(content))) is None:
-            for each in _in_folder(path, options, warnings) if path.is_dir() else [Piece(path)]:
+        loaded = _loaded(path, os.fspath(content))
+        if loaded is None:
+            files = _in_folder(path, options, warnings) if path.is_dir() else [Piece(path)]
+            for each in files:
                 yield Piece(_with_images(each.content), client or each.client, part or each.part)
             return
         require_no_columns(path)
@@ -110,7 +119,8 @@ def _pieces(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
         parts = {name: PART_NAMES[str(name).lower()] for name in content if str(name).lower() in PART_NAMES}
         inner = [Piece(content[name], client, part or own) for name, own in parts.items()]
         inner = inner or [Piece(each, client or name_of(name), part) for name, each in content.items()]
-        if parts and (others := content.keys() - parts.keys()):
+        others = content.keys() - parts.keys()
+        if parts and others:
             warnings.append(f"left out, as these are not names of parts: {some(sorted(others))}")
     elif isinstance(content, list | tuple) and _is_pair(content):
         yield Piece(tuple(content), client, part)
@@ -122,7 +132,9 @@ def _pieces(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
             Piece(each, client or name, part) for name, each in zip(_names(content), content, strict=True)
         ]
     else:
-        yield Piece(list(content), client, part) if isinstance(content, tuple) else piece
+        if isinstance(content, tuple):
+            content = list(content)
+        yield Piece(content, client, part)
         return
     for each in inner:
         yield from _pieces(each, options, warnings)
@@ -178,7 +190,9 @@ def _is_source(value: Any, *, among_clients: bool = False) -> bool:
     if isinstance(value, tuple | list):
         if isinstance(value, list):
             return among_clients
-        return _length(value[0]) == len(value[1]) if _is_pair(value) else _are_parts(value)
+        if _is_pair(value):
+            return _length(value[0]) == len(value[1])
+        return _are_parts(value)
     if isinstance(value, Mapping):
         return all(
             _is_source(each, among_clients=True) or getattr(each, "shape", ()) for each in value.values()
@@ -188,24 +202,29 @@ def _is_source(value: Any, *, among_clients: bool = False) -> bool:
 
 
 def _length(x: Any) -> int:
-    return int(x.shape[0]) if hasattr(x, "shape") else len(x)
+    if hasattr(x, "shape"):
+        return int(x.shape[0])
+    return len(x)
 
 
 def _target_columns(y: Any) -> dict[str, Any]:
     if is_frame(y):
         return {str(name): np.asarray(y[name]) for name in columns_of(y)}
-    return {str(getattr(y, "name", None) or "target"): y if isinstance(y, list) else np.asarray(y)}
+    name = str(getattr(y, "name", None) or "target")
+    if isinstance(y, list):
+        return {name: y}
+    return {name: np.asarray(y)}
 
 
 def _target_names(x: Any, y: Any) -> list[str]:
     """Return names for the labels that do not replace a column of `x`, unless that column is the labels."""
-    own = {str(name): name for name in columns_of(x)}
-    return [
-        f"{name} (y)"
-        if name in own and list(map(as_cell, x[own[name]])) != list(map(as_cell, each))
-        else name
-        for name, each in _target_columns(y).items()
-    ]
+    columns = {str(name): name for name in columns_of(x)}
+    names = []
+    for name, labels in _target_columns(y).items():
+        if name in columns and list(map(as_cell, x[columns[name]])) != list(map(as_cell, labels)):
+            name = f"{name} (y)"
+        names.append(name)
+    return names
 
 
 def _joined(names: list[str], x: Any, y: Any) -> Any:
@@ -220,10 +239,14 @@ def _joined(names: list[str], x: Any, y: Any) -> Any:
 
 def _instead_of(path: Path, name: str) -> str:
     """Return advice for data that do not exist. A single word may be the name of a well-known dataset."""
-    beside = os.listdir(path.parent) if path.parent.is_dir() else []
+    if path.parent.is_dir():
+        beside = os.listdir(path.parent)
+    else:
+        beside = []
     if not re.fullmatch(r"[\w-]+", name):
         return did_you_mean(path.name, beside)
-    if near := nearest(name, _BUILT_IN, likeness=0.85) or nearest(name, beside):
+    near = nearest(name, _BUILT_IN, likeness=0.85) or nearest(name, beside)
+    if near:
         return f"; did you mean {near!r}?"
     return (
         ". RoleML downloads no data, and only 'digits' and 'mnist' are built in. Name a table, a folder of "
@@ -237,8 +260,10 @@ def _loaded(path: Path, name: str) -> Any:
         if name in _BUILT_IN:
             from roleml.library.data.digits import DigitsDataset, MNIST5kDataset
 
-            x, y = (DigitsDataset if name == "digits" else MNIST5kDataset).read()
-            return x if name == "digits" else x.reshape(-1, 1, 28, 28), y
+            if name == "digits":
+                return DigitsDataset.read()
+            x, y = MNIST5kDataset.read()
+            return x.reshape(-1, 1, 28, 28), y
         missing = FileNotFoundError(f"there is no folder or file {path}{_instead_of(path, name)}")
         if not re.fullmatch(r"\w+(\.\w+)+", name) or suffix_of(path) in (*FORMATS, ".npz", ".zip", ".xls"):
             raise missing
@@ -268,7 +293,9 @@ def _as_in_keras(key: str) -> str:
     """Return `x_train` for `train_images`, as MedMNIST names it, and `y_train` for `train_labels`."""
     part, _, kind = key.rpartition("_")
     axis = {"images": "x", "x": "x", "labels": "y", "y": "y"}.get(kind)
-    return f"{axis}_{part}".rstrip("_") if axis else key
+    if axis:
+        return f"{axis}_{part}".rstrip("_")
+    return key
 
 
 def _with_images(path: Path) -> Any:
@@ -311,12 +338,12 @@ def _in_folder(root: Path, options: DataOptions, warnings: list[str]) -> list[Pi
         for file, stem in zip(tables, stems, strict=True)
     ]
     found = placed(paths)
-    if unused := set(tables) - {each.file for each in found}:
+    unused = set(tables) - {each.file for each in found}
+    if unused:
         warnings.append(f"left out, as these files do not belong to a part: {some(sorted(unused))}")
-    clients = ["/".join(each.names[: None if options.by == "file" else 1]) or None for each in found]
+    depth = None if options.by == "file" else 1
+    clients = ["/".join(each.names[:depth]) or None for each in found]
     training = {client for client, each in zip(clients, found, strict=True) if each.part in (None, "train")}
-    natural = len(training) > 1 or options.by in ("file", "folder")
-    return [
-        Piece(each.file, client if natural else None, each.part)
-        for client, each in zip(clients, found, strict=True)
-    ]
+    if len(training) > 1 or options.by in ("file", "folder"):
+        return [Piece(each.file, client, each.part) for client, each in zip(clients, found, strict=True)]
+    return [Piece(each.file, None, each.part) for each in found]

@@ -17,11 +17,14 @@ from roleml.library.data.tables.source import TableSource
 __all__ = ["checksum", "copied_share"]
 
 #: fewer copies, as a number and as a share of the tested samples, hardly change a score
-_LEAST, _LEAST_SHARE = 3, 0.02
+_LEAST = 3
+_LEAST_SHARE = 0.02
 #: Copies count if they are this many times as frequent as with shuffled columns.
 _ABOVE_CHANCE = 10
-#: the cells that are hashed at once, and those of the largest array that is searched
-_BLOCK_CELLS, _MOST_CELLS = 200_000, 200_000_000
+#: the number of cells that are hashed at once
+_BLOCK_CELLS = 200_000
+#: An array with more cells is not searched for duplicates.
+_MOST_CELLS = 200_000_000
 #: the columns that are compared first
 _FEW = 3
 #: the samples whose content is in a checksum
@@ -30,17 +33,21 @@ _CHECKED = 500
 
 def copied_share(source: Source, y: Array, train: Array, held: Array) -> float:
     """Return the share of `held` that equals a sample in `train`, or 0 if it is small or may be chance."""
-    rows, least = np.concatenate([train, held]), max(_LEAST, _LEAST_SHARE * len(held))
+    rows = np.concatenate([train, held])
+    least = max(_LEAST, _LEAST_SHARE * len(held))
 
     def count(keys: Array) -> int:
-        known, tested = np.sort(keys[: len(train)]), np.sort(keys[len(train) :])
+        known = np.sort(keys[: len(train)])
+        tested = np.sort(keys[len(train) :])
         return int((known[np.searchsorted(known, tested) % len(known)] == tested).sum())
 
     by_chance: float
     if source.files:
-        found, by_chance = count(_of_files([source.files[at] for at in rows], len(train))), 0
+        found = count(_of_files([source.files[at] for at in rows], len(train)))
+        by_chance = 0
     elif source.noun == "texts":
-        found, by_chance = count(np.concatenate([group_keys(source.take(each)) for each in blocks(rows)])), 0
+        found = count(np.concatenate([group_keys(source.take(each)) for each in blocks(rows)]))
+        by_chance = 0
     else:
         width = _cells(source, rows[:1]).size
         if not width or (width * len(rows) > _MOST_CELLS and not isinstance(source, TableSource)):
@@ -51,21 +58,29 @@ def copied_share(source: Source, y: Array, train: Array, held: Array) -> float:
                 return 0
         pieces = blocks(rows, max(1, _BLOCK_CELLS // width))
         keys = np.concatenate([_mixed(_cells(source, each)).sum(axis=1) for each in pieces])
-        labels = _mixed(y[rows].reshape(len(rows), -1), 1).sum(axis=1) if y.ndim <= 2 else np.uint64(0)
+        if y.ndim <= 2:
+            labels = _mixed(y[rows].reshape(len(rows), -1), 1).sum(axis=1)
+        else:
+            labels = np.uint64(0)
         found = count(keys + labels)
-        by_chance = count(_shuffled(source, rows, width) + labels) + 0.2 if found >= least else 0
+        if found >= least:
+            by_chance = count(_shuffled(source, rows, width) + labels) + 0.2
+        else:
+            by_chance = 0
     is_many = found >= max(least, _ABOVE_CHANCE * by_chance)
     return found / len(held) * is_many
 
 
 def checksum(source: Source, rows: Array) -> str:
     """Return a short text for some samples, which does not depend on the order of a table's columns."""
-    chosen, digest = rows[:: max(1, len(rows) // _CHECKED)], hashlib.sha256(str(len(rows)).encode())
+    chosen = rows[:: max(1, len(rows) // _CHECKED)]
+    digest = hashlib.sha256(str(len(rows)).encode())
     if source.labels is not None:
         labels = source.labels[chosen]
-        digest.update(
-            (group_keys(labels.ravel()) if labels.dtype == object else labels.astype(float)).tobytes()
-        )
+        if labels.dtype == object:
+            digest.update(group_keys(labels.ravel()).tobytes())
+        else:
+            digest.update(labels.astype(float).tobytes())
     if source.files:
         digest.update(
             repr([(source.files[at].name, os.path.getsize(source.files[at])) for at in chosen]).encode()
@@ -73,12 +88,17 @@ def checksum(source: Source, rows: Array) -> str:
     elif isinstance(source, TableSource):
         for name in sorted(source.inputs, key=key_of)[:_CHECKED]:
             values = source.table.values(name, chosen)
-            digest.update((group_keys(values) if values.dtype == object else _mixed(values[None])).tobytes())
+            if values.dtype == object:
+                digest.update(group_keys(values).tobytes())
+            else:
+                digest.update(_mixed(values[None]).tobytes())
     elif source.datasets is not None:  # their items may be random
         digest.update(rows.astype(np.int64).tobytes())
     else:
         for x in map(source.take, blocks(chosen, 16)):
-            digest.update((group_keys(map(name_of, x)) if x.dtype == object else x).tobytes())
+            if x.dtype == object:
+                x = group_keys(map(name_of, x))
+            digest.update(x.tobytes())
     return digest.hexdigest()[:16]
 
 
@@ -112,7 +132,10 @@ def _of_files(files: Sequence[Path], training: int) -> Array:
     """Return a key for each file. Only those are read whose size occurs both for training and after it."""
     sizes = list(map(os.path.getsize, files))
     common = set(sizes[:training]) & set(sizes[training:])
-    return group_keys(
-        hashlib.sha256(file.read_bytes()).hexdigest() if size in common else str(size)
-        for file, size in zip(files, sizes, strict=True)
-    )
+    keys = []
+    for file, size in zip(files, sizes, strict=True):
+        if size in common:
+            keys.append(hashlib.sha256(file.read_bytes()).hexdigest())
+        else:
+            keys.append(str(size))
+    return group_keys(keys)

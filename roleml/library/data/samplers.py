@@ -43,13 +43,16 @@ class _RandomIndexSampler(IndexSampler):
         if not isinstance(limit, SupportsIndex):
             raise TypeError(f"limit must be a whole number of samples, not {limit!r}")
         self.limit = limit
-        seed = rng_state.own_seed() if seed is None else seed
+        if seed is None:
+            seed = rng_state.own_seed()
         # the `random` module has the same functions as a generator, so it can be used like one
         self._generator = random if seed is None else random.Random(seed)
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state of the sampler's own generator. The shared generator belongs to the process."""
-        return {} if self._generator is random else {"generator": self._generator.getstate()}
+        if self._generator is random:
+            return {}
+        return {"generator": self._generator.getstate()}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         if self._generator is not random and "generator" in state_dict:

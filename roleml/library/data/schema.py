@@ -33,7 +33,9 @@ class Input:
     @property
     def width(self) -> int:
         """The number of the model's inputs for this column."""
-        return len(self.categories) if self.kind == "category" else self.length
+        if self.kind == "category":
+            return len(self.categories)
+        return self.length
 
 
 @dataclass(frozen=True)
@@ -88,7 +90,8 @@ class Schema:
             ValueError: the clients disagree about the task, the target, or the kind of a column.
         """
         schemas = list(map(Schema.of, given))
-        first, sizes = schemas[0], [[each.samples] for each in schemas]
+        first = schemas[0]
+        sizes = [[each.samples] for each in schemas]
         _agree("the task", "task", {each.task for each in schemas})
         _agree("the target", "target", {key_of(some(each.target)) for each in schemas})
         columns: dict[str, list[Input]] = {}
@@ -97,20 +100,30 @@ class Schema:
         inputs = list(map(_merged_input, columns.values()))
         target = _pooled(sizes, [each.target_mean for each in schemas], [each.target_std for each in schemas])
         mean, std = _pooled(sizes, [each.mean for each in schemas], [each.std for each in schemas])
-        shape = (sum(each.width for each in inputs),) if inputs and first.shape else first.shape
-        classes, samples = _union([each.classes for each in schemas]), int(np.sum(sizes))
+        shape = first.shape
+        if inputs and first.shape:
+            shape = (sum(each.width for each in inputs),)
+        classes = _union([each.classes for each in schemas])
+        samples = int(np.sum(sizes))
         return Schema(first.task, classes, shape, first.target, inputs, samples, *target, mean, std)
 
 
 def moments(blocks: Iterable[Array]) -> tuple[list[int], list[float], list[float]]:
     """Return the count, mean and deviation of each column of some blocks of rows, without NaN."""
-    count, mean, std = np.zeros(1, int), [0.0], [0.0]
+    count = np.zeros(1, int)
+    mean = [0.0]
+    std = [0.0]
     for block in blocks:
         total = block.sum(axis=0, dtype=float)
-        whole = np.isfinite(total).all()  # `sum` is much faster
-        own = np.full(block.shape[1:], len(block)) if whole else np.isfinite(block).sum(axis=0)
-        add: Any = np.sum if whole else np.nansum
-        centre = (total if whole else np.nansum(block, axis=0, dtype=float)) / np.maximum(own, 1)
+        add: Any
+        if np.isfinite(total).all():  # `sum` is much faster than `nansum`
+            add = np.sum
+            own = np.full(block.shape[1:], len(block))
+        else:
+            add = np.nansum
+            own = np.isfinite(block).sum(axis=0)
+            total = np.nansum(block, axis=0, dtype=float)
+        centre = total / np.maximum(own, 1)
         spread = np.sqrt(add((block - centre) ** 2, axis=0) / np.maximum(own, 1))
         mean, std = _pooled(
             *(np.broadcast_arrays(a, b) for a, b in ((count, own), (mean, centre), (std, spread)))
@@ -120,7 +133,8 @@ def moments(blocks: Iterable[Array]) -> tuple[list[int], list[float], list[float
 
 
 def _pooled(counts: Any, means: Any, deviations: Any) -> tuple[Any, Any]:
-    weights, means = np.array(counts) / np.maximum(np.sum(counts, axis=0), 1), np.array(means)
+    weights = np.array(counts) / np.maximum(np.sum(counts, axis=0), 1)
+    means = np.array(means)
     mean = (weights * means).sum(axis=0)
     std = np.sqrt((weights * (np.square(deviations) + (means - mean) ** 2)).sum(axis=0))
     return mean.tolist(), np.where(std > 1e-12 * abs(mean), std, 0).tolist()  # less is a rounding error

@@ -19,7 +19,8 @@ def not_warning(texts: Collection[str]) -> Iterator[None]:
 
     def lowered(record: logging.LogRecord) -> bool:
         if record.getMessage() in texts:
-            record.levelno, record.levelname = logging.INFO, "INFO"
+            record.levelno = logging.INFO
+            record.levelname = "INFO"
         return True
 
     logger.addFilter(lowered)

@@ -28,8 +28,12 @@ def require_client(parts: Parts, client: int | str) -> None:
     """Raise the same ValueError for a rare client as for an unknown one, so that nobody can test a guess."""
     if floors().min_count == 1 or not parts.natural:
         return
-    is_known = client in (parts.clients if isinstance(client, str) else range(len(parts.clients)))
-    floors().require_client_rows(len(parts.indices("all", client)) if is_known else 0)
+    if isinstance(client, str):
+        is_known = client in parts.clients
+    else:
+        is_known = client in range(len(parts.clients))
+    rows = len(parts.indices("all", client)) if is_known else 0
+    floors().require_client_rows(rows)
 
 
 def enough_rows(indices: Array, part: str, classes: Array | None, train: Array) -> Array:

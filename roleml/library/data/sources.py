@@ -166,7 +166,9 @@ def name_of(value: Any) -> str:
         return str(value).lower()
     if isinstance(value, float | np.floating) and float(value).is_integer():
         return str(int(value))
-    return unicodedata.normalize("NFC", value.decode() if isinstance(value, bytes) else str(value))
+    if isinstance(value, bytes):
+        value = value.decode()
+    return unicodedata.normalize("NFC", str(value))
 
 
 def tidy(cell: str) -> str:
@@ -186,7 +188,8 @@ def is_code(word: str) -> bool:
 
 def key_of(name: object) -> str:
     """Return the form in which the names of columns are compared: `Sale Price` is `sale_price`."""
-    if (text := str(name)).isascii() and text.isalnum():  # a table may have 100,000 such names
+    text = str(name)
+    if text.isascii() and text.isalnum():  # a shortcut, since a table may have 100,000 such names
         return text.lower()
     return re.sub(r"(?<=\w)[ _-]+(?=\w)", " ", tidy(as_typed(str(name))).casefold())
 
@@ -194,4 +197,7 @@ def key_of(name: object) -> str:
 def some(names: Iterable[object], most: int = 8) -> str:
     """Return the first names of a list, for a message."""
     every = [str(name) for name in names]
-    return ", ".join(every[:most]) + (f" and {len(every) - most:,} more" if len(every) > most else "")
+    text = ", ".join(every[:most])
+    if len(every) > most:
+        text += f" and {len(every) - most:,} more"
+    return text

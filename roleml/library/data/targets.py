@@ -45,8 +45,12 @@ class Targets:
     """
 
     def __init__(self, name: str, source: Source, options: ReadOptions) -> None:
-        schema, size = options.schema or {}, len(source.parts)
-        self._where = f"the column {some(map(repr, source.target))} of {name}" if source.target else name
+        schema = options.schema or {}
+        size = len(source.parts)
+        if source.target:
+            self._where = f"the column {some(map(repr, source.target))} of {name}"
+        else:
+            self._where = name
         self._noun = source.noun
         self._given = list(map(name_of, schema.get("classes") or listed(options.classes)))
         if len(set(self._given)) < len(self._given):
@@ -71,9 +75,15 @@ class Targets:
                 raise ValueError(f"{name} has no labels for {task}; name their column with 'target'")
             self.task: str = "text" if source.noun == "texts" else "none"
             return
-        labels = source.labels[:, 0] if source.labels.shape[1:] == (1,) else source.labels
+        if source.labels.shape[1:] == (1,):
+            labels = source.labels[:, 0]
+        else:
+            labels = source.labels
         if self.ignored is None and labels.ndim > 1 and labels.dtype.kind == "i" and task != "regression":
-            self.ignored = IGNORED if labels.min() == IGNORED and not _has_negative(labels) else None
+            if labels.min() == IGNORED and not _has_negative(labels):
+                self.ignored = IGNORED
+            else:
+                self.ignored = None
         if self.ignored is not None:
             if task not in (None, "classification") or labels.dtype == object:
                 raise option_error(
@@ -105,10 +115,14 @@ class Targets:
         assert self._source.labels is not None
         if np.array_equal(labels, self._source.labels[indices]):
             return np.asarray(self.y[indices])
-        labels = labels[:, 0] if labels.shape[1:] == (1,) else labels
+        if labels.shape[1:] == (1,):
+            labels = labels[:, 0]
         if self.task != "classification":
-            return labels.astype(np.float32) if labels.dtype != object else self._as_columns(labels)
-        labels = labels.argmax(axis=1) if labels.ndim > self.y.ndim else labels
+            if labels.dtype != object:
+                return labels.astype(np.float32)
+            return self._as_columns(labels)
+        if labels.ndim > self.y.ndim:
+            labels = labels.argmax(axis=1)
         values, codes = _unique(labels)
         numbers = positions(self._names(values), self.classes)
         for value in values[(numbers < 0) & (values != self.ignored)]:
@@ -124,17 +138,24 @@ class Targets:
             if task not in (None, "custom"):
                 raise option_error("task", f"is {task}, which needs one field of numbers as 'target'")
             return
-        labels = labels[:, 0] if labels.shape[1:] == (1,) else labels
-        self.y, self.ignored = labels, IGNORED if self.ignored is None else self.ignored
+        if labels.shape[1:] == (1,):
+            labels = labels[:, 0]
+        self.y = labels
+        if self.ignored is None:
+            self.ignored = IGNORED
         values = np.unique(labels[(labels != self.ignored) & (labels != IGNORED)])
         is_binary = bool(np.isin(values, (0, 1)).all())
         are_classes = len(values) and values[0] >= 0 and values[-1] < _MOST_CLASSES and not (values % 1).any()
-        if labels.dtype.kind != "f":
-            self.task = task or ("classification" if are_classes else "custom")
+        if task:
+            self.task = task
+        elif labels.dtype.kind != "f":
+            self.task = "classification" if are_classes else "custom"
+        elif not is_binary:
+            self.task = "regression"
+        elif labels.ndim == 1:
+            self.task = "classification"
         else:
-            self.task = task or (
-                ("multilabel", "classification")[labels.ndim == 1] if is_binary else "regression"
-            )
+            self.task = "multilabel"
         if self.task == "regression":
             self.y, self.strata = self._numbers(labels)
         elif self.task == "multilabel":
@@ -151,7 +172,8 @@ class Targets:
         trained = np.unique(y[parts == 0])
         for at, part in enumerate(PARTS):
             own = np.unique(y[parts == at])
-            if not len(trained) or not len(new := np.setdiff1d(own, trained)):
+            new = np.setdiff1d(own, trained)
+            if not len(trained) or not len(new):
                 continue
             found = f"the part {part!r} of {name} has the classes {some(self.classes[at] for at in new)}"
             if len(new) == len(own) and len(trained) > 1 and not self._given:
@@ -174,9 +196,15 @@ class Targets:
         if labels.ndim > 1:
             if labels.ndim == 2 and np.isin(labels, (0, 1)).all():
                 return "multilabel"
-            task = "classification" if labels.ndim > 2 and labels.dtype.kind != "f" else "regression"
+            if labels.ndim > 2 and labels.dtype.kind != "f":
+                task = "classification"
+            else:
+                task = "regression"
             if task == "regression" and (labels.dtype.kind != "f" or np.isin(labels, (0, 1)).all()):
-                other = "multilabel" if labels.dtype.kind == "f" else "classification"
+                if labels.dtype.kind == "f":
+                    other = "multilabel"
+                else:
+                    other = "classification"
                 self.notes.append(
                     f"the labels are whole numbers, read for {task}; else write 'task: {other}'"
                 )
@@ -188,9 +216,8 @@ class Targets:
                 return "multilabel"
             if not self.classes and _are_lists(names):
                 return "multilabel"
-            if listing := next(
-                (name for name in sorted(names) if {name} != set(name.split()) <= names), None
-            ):
+            listing = next((name for name in sorted(names) if {name} != set(name.split()) <= names), None)
+            if listing:
                 self.notes.append(f"{listing!r} is one class; if it is a list, write 'task: multilabel'")
             if len(names) > max(20, len(labels) / 2) and not self.classes:
                 raise ValueError(
@@ -206,7 +233,12 @@ class Targets:
         counting = values[0] in (0, 1) and values[-1] - values[0] < len(values)
         few = (len(values) <= 20 and values[-1] - values[0] <= 20) or counting
         classes = len(values) <= 2 or (few and 2 * len(values) <= len(labels))
-        task, other = ("classification", "regression")[:: 1 if classes else -1]
+        if classes:
+            task = "classification"
+            other = "regression"
+        else:
+            task = "regression"
+            other = "classification"
         if 2 < len(values) <= len(labels) / 2 and not (classes and counting and values[0] == 0):
             self.notes.append(f"the labels are whole numbers, read for {task}; else write 'task: {other}'")
         return task
@@ -230,7 +262,8 @@ class Targets:
                 self.classes = [*names[: self.ignored], str(self.ignored), *names[self.ignored :]]
         numbers = np.full(len(values), self.ignored or 0)
         numbers[counted] = self._numbers_of(names)
-        y, codes = numbers[codes], np.where(counted[codes], codes, 0)
+        y = numbers[codes]
+        codes = np.where(counted[codes], codes, 0)
         if "NA" in names and not self._given:
             self.warnings.append(
                 f"{self._where} has the class 'NA'; if it marks a gap, write 'missing: [NA]'"
@@ -238,7 +271,10 @@ class Targets:
         if len(self.classes) == 1:
             self.warnings.append(f"{self._where} has only the class {names[0]!r}, so every model is right")
         elif labels.dtype != object and not self._given and not np.array_equal(y, labels):
-            hint = "" if self._source.target or self._source.files else "; else set 'raw'"
+            if self._source.target or self._source.files:
+                hint = ""
+            else:
+                hint = "; else set 'raw'"
             self.notes.append(f"the model gets the labels {some(names)} as 0 to {len(names) - 1}{hint}")
         return y, codes.reshape(len(codes), -1).max(axis=1)
 
@@ -260,7 +296,8 @@ class Targets:
                 f"{self._where} has {self._noun} of {names[found.argmin()]!r}, which is not in 'classes' "
                 f"({some(self.classes)})"
             )
-        if lacking := [name for at, name in enumerate(self._given) if at not in found]:
+        lacking = [name for at, name in enumerate(self._given) if at not in found]
+        if lacking:
             self.warnings.append(f"{self._where} has no {self._noun} of the classes {some(lacking)}")
         return found
 
@@ -271,13 +308,15 @@ class Targets:
             raise ValueError(
                 f"a regression needs numbers in {self._where} ({error}); change 'task'"
             ) from None
-        self.classes, first = [], y.reshape(len(y), -1)[:, 0]
+        self.classes = []
+        first = y.reshape(len(y), -1)[:, 0]
         return y, np.searchsorted(np.quantile(first, np.arange(1, 10) / 10), first)
 
     def _several(self, labels: Array) -> tuple[Array, Array]:
         if labels.ndim > 2 and labels.dtype != object:  # masks, with a channel for each label
             channels = labels.shape[1] if labels.ndim > 3 else 1
-            self.classes = self.classes or (list(map(str, range(channels))) if channels > 1 else ["1"])
+            default_names = list(map(str, range(channels))) if channels > 1 else ["1"]
+            self.classes = self.classes or default_names
             return labels.astype(np.float32), np.array(labels.reshape(len(labels), -1).any(axis=1), np.int32)
         if labels.ndim == 2 and np.isin(labels, (0, 1)).all():
             self.classes = self.classes or list(map(str, range(labels.shape[1])))
@@ -309,7 +348,8 @@ class Targets:
 def _unique(labels: Array) -> tuple[Array, Array]:
     """Return the different labels in sorted order, and the position of each label among them."""
     if labels.dtype != object:
-        return (values := np.unique(labels)), np.searchsorted(values, labels)
+        values = np.unique(labels)
+        return values, np.searchsorted(values, labels)
     names = labels.ravel().tolist()
     places = {name: at for at, name in enumerate(sorted(set(names)))}
     codes = np.fromiter(map(places.__getitem__, names), np.intp, len(names))
@@ -325,7 +365,8 @@ def _are_lists(names: set[str]) -> bool:
     if all(map(_LIST.fullmatch, names)):
         return True
     lists = [re.split(", ?", name) for name in names if "," in name]
-    first, later = {own[0] for own in lists}, {each for own in lists for each in own[1:]}
+    first = {own[0] for own in lists}
+    later = {each for own in lists for each in own[1:]}
     return any(set(own) <= names for own in lists) or any(not each.isdecimal() for each in first & later)
 
 
@@ -334,5 +375,8 @@ def _is_one_hot(labels: Array) -> bool:
 
 
 def _present(labels: Array) -> Array:
-    found = labels.astype(bool) if labels.dtype == object else np.isfinite(labels)
+    if labels.dtype == object:
+        found = labels.astype(bool)
+    else:
+        found = np.isfinite(labels)
     return np.asarray(found.reshape(len(labels), -1).all(axis=1))

@@ -66,19 +66,26 @@ class XYDataset:
 def reader_of(dataset: XYDataset) -> Callable[[Sequence[int]], tuple[Array, Array] | None]:
     """Return `dataset.take` for the batches of one pass. It examines the dataset only once."""
     is_own = getattr(dataset.take, "__func__", None) is not XYDataset.take
-    return dataset.take if is_own else partial(_rows, _arrays_of(dataset))
+    if is_own:
+        return dataset.take
+    return partial(_rows, _arrays_of(dataset))
 
 
 def _arrays_of(dataset: XYDataset) -> tuple[Array, Array] | None:
     are_arrays = all(isinstance(each, np.ndarray) or is_tensor(each) for each in (dataset.x, dataset.y))
     if not (are_arrays and declared(dataset, "has_plain_items")):
         return None
-    x, y = np.asarray(dataset.x), np.asarray(dataset.y)
-    return None if x.dtype.hasobject or y.dtype.hasobject else (x, y)
+    x = np.asarray(dataset.x)
+    y = np.asarray(dataset.y)
+    if x.dtype.hasobject or y.dtype.hasobject:
+        return None
+    return (x, y)
 
 
 def _rows(arrays: tuple[Array, Array] | None, indices: Sequence[int]) -> tuple[Array, Array] | None:
-    return None if arrays is None else (arrays[0][indices], arrays[1][indices])
+    if arrays is None:
+        return None
+    return (arrays[0][indices], arrays[1][indices])
 
 
 def _by_position(values: Any) -> Any:
@@ -86,4 +93,6 @@ def _by_position(values: Any) -> Any:
 
     Anything else is returned unchanged.
     """
-    return values.to_numpy() if hasattr(values, "to_numpy") else values
+    if hasattr(values, "to_numpy"):
+        return values.to_numpy()
+    return values

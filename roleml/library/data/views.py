@@ -76,7 +76,9 @@ class DatasetView(ABC):
     def state_dict(self) -> dict[str, Any]:
         """Return the state of the sampler, for the order of further passes. It excludes the current pass."""
         sampler = self.index_sampler
-        return {"index_sampler": sampler.state_dict()} if isinstance(sampler, Stateful) else {}
+        if isinstance(sampler, Stateful):
+            return {"index_sampler": sampler.state_dict()}
+        return {}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         sampler = self.index_sampler
@@ -131,10 +133,13 @@ class _Reader:
         if view.modifier is not identity:
             return None
         if view.dataset is not self._dataset:
-            self._dataset, self._take = view.dataset, None
+            self._dataset = view.dataset
+            self._take = None
             if isinstance(view.dataset, XYDataset) and declared(view, "has_plain_items"):
                 self._take = reader_of(view.dataset)
-        return None if self._take is None else self._take(indices)
+        if self._take is None:
+            return None
+        return self._take(indices)
 
 
 class Samples(Iterator[Any]):
@@ -195,7 +200,10 @@ class DatasetBatchView(DatasetView):
     def number_of_batches(self) -> int:
         """The number of batches in a pass over all samples."""
         whole, rest = divmod(len(self), self.batch_size)
-        return whole + (not self.drop_last and rest > (1 if whole and self.joins_single else 0))
+        is_joined = self.joins_single and whole > 0 and rest == 1
+        if self.drop_last or rest == 0 or is_joined:
+            return whole
+        return whole + 1
 
     def __iter__(self) -> Iterator[Any]:
         return _Pass(self._batches())
@@ -212,7 +220,10 @@ class DatasetBatchView(DatasetView):
         while batch:
             if len(batch) < self.batch_size and self.drop_last:
                 return
-            following = list(islice(indices, self.batch_size)) if self.joins_single else []
+            if self.joins_single:
+                following = list(islice(indices, self.batch_size))
+            else:
+                following = []
             if len(following) == 1 < self.batch_size:
                 batch += following
                 following = []

@@ -75,7 +75,12 @@ class CiFar10SlicedDataset(XYDataset):
     def __init__(self, root: str | os.PathLike[str], index: int | Iterable[int] | None = None) -> None:
         if index is None:
             index = range(10)
-        numbers = list(index) if isinstance(index, Iterable) else [index]
+        if isinstance(index, Iterable):
+            numbers = list(index)
+        else:
+            numbers = [index]
         x = load_array_from_files(*(Path(root) / f"data_{number}.npy" for number in numbers))
         y = load_array_from_files(*(Path(root) / f"labels_{number}.npy" for number in numbers))
-        super().__init__(rows_to_images(x) if x.ndim == 2 else x, y.astype(np.int64, copy=False))
+        if x.ndim == 2:
+            x = rows_to_images(x)
+        super().__init__(x, y.astype(np.int64, copy=False))

@@ -73,20 +73,27 @@ class Cells:
     def words(self) -> Words:
         """Return the different cells. A typed number differs from the text that looks like it."""
         cells: Sequence[Any] = self.strings()
-        if typed := set(map(type, cells)) != {str}:
+        typed = set(map(type, cells)) != {str}
+        if typed:
             cells = list(zip(cells, map(type, cells), strict=True))
         places = {cell: at for at, cell in enumerate(dict.fromkeys(cells))}
         codes = np.fromiter(map(places.__getitem__, cells), np.int32, len(cells))
-        return Words([cell for cell, _ in places] if typed else list(places), codes)
+        if typed:
+            return Words([cell for cell, _ in places], codes)
+        return Words(list(places), codes)
 
     def may_be(self, word: str) -> Array:
         """Return a mask that includes each cell that is this word, and few others."""
         cells = self.parsed()
         if isinstance(cells, Words):
-            return np.asarray(cells.codes == (cells.words.index(word) if word in cells.words else -1))
-        if (number := floats([word], cells.sign or ".", UNKNOWN)) is None:
+            code = cells.words.index(word) if word in cells.words else -1
+            return np.asarray(cells.codes == code)
+        number = floats([word], cells.sign or ".", UNKNOWN)
+        if number is None:
             return np.zeros(len(self), bool)
-        return np.asarray(cells.values == number if np.isfinite(number[0]) else ~np.isfinite(cells.values))
+        if np.isfinite(number[0]):
+            return np.asarray(cells.values == number)
+        return np.asarray(~np.isfinite(cells.values))
 
     def has(self, sign: str) -> bool:
         """Tell whether a character is in any cell."""
@@ -106,9 +113,13 @@ class Cells:
             one_of_each = {type(cell): cell for cell in self._strings}.values()
             return Numbers(np.array([float(cell or "nan") for cell in self]), "", [*one_of_each, *sample])
         sign = "," if decisive(sample, ",") else "."
-        if floats(sample, sign, gaps) is None or (values := self.floats(sign, gaps)) is None:
+        if floats(sample, sign, gaps) is None:
             return None
-        if not (proof := decisive(sample, sign)):
+        values = self.floats(sign, gaps)
+        if values is None:
+            return None
+        proof = decisive(sample, sign)
+        if not proof:
             if not self.has(sign):
                 return Numbers(values, "", sample)
             strings = self.strings()
@@ -121,19 +132,28 @@ def parsed(column: Any, gaps: frozenset[str], *, numbers: bool = True) -> Array 
     """Return a column of a chunk in the form for its conversion. Without `numbers`, strings are `Words`."""
     if isinstance(column, np.ndarray | Numbers | Words):
         return column
-    cells = column if isinstance(column, Cells) else Cells(column)
-    return cells.parsed(gaps) if numbers else cells.words()
+    if isinstance(column, Cells):
+        cells = column
+    else:
+        cells = Cells(column)
+    if numbers:
+        return cells.parsed(gaps)
+    return cells.words()
 
 
 def decisive(cells: Sequence[str], sign: str) -> str | None:
     """Return a plain number in which `sign` can only be the decimal sign."""
     found = _DECISIVE[sign].search("\n".join(cells))
-    return found[0] if found else None
+    if found:
+        return found[0]
+    return None
 
 
 def floats(cells: Sequence[str], sign: str = ".", gaps: Collection[str] = ("",)) -> Array | None:
     """Return the numbers if Python can read all cells that are not `gaps`, which is much faster."""
-    plain = [cell.replace(",", ".") for cell in cells] if sign == "," else cells
+    plain = cells
+    if sign == ",":
+        plain = [cell.replace(",", ".") for cell in cells]
     try:
         found = np.fromiter(map(float, plain), np.float64, len(cells))
     except ValueError:
@@ -142,4 +162,6 @@ def floats(cells: Sequence[str], sign: str = ".", gaps: Collection[str] = ("",))
         except ValueError:
             return None
     text = "\n".join(cells) + "\n"
-    return None if "_" in text or (sign == "," and re.search(r"\.\d|\d\.|,\n", text)) else found
+    if "_" in text or (sign == "," and re.search(r"\.\d|\d\.|,\n", text)):
+        return None
+    return found

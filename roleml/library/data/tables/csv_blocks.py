@@ -26,10 +26,12 @@ def read_block(text: str, delimiter: str, width: int, *, quotes: bool) -> Sequen
     """Return the columns, or None unless each line is a row of `width` cells with regular quotes."""
     if "\r" in text:
         text = text.replace("\r\n", "\n").replace("\r", "\n")
-    text = text if text.endswith("\n") else f"{text}\n"
+    if not text.endswith("\n"):
+        text = f"{text}\n"
     data = text.encode(errors="surrogatepass")
     signs = np.frombuffer(data, np.uint8)
-    lines, quotes = int(np.count_nonzero(signs == ord("\n"))), quotes and '"' in text
+    lines = int(np.count_nonzero(signs == ord("\n")))
+    quotes = quotes and '"' in text
     if lines < _LEAST_LINES or not delimiter.isascii() or delimiter in '"\r\n' or text.isspace():
         return None
     if delimiter == " " and (text[0] == " " or "  " in text or "\n " in text):
@@ -37,7 +39,8 @@ def read_block(text: str, delimiter: str, width: int, *, quotes: bool) -> Sequen
     if ("`" in text and "```" in text) or (quotes and not _has_regular_quotes(signs, delimiter)):
         return None
     try:
-        if arrow := _arrow():
+        arrow = _arrow()
+        if arrow:
             return _with_arrow(arrow, data, delimiter, (lines, width), quotes)
         return _with_numpy(text, delimiter, (lines, width), quotes)
     except ValueError:  # such as a row with too few cells
@@ -46,7 +49,8 @@ def read_block(text: str, delimiter: str, width: int, *, quotes: bool) -> Sequen
 
 def _has_regular_quotes(signs: Array, delimiter: str) -> bool:
     """Tell whether all quotes enclose whole cells without line breaks, or are doubled within them."""
-    places, beside = np.flatnonzero(signs == ord('"')), list(f'{delimiter}"\n'.encode())
+    places = np.flatnonzero(signs == ord('"'))
+    beside = list(f'{delimiter}"\n'.encode())
     if (np.searchsorted(places, np.flatnonzero(signs == ord("\n"))) % 2).any():
         return False
     outside = np.concatenate([signs[places[::2] - 1], signs[places[1::2] + 1]])
@@ -74,7 +78,9 @@ def _with_arrow(
         arrow.csv.ParseOptions(delimiter=delimiter, quote_char=quotes and '"'),
         arrow.csv.ConvertOptions(column_types=dict.fromkeys(names, arrow.string()), check_utf8=False),
     )
-    return [_ArrowCells(arrow, each.chunk(0)) for each in table.columns] if len(table) == shape[0] else None
+    if len(table) == shape[0]:
+        return [_ArrowCells(arrow, each.chunk(0)) for each in table.columns]
+    return None
 
 
 class _ArrowCells(Cells):
@@ -82,7 +88,8 @@ class _ArrowCells(Cells):
 
     def __init__(self, arrow: Any, array: Any) -> None:
         super().__init__()
-        self._arrow, self._array = arrow, array
+        self._arrow = arrow
+        self._array = array
         self._sample: list[str] = []
 
     def __len__(self) -> int:
@@ -100,8 +107,10 @@ class _ArrowCells(Cells):
 
     def words(self) -> Words:
         encoded = self._array.dictionary_encode()
-        written, codes = encoded.dictionary.to_pylist(), np.from_dlpack(encoded.indices)
-        if (words := list(map(str.strip, written))) == written:
+        written = encoded.dictionary.to_pylist()
+        codes = np.from_dlpack(encoded.indices)
+        words = list(map(str.strip, written))
+        if words == written:
             return Words(words, codes)
         words, places = Cells(words).words()
         return Words(words, places[codes])
@@ -112,14 +121,19 @@ class _ArrowCells(Cells):
     def floats(self, sign: str, gaps: frozenset[str]) -> Array | None:
         if sign == "." and gaps.isdisjoint(map(str.lower, self.sample())):
             with suppress(ValueError):  # most columns need nothing else
-                if np.isfinite(found := np.from_dlpack(self._array.cast(self._arrow.float64()))).all():
+                found = np.from_dlpack(self._array.cast(self._arrow.float64()))
+                if np.isfinite(found).all():
                     return found
-        array = self._arrow.compute.ascii_trim_whitespace(self._array) if self.has(" ") else self._array
+        if self.has(" "):
+            array = self._arrow.compute.ascii_trim_whitespace(self._array)
+        else:
+            array = self._array
         _, offsets, data = array.buffers()
         ends = np.frombuffer(offsets, np.int32, len(array) + 1)
         last = np.frombuffer(data, np.uint8).take(ends[1:] - 1)
         present = (last >= ord("0")) & (last <= ord("9")) & (ends[1:] > ends[:-1])
-        if not (complete := present.all()):
+        complete = present.all()
+        if not complete:
             others = array.filter(self._mask(~present)).unique().to_pylist()
             if not all(each.lower() in gaps for each in others):
                 return None
@@ -127,7 +141,8 @@ class _ArrowCells(Cells):
             swapped = data.to_pybytes().translate(bytes.maketrans(b",.", b".,"))
             array = self._of(array.type, len(array), offsets, swapped)
         try:
-            numbers = (array if complete else array.filter(self._mask(present))).cast(self._arrow.float64())
+            filled = array if complete else array.filter(self._mask(present))
+            numbers = filled.cast(self._arrow.float64())
         except ValueError:
             return None
         if complete:
@@ -181,7 +196,10 @@ class _LoadedCells(Cells):
 
     def __init__(self, values: Array, sample: list[str], table: Callable[[], list[Array]], at: int) -> None:
         super().__init__()
-        self._values, self._sample, self._table, self._at = values, sample, table, at
+        self._values = values
+        self._sample = sample
+        self._table = table
+        self._at = at
 
     def __len__(self) -> int:
         return len(self._values)

@@ -38,8 +38,10 @@ _BINARY = re.compile(
     rb"PK\x03\x04|\xd0\xcf\x11\xe0|PAR1\x15|ARROW1\0|\x89|\xff\xd8|\x93N|\x1f\x8b|BZh\d1AY|\xfd7z"
     rb"|\(\xb5/\xfd|SQLite format|%PDF-"
 )
-#: the characters that are read at once, and the number of parts in which an irregular block is tried again
-_BLOCK, _PARTS = 1 << 21, 16
+#: the number of characters that are read at once
+_BLOCK = 1 << 21
+#: A block that the fast parser refuses is cut into this many slices, which are tried one by one.
+_PARTS = 16
 #: in Western text, other bytes than ASCII stand alone or in pairs, and no symbol is inside a word
 _NOT_WESTERN = re.compile(
     rb"[\x80-\xff]{4}|[\x81\x8d\x8f\x90\x9d]|[\xc0-\xff]{3}|[a-z][\xb3\xb9\xbf\x9f][a-z]"
@@ -114,12 +116,17 @@ class TextFile:
             if _BINARY.match(block):
                 raise ValueError(f"{self.path} is not a text file; unpack it, or save it as CSV or .xlsx")
             if 4 * block.count(0) > len(block):
-                return "utf-16-le" if block[1::2].count(0) > block[::2].count(0) else "utf-16-be"
+                if block[1::2].count(0) > block[::2].count(0):
+                    return "utf-16-le"
+                return "utf-16-be"
             decoder = codecs.getincrementaldecoder("utf-8")()
             in_line = 0
             try:
                 while _is_ascii(block, decoder) or decoder.decode(block, final=not block) or block:
-                    in_line = 0 if b"\n" in block or b"\r" in block else in_line + len(block)
+                    if b"\n" in block or b"\r" in block:
+                        in_line = 0
+                    else:
+                        in_line = in_line + len(block)
                     if in_line > LIMITS["line length"].most:  # `blocks` refuses it
                         break
                     block = file.read(1 << 20)
@@ -142,9 +149,18 @@ def read_delimited(path: Path, options: ReadOptions) -> Grid:
     _check_size(path, top, options.delimiter)
     if len(top) == 1 and len(top[0]) > _BLOCK and options.header is None:
         raise ValueError(f"{path} is one line of {len(top[0]):,} characters; write a row on each line")
-    stated = re.fullmatch(r'"?sep=(.)"?[\r\n]*', top[0]) if top else None
-    delimiter = options.delimiter or (stated[1] if stated else _find_delimiter(top))
-    delimiter = "\t" if delimiter in ("tab", "\\t") else delimiter
+    if top:
+        stated = re.fullmatch(r'"?sep=(.)"?[\r\n]*', top[0])
+    else:
+        stated = None
+    if options.delimiter:
+        delimiter = options.delimiter
+    elif stated:
+        delimiter = stated[1]
+    else:
+        delimiter = _find_delimiter(top)
+    if delimiter in ("tab", "\\t"):
+        delimiter = "\t"
     if len(delimiter) != 1:
         raise option_error("delimiter", f"is {delimiter!r}; write one character, or 'tab'")
     csv.field_size_limit(max(csv.field_size_limit(), LIMITS["line length"].most))  # for long texts
@@ -160,11 +176,17 @@ def read_delimited(path: Path, options: ReadOptions) -> Grid:
 
 def _check_size(path: Path, top: Sequence[str], delimiter: str | None) -> None:
     """Raise ValueError if the first lines show that a table is beyond a limit. They are not parsed yet."""
-    signs = delimiter if delimiter and len(delimiter) == 1 else "\t;,|"
+    if delimiter and len(delimiter) == 1:
+        signs = delimiter
+    else:
+        signs = "\t;,|"
     longest = re.sub('"[^"]*"', "", max(top, key=len, default=""))
     columns = 1 + max(map(longest.count, signs))
     check_size(str(path), 0, columns)
-    rows = path.stat().st_size * len(top[1:]) // max(sum(map(len, top[1:])), 1) if len(top) > 99 else 0
+    if len(top) > 99:
+        rows = path.stat().st_size * len(top[1:]) // max(sum(map(len, top[1:])), 1)
+    else:
+        rows = 0
     if rows * columns > 4 * LIMITS["cells"].most:  # later lines may be longer; else the rows are counted
         check_size(str(path), rows, columns, "about ")
 
@@ -187,7 +209,9 @@ class _Reader:
     def rows(self, body: Body | None = None) -> Generator[Any, None, None]:
         """Yield the rows that are not empty. A library reads the regular lines of `body`, as a `Block`."""
         with closing(self.file.blocks(self.size)) as blocks:
-            texts = map(_with_doubled_quotes, blocks) if self.escaped else blocks
+            texts: Iterator[str] = blocks
+            if self.escaped:
+                texts = map(_with_doubled_quotes, blocks)
             line = 1
             #: lines that are read, and wait for their turn
             waiting = deque[str]()
@@ -196,7 +220,8 @@ class _Reader:
                 while True:
                     while waiting:
                         yield waiting.popleft()
-                    if (following := next(texts, None)) is None:
+                    following = next(texts, None)
+                    if following is None:
                         return
                     waiting.extend(_lines(following))  # a cell in quotes goes on in the next block
 
@@ -204,17 +229,22 @@ class _Reader:
             for text in texts:
                 if body and line == 1 and len(text) < self.size:
                     body = body._replace(first=body.first + body.small)
-                if body and line >= body.first and (block := self._block(text, line, body)):
-                    yield block
-                    line = block.lines.stop
-                    continue
+                if body and line >= body.first:
+                    block = self._block(text, line, body)
+                    if block:
+                        yield block
+                        line = block.lines.stop
+                        continue
                 waiting.extend(_lines(text))
-                step, careful = len(waiting) // _PARTS + 1, line
+                step = len(waiting) // _PARTS + 1
+                careful = line
                 size = len(waiting) if body and line < body.first else step  # the rest is not tried yet
                 while waiting:
                     if body and line >= max(body.first, careful):
-                        part, size = list(islice(waiting, size)), step
-                        if block := self._block("".join(part), line, body):
+                        part = list(islice(waiting, size))
+                        size = step
+                        block = self._block("".join(part), line, body)
+                        if block:
                             yield block
                             line = block.lines.stop
                             rest = list(islice(waiting, len(part), None))
@@ -223,20 +253,25 @@ class _Reader:
                             continue
                         careful = line + step
                     before = reader.line_num
-                    if cells := self._next_row(reader, line):
+                    cells = self._next_row(reader, line)
+                    if cells:
                         yield line, cells
                     line += reader.line_num - before
 
     def _block(self, text: str, line: int, body: Body) -> Block | None:
         columns = read_block(text, self.delimiter, body.width, quotes=not self.literal)
-        return body.block(line, columns) if columns else None
+        if columns:
+            return body.block(line, columns)
+        return None
 
     def _reader(self, lines: Iterator[str]) -> Any:
         delimiter = self.delimiter
         # a space may follow a closing quote
         spaces = re.compile(rf'(?<=[^"]") +(?={re.escape(delimiter)}|[\r\n]*$)')
+        if delimiter != " ":
+            lines = (spaces.sub("", line) if '" ' in line else line for line in lines)
         return csv.reader(
-            (spaces.sub("", line) if '" ' in line and delimiter != " " else line for line in lines),
+            lines,
             delimiter=delimiter,
             skipinitialspace=True,
             quoting=csv.QUOTE_NONE if self.literal else csv.QUOTE_MINIMAL,
@@ -252,7 +287,9 @@ class _Reader:
                 'write "" for a quote inside it'
             ) from error
         fence = len(cells) == 1 and cells[0].startswith("```")
-        return cells if any(cells) and not fence and not (self.stated and line == 1) else None
+        if any(cells) and not fence and not (self.stated and line == 1):
+            return cells
+        return None
 
 
 def _is_ascii(block: bytes, decoder: codecs.IncrementalDecoder) -> bool:
@@ -292,10 +329,14 @@ def _find_delimiter(lines: Sequence[str]) -> str:
         except csv.Error:
             return 0
         widths = Counter(len(row) for row in rows if len(row) > 1)
-        return max(widths.values()) if 2 * widths.total() > len(rows) else 0
+        if 2 * widths.total() > len(rows):
+            return max(widths.values())
+        return 0
 
     best = max("\t;,|", key=fit)
     if fit(best):
         return best
     words = " ".join(lines[-5:]).replace('"', "").split()
-    return " " if fit(" ") and 2 * sum(map(is_value, words)) >= len(words) else ","
+    if fit(" ") and 2 * sum(map(is_value, words)) >= len(words):
+        return " "
+    return ","

@@ -60,10 +60,10 @@ def is_frame(value: Any) -> bool:
 
 
 def columns_of(frame: Any) -> list[Any]:
-    """Return the names of the columns of a table."""
-    return list(
-        frame if isinstance(frame, Mapping) else getattr(frame, "column_names", None) or frame.columns
-    )
+    """Return the column names of a dict, or of a table of pandas, polars, Arrow or Hugging Face."""
+    if isinstance(frame, Mapping):
+        return list(frame)
+    return list(getattr(frame, "column_names", None) or frame.columns)
 
 
 def as_rows(samples: Any) -> Any:
@@ -72,7 +72,9 @@ def as_rows(samples: Any) -> Any:
         return samples
     row = dict(samples.items())
     is_row = any(isinstance(each, str) or not hasattr(each, "__len__") for each in row.values())
-    return [row] if is_row else samples
+    if is_row:
+        return [row]
+    return samples
 
 
 def has_images(path: Path) -> bool:
@@ -111,14 +113,19 @@ def as_cell(value: Any) -> str:
             value = value.decode()
         except UnicodeDecodeError:  # binary data are not a text or a category
             return ""
-    return "" if value is None else name_of(value).strip()
+    if value is None:
+        return ""
+    return name_of(value).strip()
 
 
 def _cells(values: Any) -> Any:
     """Return the values of a column as an array if they are numbers or vectors, or else as strings."""
     if "dictionary<" in str(getattr(values, "type", None) or getattr(values, "dtype", "")):
         # Arrow's conversion to NumPy gives a category to each missing value.
-        values = values.to_pylist() if hasattr(values, "to_pylist") else values.tolist()
+        if hasattr(values, "to_pylist"):
+            values = values.to_pylist()
+        else:
+            values = values.tolist()
     if not isinstance(values, list | tuple):
         values = np.asarray(values)
         if values.dtype.kind in "fiu":
@@ -126,7 +133,9 @@ def _cells(values: Any) -> Any:
         if values.dtype.kind == "m":  # durations
             return values / np.timedelta64(1, "s")
     vectors = _vectors(values)
-    return list(map(as_cell, values)) if vectors is None else vectors
+    if vectors is None:
+        return list(map(as_cell, values))
+    return vectors
 
 
 def _vectors(values: Any) -> Array | None:
@@ -134,7 +143,11 @@ def _vectors(values: Any) -> Array | None:
 
     def plain(value: Any) -> Any:
         is_nested = isinstance(value, list) or (isinstance(value, np.ndarray) and value.dtype == object)
-        return list(map(plain, value)) if is_nested else np.nan if value is None else value
+        if is_nested:
+            return list(map(plain, value))
+        if value is None:
+            return np.nan
+        return value
 
     present = [not isinstance(value, float | None) for value in values]  # pandas has NaN for a missing list
     if not any(present) or not isinstance(values[present.index(True)], list | np.ndarray):
@@ -153,7 +166,8 @@ def _vectors(values: Any) -> Array | None:
 def _numbered(blocks: Iterable[Sequence[Any]]) -> Iterator[Chunk]:
     line = 1
     for columns in blocks:
-        if columns and (size := len(columns[0])):
+        if columns and len(columns[0]):
+            size = len(columns[0])
             yield range(line, line + size), list(map(_cells, columns))
             line += size
 
@@ -184,7 +198,8 @@ def _index_of(schema: Any) -> list[Any]:
 
 def _wants_numbers(column: str, classes: list[str], options: ReadOptions) -> bool:
     """Tell whether the options, or the schema of a saved model, know a column's classes by their numbers."""
-    key, schema = key_of(column), options.schema or {}
+    key = key_of(column)
+    schema = options.schema or {}
     described = [
         each
         for name, each in [*(options.types or {}).items(), *(options.rename or {}).items()]
@@ -193,8 +208,10 @@ def _wants_numbers(column: str, classes: list[str], options: ReadOptions) -> boo
     inputs = [each for each in schema.get("inputs", ()) if key_of(each["name"]) == key]
     described += [each.get("categories") or each["kind"] for each in inputs]
     if key in map(key_of, listed(options.target) or schema.get("target") or ["label", "labels"]):
-        is_regression = "regression" in (options.task, schema.get("task"))
-        described.append("number" if is_regression else options.classes or schema.get("classes"))
+        if "regression" in (options.task, schema.get("task")):
+            described.append("number")
+        else:
+            described.append(options.classes or schema.get("classes"))
     return "number" in described or any(
         each and isinstance(each, list | Mapping) and set(classes).isdisjoint(map(name_of, each))
         for each in described
@@ -203,7 +220,8 @@ def _wants_numbers(column: str, classes: list[str], options: ReadOptions) -> boo
 
 def _named(numbers: Any, classes: Sequence[str], column: str) -> list[str | None]:
     """Return the classes with these numbers. Hugging Face marks a missing label with -1."""
-    numbers = numbers.to_pylist() if hasattr(numbers, "to_pylist") else numbers
+    if hasattr(numbers, "to_pylist"):
+        numbers = numbers.to_pylist()
     try:
         return [None if at is None or at < 0 else classes[at] for at in numbers]
     except IndexError:
@@ -219,7 +237,8 @@ def with_index(table: Any, names: Iterable[Any], *, dates: bool = False) -> Any:
         return table
     wanted = set(map(key_of, names))
     for level in map(table.index.get_level_values, range(table.index.nlevels)):
-        key = key_of(name := "index" if level.name is None else name_of(level.name))
+        name = "index" if level.name is None else name_of(level.name)
+        key = key_of(name)
         if (key in wanted or (dates and level.dtype.kind == "M")) and key not in map(key_of, table.columns):
             table = table.set_axis(table.columns.to_flat_index(), axis=1).assign(**{name: level})
     return table
@@ -236,11 +255,18 @@ def _frame(given: Any, options: ReadOptions) -> Grid:
     frame = with_index(given, _named_columns(options), dates=options.target is not False)  # for `leaks`
     plain = isinstance(frame, Mapping)
     names = columns_of(frame)
-    sizes = {len(frame[name]) for name in names} if plain else {len(frame)}
+    if plain:
+        sizes = {len(frame[name]) for name in names}
+    else:
+        sizes = {len(frame)}
     if len(sizes) != 1:
         raise ValueError(f"the columns {some(names)} have different lengths: {some(sorted(sizes))}")
     check_size("the table", max(sizes), len(names))
-    features = frame.features if hasattr(type(frame), "features") else {}  # of Hugging Face
+    # of Hugging Face
+    if hasattr(type(frame), "features"):
+        features = frame.features
+    else:
+        features = {}
     labels = {name: each.names for name, each in features.items() if hasattr(each, "names")}
     if hasattr(type(frame), "schema") and not labels:  # of Arrow
         labels = _class_labels(frame.schema, options)
@@ -248,13 +274,19 @@ def _frame(given: Any, options: ReadOptions) -> Grid:
     def block(rows: slice) -> list[Any]:
         if hasattr(frame, "iloc"):
             return [column for _, column in frame.iloc[rows].items()]  # not a dict
-        found = {name: frame[name][rows] for name in names} if plain else frame[rows]
+        if plain:
+            found = {name: frame[name][rows] for name in names}
+        else:
+            found = frame[rows]
         return [_named(found[name], labels[name], name) if name in labels else found[name] for name in names]
 
     step = chunk_rows(len(names))
     slices = [slice(begin, begin + step) for begin in range(0, sizes.pop(), step)]
     grid = Grid("the table", unique_names(names), lambda: _numbered(map(block, slices)))
-    index = _index_of(frame.schema) if hasattr(type(frame), "schema") else names[len(columns_of(given)) :]
+    if hasattr(type(frame), "schema"):
+        index = _index_of(frame.schema)
+    else:
+        index = names[len(columns_of(given)) :]
     grid.index = [at for at, name in enumerate(names) if name in index]
     types = zip(grid.names, getattr(frame, "dtypes", ()), strict=False)
     grid.categories = {name: [] for name, kind in types if str(kind).lower().startswith("categor")} | labels
@@ -301,7 +333,8 @@ def _texts(path: Path, options: ReadOptions) -> Grid:
 
 @contextmanager
 def _reading_parquet(path: Path) -> Iterator[Any]:
-    arrow, parquet = extra("pyarrow", "tables", path), extra("pyarrow.parquet", "tables", path)
+    arrow = extra("pyarrow", "tables", path)
+    parquet = extra("pyarrow.parquet", "tables", path)
     try:
         with parquet.ParquetFile(path) as file:
             yield file
@@ -313,7 +346,9 @@ def _parquet(path: Path, options: ReadOptions) -> Grid:
     arrow = extra("pyarrow", "tables", path)
 
     def flattened(table: Any) -> Any:
-        return flattened(table.flatten()) if any(map(arrow.types.is_struct, table.schema.types)) else table
+        if any(map(arrow.types.is_struct, table.schema.types)):
+            return flattened(table.flatten())
+        return table
 
     def blocks() -> Iterator[Any]:
         with _reading_parquet(path) as file:
@@ -326,7 +361,8 @@ def _parquet(path: Path, options: ReadOptions) -> Grid:
     with _reading_parquet(path) as file:
         names = flattened(file.schema_arrow.empty_table()).column_names
         check_size(str(path), file.metadata.num_rows, len(names))
-        labels, index = _class_labels(file.schema_arrow, options), _index_of(file.schema_arrow)
+        labels = _class_labels(file.schema_arrow, options)
+        index = _index_of(file.schema_arrow)
     # a partitioned table has some columns only in the names of its folders, such as site=north
     folders = takewhile(lambda folder: "=" in folder.name, path.parents)
     pairs = (unquote(each.name).removesuffix("__HIVE_DEFAULT_PARTITION__").split("=", 1) for each in folders)
@@ -339,10 +375,14 @@ def _parquet(path: Path, options: ReadOptions) -> Grid:
 
 def _workbook(path: Path, options: ReadOptions) -> Grid:
     notes: list[str] = []
-    places, width, progress = [], 0, Progress(str(path))
+    places = []
+    width = 0
+    progress = Progress(str(path))
     with Store() as store:  # openpyxl is slow, so it reads the sheet once
         for line, values in sheet_rows(path, options.sheet, notes):
-            if cells := {at: cell for at, value in values.items() if (cell := as_cell(value))}:
+            cells = {at: as_cell(value) for at, value in values.items()}
+            cells = {at: cell for at, cell in cells.items() if cell}
+            if cells:
                 places.append(store.add(pickle.dumps((line, cells))))
                 width = max(width, max(cells) + 1)
                 progress.add(1)

@@ -58,7 +58,8 @@ class Grid:
 
     def note(self, text: str) -> None:
         """Add a note, once for all passes."""
-        if (line := f"{self.name}: {text}") not in self.notes:
+        line = f"{self.name}: {text}"
+        if line not in self.notes:
             self.notes.append(line)
 
 
@@ -83,7 +84,8 @@ class Body(NamedTuple):
         """Return the cells from a line on as a block, or None if a row may have to be left out."""
         empty = repeated = np.ones(len(columns[0]), bool)
         for at, column in enumerate(columns):
-            empty = empty & column.may_be("") if empty.any() else empty
+            if empty.any():
+                empty = empty & column.may_be("")
             if self.header and repeated.any():
                 repeated = repeated & column.may_be(self.header[at])
         if empty.any() or (self.header and repeated.any()):
@@ -121,7 +123,9 @@ def unique_names(cells: Iterable[object]) -> list[str]:
     names: dict[str, None] = {}
     for number, cell in enumerate(cells, 1):
         name = tidy(str(cell))
-        names[name if name and name not in names else f"{name or 'unnamed'} {number}"] = None
+        if not name or name in names:
+            name = f"{name or 'unnamed'} {number}"
+        names[name] = None
     return list(names)
 
 
@@ -146,16 +150,21 @@ def grid_of_rows(
     header, begin = _find_header(top, options)
     if header is None and options.header:
         raise option_error("header", f"is {options.header}, but that line of {name} is empty")
-    cells = [str(number + 1) for number in range(len(top[begin][1]))] if header is None else top[header][1]
-    if shifted := header is not None and _lacks_first_name(cells, top[begin:]):
+    if header is None:
+        cells = [str(number + 1) for number in range(len(top[begin][1]))]
+    else:
+        cells = top[header][1]
+    shifted = header is not None and _lacks_first_name(cells, top[begin:])
+    if shifted:
         cells = ["", *cells]
 
     def chunks() -> Iterator[Chunk]:
-        size, names = chunk_rows(len(cells)), None if header is None else cells
+        size = chunk_rows(len(cells))
+        names = None if header is None else cells
         first = top[min(begin, len(top) - 1)][0] + size // 5
-        with closing(
-            in_blocks(Body(first, size - size // 5, len(cells), names)) if in_blocks else rows()
-        ) as reading:
+        body = Body(first, size - size // 5, len(cells), names)
+        reading = in_blocks(body) if in_blocks else rows()
+        with closing(reading):
             found: Any
             for kind, found in groupby(_body(islice(reading, begin, None), names, grid), type):
                 if kind is Block:
@@ -177,9 +186,12 @@ def _find_header(top: Sequence[Row], options: ReadOptions) -> tuple[int | None, 
     """Return the positions of the header, if there is one, and of the first row of data."""
     if options.header is not None:
         given = next((at for at, (line, _) in enumerate(top) if line == options.header), None)
-        return given, 0 if given is None else given + 1
+        if given is None:
+            return None, 0
+        return given, given + 1
     rows = [{at: cell for at, cell in enumerate(row) if cell.lower() not in UNKNOWN} for _, row in top]
-    lower, votes = rows[len(rows) // 2 :][-20:], Counter[int]()
+    lower = rows[len(rows) // 2 :][-20:]
+    votes = Counter[int]()
     for row in lower:
         votes.update({at: 1 if is_value(cell) else -1 for at, cell in row.items()})
     typed = {at for at, vote in votes.items() if vote > 0}
@@ -246,7 +258,9 @@ def _lacks_first_name(header: list[str], rows: Sequence[Row]) -> bool:
 
 def _body(rows: Iterable[Row | Block], header: list[str] | None, grid: Grid) -> Iterator[Row | Block]:
     """Yield the rows with equally many cells, without repeated headers, and totals and remarks at the end."""
-    width, short, previous = len(grid.names), False, 0
+    width = len(grid.names)
+    short = False
+    previous = 0
     totals = Counter[str]()
     #: the latest rows, as long as they may be the end
     end: list[Row] = []
@@ -254,7 +268,9 @@ def _body(rows: Iterable[Row | Block], header: list[str] | None, grid: Grid) -> 
         if isinstance(each, Block):
             yield from end
             yield each
-            end, previous, totals = [], each.lines[-1], totals + each.totals
+            end = []
+            previous = each.lines[-1]
+            totals = totals + each.totals
             continue
         line, cells = each
         if any(cells[width:]):
@@ -264,9 +280,14 @@ def _body(rows: Iterable[Row | Block], header: list[str] | None, grid: Grid) -> 
             )
         if cells == header or (len(cells) < width and cells[0].startswith("#")):
             continue
-        apart, previous = bool(end) or line > previous + 1 > 1, line
-        row = line, cells if len(cells) == width else (cells + [""] * width)[:width]
-        if total := next(filter(TOTAL.fullmatch, cells[:3] + cells[-1:]), None):
+        apart = bool(end) or line > previous + 1 > 1
+        previous = line
+        if len(cells) == width:
+            row = (line, cells)
+        else:
+            row = (line, (cells + [""] * width)[:width])
+        total = next(filter(TOTAL.fullmatch, cells[:3] + cells[-1:]), None)
+        if total:
             totals[total] += 1
         remark = apart and width > 1 and not any(cells[1:]) and " " in cells[0] and not is_value(cells[0])
         if len(end) < 20 and (remark or (total and totals[total] == 1)):

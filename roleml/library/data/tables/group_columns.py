@@ -35,12 +35,11 @@ def names_entity(name: str) -> bool:
 def repeating_identifiers(grid: Grid, names: Collection[str]) -> list[str]:
     """Return those of some columns that are identifiers by their name, and repeat in the first rows."""
     places = {name: at for at, name in enumerate(grid.names) if name in names and names_entity(name)}
-    return [
-        name
-        for lines, columns in islice(grid.chunks(), 1 if places else 0)
-        for name, at in places.items()
-        if len(set(map(as_cell, columns[at]))) < len(lines)
-    ]
+    if not places:
+        return []
+    for lines, columns in islice(grid.chunks(), 1):
+        return [name for name, at in places.items() if len(set(map(as_cell, columns[at]))) < len(lines)]
+    return []
 
 
 def groups_in(table: Table, names: Sequence[str]) -> Array | None:

@@ -20,7 +20,8 @@ __all__ = ["Encoder", "inputs_of"]
 
 def inputs_of(source: TableSource, train: Array, options: ReadOptions) -> list[Input]:
     """Describe the input columns. Means and deviations are those of the rows for training."""
-    table, found = source.table, []
+    table = source.table
+    found = []
     counts, means, deviations = moments(table.rows[block] for block in blocks(train))
     types = (options.types or {}).items()
     given = {key_of(name): list(map(name_of, kind)) for name, kind in types if not isinstance(kind, str)}
@@ -47,7 +48,8 @@ class Encoder:
     """
 
     def __init__(self, table: Table, inputs: Sequence[Input], *, normalize: bool) -> None:
-        self._rows, self._width = table.rows, 0
+        self._rows = table.rows
+        self._width = 0
         self.warnings: list[str] = []
         #: the place in a row, and the input for each number of a category, or -1
         self._categories: list[tuple[int, Array]] = []
@@ -60,7 +62,8 @@ class Encoder:
                 self._categories.append(
                     (column.at, np.append(np.where(unused, -1, places + self._width), -1))
                 )
-                if unknown := {word for word, at in zip(column.categories, places, strict=True) if at < 0}:
+                unknown = {word for word, at in zip(column.categories, places, strict=True) if at < 0}
+                if unknown:
                     found = f"the column {each.name!r} of {table.grids[0].name} has unknown categories"
                     self.warnings.append(
                         Quoting.of(f"{found}, which count as missing", some(sorted(unknown)))
@@ -72,11 +75,13 @@ class Encoder:
                 numbers += [(column.at + at, self._width + at, each.mean, *scale) for at in range(each.width)]
             self._width += each.width
         places, targets, self._fill, self._shift, self._scale = np.array(numbers).reshape(-1, 5).T
-        self._from, self._to = places.astype(int), targets.astype(int)
+        self._from = places.astype(int)
+        self._to = targets.astype(int)
 
     def __call__(self, indices: Array) -> Array:
         rows = self._rows[indices]
-        x, numbers = np.zeros((len(rows), self._width), np.float32), rows[:, self._from]
+        x = np.zeros((len(rows), self._width), np.float32)
+        numbers = rows[:, self._from]
         x[:, self._to] = (np.where(np.isnan(numbers), self._fill, numbers) - self._shift) / self._scale
         for at, inputs in self._categories:
             places = inputs[np.nan_to_num(rows[:, at], nan=-1).astype(int)]
@@ -86,7 +91,8 @@ class Encoder:
 
 def _are_rare(codes: Array, places: Array) -> Array:
     """Tell for each code whether its input has too few rows for the site. It then counts as missing."""
-    if (least := floors().least_rows) == 1:
+    least = floors().least_rows
+    if least == 1:
         return np.zeros(len(places), bool)
     of_rows = places[codes[~np.isnan(codes)].astype(int)] + 1
     return np.asarray(np.bincount(of_rows, minlength=places.max(initial=-1) + 2)[places + 1] < least)

@@ -19,7 +19,10 @@ def flat(record: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
     """Return a row whose nested objects are columns such as `address.city`."""
     found: dict[str, Any] = {}
     for key, value in record.items():
-        found |= flat(value, f"{prefix}{key}.") if isinstance(value, dict) else {f"{prefix}{key}": value}
+        if isinstance(value, dict):
+            found |= flat(value, f"{prefix}{key}.")
+        else:
+            found[f"{prefix}{key}"] = value
     return found
 
 
@@ -32,14 +35,17 @@ def json_records(file: TextFile) -> Records:
             if not text.strip() or text.startswith("```"):
                 continue
             whole = alone or text.lstrip().startswith("[") or text.strip() == "{"
+            if whole:
+                text += "".join(lines)
             try:
-                found = json.loads((text + "".join(lines) if whole else text).rstrip())
+                found = json.loads(text.rstrip())
             except json.JSONDecodeError as error:
                 raise ValueError(
                     f"line {number + error.lineno - 1} of {file.path} is not JSON ({error.msg}); write an "
                     "object on each line, or a list of objects"
                 ) from error
-            for line, record in enumerate(_rows_of(found) if whole else [found], number):
+            records = _rows_of(found) if whole else [found]
+            for line, record in enumerate(records, number):
                 if not isinstance(record, dict):
                     raise ValueError(f"row {line} of {file.path} is not a JSON object")  # noqa: TRY004
                 yield line, record
@@ -48,7 +54,9 @@ def json_records(file: TextFile) -> Records:
 def _rows_of(document: Any) -> list[Any]:
     """Return the rows of a document: a list, a list in an object, or the other forms that pandas writes."""
     if not isinstance(document, dict):
-        return document if isinstance(document, list) else [document]
+        if isinstance(document, list):
+            return document
+        return [document]
     values = list(document.values())
     lists = [each for each in values if isinstance(each, list)]
     tables = [each for each in lists if each and isinstance(each[0], dict)]

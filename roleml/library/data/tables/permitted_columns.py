@@ -22,7 +22,8 @@ def permitted_grid(piece: Piece, options: ReadOptions) -> Grid:
     Raises:
         ValueError: an option turns cells into the names of columns, or no column is left.
     """
-    grid, site = grid_of(piece.content, options), floors()
+    grid = grid_of(piece.content, options)
+    site = floors()
     if not isinstance(piece.content, Path):
         return grid
     plain = replace(options, target=None, header=None, delimiter=None, encoding=None)
@@ -31,7 +32,8 @@ def permitted_grid(piece: Piece, options: ReadOptions) -> Grid:
             "its rules let no run choose the names of the columns; remove 'header', 'delimiter' and "
             "'encoding', and name a column in 'target'"
         )
-    if rules := site.columns_of(piece.content):
+    rules = site.columns_of(piece.content)
+    if rules:
         grid = _with_columns(grid, _permitted(grid.names, rules))
     if site.active or (options.header, options.delimiter, options.encoding) == (None, None, None):
         headings.update(grid.names)

@@ -17,7 +17,9 @@ class Progress:
     """A count of rows, which is logged while the reading goes on."""
 
     def __init__(self, name: str) -> None:
-        self._name, self._rows, self._total = name, 0, ""
+        self._name = name
+        self._rows = 0
+        self._total = ""
         self._due_s = time.monotonic() + _INTERVAL_S
 
     def add(self, rows: int) -> None:
@@ -29,4 +31,5 @@ class Progress:
 
     def total(self, rows: int) -> None:
         """Begin the second pass, which converts so many rows."""
-        self._rows, self._total = 0, f" of {rows:,}"
+        self._rows = 0
+        self._total = f" of {rows:,}"

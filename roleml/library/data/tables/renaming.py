@@ -41,7 +41,9 @@ def rename(grids: Sequence[Grid], given: Mapping[Any, Any]) -> list[str]:
         if values.keys() & count.keys():
             _rename_values(grid, [values.get(key_of(name)) for name in grid.names])
     unknown = [name for name in given if key_of(name) not in found]
-    return [f"'rename' names columns that no table has: {some(unknown)}"] if unknown else []
+    if unknown:
+        return [f"'rename' names columns that no table has: {some(unknown)}"]
+    return []
 
 
 def _rename_values(grid: Grid, words: Sequence[Mapping[Any, Any] | None]) -> None:
@@ -59,7 +61,8 @@ def _rename_values(grid: Grid, words: Sequence[Mapping[Any, Any] | None]) -> Non
 
 
 def _renamed(cells: Any, words: Mapping[Any, Any]) -> list[str]:
-    cells, new = list(map(as_cell, cells)), list(map(as_cell, words.values()))
+    cells = list(map(as_cell, cells))
+    new = list(map(as_cell, words.values()))
     distinct = list(set(cells))
     places = positions(list(map(tidy, distinct)), list(map(as_cell, words)))
     meant = {cell: new[at] for cell, at in zip(distinct, places, strict=True) if at >= 0}

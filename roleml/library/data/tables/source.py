@@ -45,7 +45,8 @@ class TableSource(Source):
     @property
     def styles(self) -> dict[str, Style]:
         """How the inputs with numbers and dates are written."""
-        return {name: style for name in self.inputs if (style := self.table.columns[name].style)}
+        columns = self.table.columns
+        return {name: columns[name].style for name in self.inputs if columns[name].style}
 
     @cached_property
     def places_of_inputs(self) -> Array:
@@ -72,22 +73,30 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     def find(option: str, given: Any) -> list[str]:
         found = {str(name): spelling.get(name) or spelling.get(key_of(name)) for name in listed(given)}
         for name in (name for name in found if not found[name]):
-            who = "the model needs" if option == "schema" else f"{option!r} names"
+            if option == "schema":
+                who = "the model needs"
+            else:
+                who = f"{option!r} names"
             hint = did_you_mean(name, names) or f"; it has {some(names)}"
             raise ValueError(f"{grids[0].name} has no column {name!r}, which {who}{hint}")
         return list(filter(None, found.values()))
 
-    by = find("by", None if options.by in ("file", "folder") and pieces[0].client else options.by)
-    target = (
-        find("schema", schema.get("target")) if options.target is None else find("target", options.target)
-    )
+    if options.by in ("file", "folder") and pieces[0].client:
+        by = []
+    else:
+        by = find("by", options.by)
+    if options.target is None:
+        target = find("schema", schema.get("target"))
+    else:
+        target = find("target", options.target)
     of_files = options.group in ("file", "folder") and options.group == options.by and not by
-    group, time = find("group", None if of_files else options.group), find("time_column", options.time_column)
-    for option in (
-        option for option, own in (("group", group), ("time_column", time)) if set(own) & set(target)
-    ):
-        raise option_error(option, "names the target; choose another column")
-    text, files = find("text", options.text), find("files", options.files)
+    group = find("group", None if of_files else options.group)
+    time = find("time_column", options.time_column)
+    for option, columns in (("group", group), ("time_column", time)):
+        if set(columns) & set(target):
+            raise option_error(option, "names the target; choose another column")
+    text = find("text", options.text)
+    files = find("files", options.files)
     chosen = find("schema", list(agreed)) or text or files or find("columns", options.columns)
     kinds = {name: "category" for grid in grids for name in grid.categories}
     kinds |= {name: "category" for name in group if name not in chosen + time}
@@ -96,7 +105,9 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
             raise option_error("types", f"has {kind!r} for {name!r}; write number, date, category or a list")
         kinds[find("types", name)[0]] = kind if isinstance(kind, str) else "category"
     kinds |= {name: kind for name, kind in agreed.items() if kind != "vector"}
-    kinds |= dict.fromkeys(text + files + (names if names == ["text"] else []), "text")
+    kinds |= dict.fromkeys(text + files, "text")
+    if names == ["text"]:
+        kinds["text"] = "text"
     kinds |= dict.fromkeys(by, "category")
     splits = [name for name in names if key_of(name) in ("split", "part", "set", "subset")]
     withheld = {key_of(name) for grid in grids for name in grid.withheld} - set(map(key_of, names))
@@ -105,7 +116,11 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     if chosen and (target or options.target is False):
         ignored += _without(names, chosen + splits)
     unread = set(ignored) - {*by, *target, *group, *time}
-    watched = [] if options.target is False else repeating_identifiers(grids[0], unread)  # for `leaks`
+    # The search for leaks needs identifiers that repeat, even if the model does not get them.
+    if options.target is False:
+        watched = []
+    else:
+        watched = repeating_identifiers(grids[0], unread)
     kinds |= dict.fromkeys(watched, "category")
     unused = [*watched, *(name for name in group + time if name in ignored or name not in chosen + time)]
     unread -= set(watched)
@@ -116,23 +131,30 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     )
     source.notes = [*unknown, *(note for grid in grids for note in grid.notes), *table.notes]
     _read_structure(source, by, [name for name in splits if name in table.columns and name not in target])
-    source.groups, source.times = groups_in(table, group), times_in(table, time)
+    source.groups = groups_in(table, group)
+    source.times = times_in(table, time)
     source.structure += unused
     free = [name for name, each in table.columns.items() if each.filled and name not in source.structure]
-    files = files or ([] if chosen else [name for name in free if _names_images(table, name)][:1])
+    if not files and not chosen:
+        files = [name for name in free if _names_images(table, name)][:1]
     if not target and options.target is None and "text" not in (options.task, schema.get("task")):
         target = _guess_target(source, _without(free, chosen + files + time), bool(text))
     months = [name for name in target if table.columns[name].has_months and name not in kinds]
     if months and "regression" not in (options.task, schema.get("task")):  # classes keep their names
         types = {**(options.types or {}), **dict.fromkeys(months, "category")}
         return read_tables(pieces, replace(options, types=types))
-    source.target, source.labels = target, _labels(table, target)
-    source.classes = grids[0].categories.get(target[0]) if len(target) == 1 else None
+    source.target = target
+    source.labels = _labels(table, target)
+    if len(target) == 1:
+        source.classes = grids[0].categories.get(target[0])
+    else:
+        source.classes = None
     if files:
         return _images(source, files[0], pieces, options)
     source.inputs = _without(chosen, target) or _guess_inputs(source, free)
     source.notes[:0] = hints(table, [*target, *source.inputs])
-    if texts := [name for name in source.inputs if table.columns[name].kind == "text"]:
+    texts = [name for name in source.inputs if table.columns[name].kind == "text"]
+    if texts:
         if len(source.inputs) > 1:
             raise ValueError(
                 f"the column {texts[0]!r} of {grids[0].name} has texts, which cannot be one of several "
@@ -180,7 +202,10 @@ def _guess_target(source: TableSource, names: list[str], optional: bool) -> list
     rest = [name for name in names if not _is_identifier(source.table, name)]
     grids = zip(source.table.grids, np.cumsum([0, *source.table.sizes]), source.table.sizes, strict=False)
     tests = [grid for grid, begin, size in grids if size and source.parts[begin] == PARTS.index("test")]
-    hidden = _without(rest, [name for grid in tests for name in grid.names]) if tests else []
+    if tests:
+        hidden = _without(rest, [name for grid in tests for name in grid.names])
+    else:
+        hidden = []
     if len(hidden) == 1 and not usual:
         source.notes.append(f"the target is {hidden[0]!r}, which {tests[0].name} lacks; else set 'target'")
         return hidden
@@ -196,18 +221,21 @@ def _guess_target(source: TableSource, names: list[str], optional: bool) -> list
 
 
 def _guess_inputs(source: TableSource, free: list[str]) -> list[str]:
-    table, names = source.table, _without(free, source.target)
+    table = source.table
+    names = _without(free, source.target)
     unnamed = [name for name in names if not _is_identifier(table, name)]
     inputs = [name for name in unnamed if table.columns[name].kind != "text"] or unnamed
     texts = [name for name in unnamed if key_of(name) == "text" and table.columns[name].kind == "text"]
     if texts and source.target and all(table.columns[name].kind == "category" for name in inputs):
         source.notes.append(f"the only input is the column {texts[0]!r}; else set 'columns'")
         return texts
-    if empty := [
+    empty = [
         name for name, column in table.columns.items() if not column.filled and name not in source.structure
-    ]:
+    ]
+    if empty:
         source.notes.append(f"not used, as empty or binary: {some(empty)}")
-    if unused := _without(names, inputs):
+    unused = _without(names, inputs)
+    if unused:
         source.notes.append(
             f"not used, as texts or identifiers: {some(unused)}; else set 'columns' or 'text'"
         )
@@ -218,7 +246,8 @@ def is_pandas_index(table: Table, name: str) -> bool:
     """Tell whether a column was the index of a table of pandas, whose values may repeat."""
     if any(grid.names[at] == name for grid in table.grids for at in grid.index):
         return True
-    if not (found := _INDEX.fullmatch(name)) or found[1]:
+    found = _INDEX.fullmatch(name)
+    if not found or found[1]:
         return bool(found)
     return table.columns[name].kind == "number" and not (table.values(name) % 1).any()
 
@@ -235,7 +264,9 @@ def _is_identifier(table: Table, name: str) -> bool:
 
 
 def _names_images(table: Table, name: str) -> bool:
-    values: Any = table.values(name, slice(20)) if table.columns[name].kind in ("text", "category") else []
+    if table.columns[name].kind not in ("text", "category"):
+        return False
+    values = table.values(name, slice(20))
     found = [each for each in values if each and each.lower().endswith(IMAGE_SUFFIXES) and "://" not in each]
     return 2 * len(found) > len(values)
 
@@ -243,7 +274,9 @@ def _names_images(table: Table, name: str) -> bool:
 def _labels(table: Table, target: list[str]) -> Array | None:
     columns = [table.values(name) for name in target]
     if len(columns) < 2:
-        return columns[0] if columns else None
+        if columns:
+            return columns[0]
+        return None
     for at, values in enumerate(columns):
         if values.dtype == object:
             try:
@@ -263,5 +296,7 @@ def _images(source: TableSource, column: str, pieces: Sequence[Piece], options: 
     of_rows = np.array(tables, object).repeat(source.table.sizes).tolist()
     source.notes.append(f"the column {column!r} names the images; else list it in 'ignore'")
     images = named_images(source, source.table.values(column).tolist(), of_rows, options)
-    images.groups, images.times, images.listing = source.groups, source.times, source
+    images.groups = source.groups
+    images.times = source.times
+    images.listing = source
     return images

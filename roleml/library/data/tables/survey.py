@@ -44,7 +44,9 @@ class Survey:
     """The cells of one column of one file."""
 
     def __init__(self, grid: Grid, name: str, options: ReadOptions) -> None:
-        self.grid, self.name, self._options = grid, name, options
+        self.grid = grid
+        self.name = name
+        self._options = options
         self.missing = {name_of(each).lower() for each in listed(options.missing)}
         #: the cells that are missing among numbers and dates, in lower case
         self.gaps = UNKNOWN | self.missing if self.missing else UNKNOWN
@@ -81,7 +83,10 @@ class Survey:
             self.shapes.add(cells.shape[1:])
             self.bare = self._typed = True
             return
-        words = cells.sample if isinstance(cells, Numbers) else cells.words
+        if isinstance(cells, Numbers):
+            words = cells.sample
+        else:
+            words = cells.words
         if len(self.distinct) <= FEW:
             self.distinct.update(words[: 2 * FEW])
         self._whole = self._whole or any(map(str.isdecimal, words))
@@ -91,14 +96,21 @@ class Survey:
             self.bare = True
             if cells.sign:  # its proof may be a number that stands for a missing one
                 self._classify(words[0])
-            for cell in words if self.words else () if cells.sign else words[:3]:
+            if self.words:
+                examples = words
+            elif cells.sign:
+                examples = []
+            else:
+                examples = words[:3]
+            for cell in examples:
                 if cell.lower() not in self.gaps:
                     self._classify(cell)
         elif set(map(type, words)) == {str} and (plain := floats(words)) is not None:
             self.counts["number"] += int(np.count_nonzero(np.isfinite(plain)[cells.codes]))
             self.bare = self.bare or bool((abs(plain) > 0).any())
-            if cell := decisive(words, ".") or next((each for each in words if "." in each), None):
-                self._classify(cell)
+            example = decisive(words, ".") or next((word for word in words if "." in word), None)
+            if example:
+                self._classify(example)
         else:
             self._add_words(cells)
 
@@ -125,7 +137,8 @@ class Survey:
             self.units.add(unit)
         self.bare |= not unit and any(values.values())
         if isinstance(cell, Typed):
-            self._typed, self._percent = True, self._percent or isinstance(cell, Percent)
+            self._typed = True
+            self._percent = self._percent or isinstance(cell, Percent)
         elif len(values) == 1:
             self.styles.update(values)
         elif len(set(values.values())) > 1:
@@ -144,9 +157,13 @@ class Survey:
         Raises:
             ValueError: neither the file nor the training tells.
         """
-        both, cell, option = _STYLES[kind], self._ambiguous.get(kind), _OPTIONS[kind]
+        both = _STYLES[kind]
+        cell = self._ambiguous.get(kind)
+        option = _OPTIONS[kind]
         found = [each for each in both if each in self.styles] or [each for each in both if each in of_file]
-        delimiter, given = self.grid.delimiter, getattr(self._options, option)
+        delimiter = self.grid.delimiter
+        given = getattr(self._options, option)
+        earlier = (trained or {}).get(option)
         self._told = bool(given or len(found) == 1 or cell)
         if given:
             self._style = given
@@ -157,7 +174,7 @@ class Survey:
                     f"{cell!r} in {self.name!r} is read as a fraction, like the other columns; if its sign "
                     "separates thousands, remove it"
                 )
-        elif not found and (earlier := (trained or {}).get(option)) in both:
+        elif not found and earlier in both:
             self._style = str(earlier)
             if kind == "number" and earlier not in cell:
                 meant = name_of(number_of(cell)[0][self._style])
@@ -181,10 +198,14 @@ class Survey:
 
     def check_unit(self, trained: str | None, largest: float) -> None:
         """Raise ValueError if the numbers have another unit than in a training. `largest` is their size."""
-        where, units = f"the column {self.name!r}", self.units | ({"%"} if self._percent else set())
+        where = f"the column {self.name!r}"
+        units = set(self.units)
+        if self._percent:
+            units.add("%")
         if trained is None or (not units and not self.bare):
             return
-        if others := sorted(units - {trained}):
+        others = sorted(units - {trained})
+        if others:
             if not trained and len(units) == 1 and others[0] not in _FACTORS:
                 self.grid.note(f"{where} has the unit {others[0]!r}, and had none in the training")
                 return
@@ -212,22 +233,34 @@ class Survey:
         cells = parsed(cells, self.gaps, numbers=False)
         if isinstance(cells, Words):
             found = self._of_words(kind, cells, lines)[cells.codes]
+        elif isinstance(cells, Numbers):
+            found = cells.values.astype(np.float64)
         else:
-            found = (cells.values if isinstance(cells, Numbers) else cells).astype(np.float64)
+            found = cells.astype(np.float64)
         found[np.isinf(found)] = np.nan
         for mark in self.missing:
             found[found == number_of(mark)[0].get(".", np.nan)] = np.nan
-            if self._style == "," and (number := floats([mark], ",")) is not None:
-                found[found == number] = np.nan
+            if self._style == ",":
+                number = floats([mark], ",")
+                if number is not None:
+                    found[found == number] = np.nan
         return found
 
     def _of_words(self, kind: str, cells: Words, lines: Sequence[int]) -> Array:
-        if self._style == "." and (plain := floats(cells.words)) is not None:
-            return plain
+        if self._style == ".":
+            plain = floats(cells.words)
+            if plain is not None:
+                return plain
         places = [at for at, cell in enumerate(cells.words) if cell.lower() not in self.gaps]
-        found, words = np.full(len(cells.words), np.nan), [cells.words[at] for at in places]
-        values: Any = iso_dates(words) if kind == "date" else None
-        if values is None and None in (values := [self._value(kind, cell) for cell in words]):
+        found = np.full(len(cells.words), np.nan)
+        words = [cells.words[at] for at in places]
+        if kind == "date":
+            dates = iso_dates(words)
+            if dates is not None:
+                found[places] = dates
+                return found
+        values = [self._value(kind, cell) for cell in words]
+        if None in values:
             at = places[values.index(None)]
             raise ValueError(
                 f"line {lines[int(np.argmax(cells.codes == at))]} of {self.grid.name} has "
@@ -239,19 +272,26 @@ class Survey:
 
     def _value(self, kind: str, cell: str) -> float | None:
         own, values, _ = _meaning(cell)
-        values = values if own == kind else date_of(cell) if kind == "date" else {}
+        if own != kind:
+            if kind != "date":
+                return None
+            values = date_of(cell)
         return values.get(self._style, next(iter(values.values()), None))
 
 
 @lru_cache(1 << 15, typed=True)
 def _value_of(cell: str) -> tuple[str, Mapping[str, float], str]:
     values, unit = number_of(cell)
-    return ("number", values, unit) if values else ("date", date_of(cell), "")
+    if values:
+        return ("number", values, unit)
+    return ("date", date_of(cell), "")
 
 
 def _meaning(cell: str) -> tuple[str, Mapping[str, float], str]:
     """Return the kind of a cell, its value in each style, and its unit. A word has no values."""
-    return _value_of(cell) if may_be_value(cell) else ("word", {}, "")
+    if may_be_value(cell):
+        return _value_of(cell)
+    return ("word", {}, "")
 
 
 def kind_of(surveys: Sequence[Survey]) -> str:
@@ -267,16 +307,24 @@ def kind_of(surveys: Sequence[Survey]) -> str:
         {value for each in surveys for value in getattr(each, name)}
         for name in ("words", "distinct", "values_among_words", "units", "shapes")
     )
-    total, first = counts.total(), surveys[0]
+    total = counts.total()
+    first = surveys[0]
     if counts["vector"]:
-        return "vector" if counts["vector"] == total and len(shapes) == 1 else "text"
+        if counts["vector"] == total and len(shapes) == 1:
+            return "vector"
+        return "text"
     kind = max(("number", "date"), key=counts.__getitem__)
     if kind == "date" and any(map(_SEASON.fullmatch, words)) and len(words) > 1:
         return "category"
     mixed = counts["word"] > len(words) or 0 < counts[kind] <= 2 * counts["word"]
     if len(distinct) <= FEW and (len(units) > 1 or mixed):  # such as 0, 1, 2, 3+
         return "category"
-    least = 0 if len(words) <= 5 and len(among) > 20 else 0.5 if len(words) <= 20 else 0.9
+    if len(words) <= 5 and len(among) > 20:
+        least = 0.0
+    elif len(words) <= 20:
+        least = 0.5
+    else:
+        least = 0.9
     if counts[kind] >= least * total and len(units) < 10:
         if units & _FACTORS and any(each.bare for each in surveys):
             units.add("none")
@@ -287,4 +335,6 @@ def kind_of(surveys: Sequence[Survey]) -> str:
             )
         return kind
     many = len(words) > min(MOST_CATEGORIES, max(20, counts["word"] / 2)) or len(words) == total > 7
-    return "text" if many or len(units) >= 10 or len(among) > MOST_CATEGORIES else "category"
+    if many or len(units) >= 10 or len(among) > MOST_CATEGORIES:
+        return "text"
+    return "category"

@@ -83,7 +83,8 @@ class Table:
             if not sum(self.sizes):
                 raise ValueError(f"{grids[0].name} has no rows of data")
             self.columns = self._columns(names, kinds, surveys)
-            if not (unfit := {name for each in surveys for name in self._decide(each.surveys)}):
+            unfit = {name for each in surveys for name in self._decide(each.surveys)}
+            if not unfit:
                 break
             as_words |= unfit
         self._width = sum(math.prod(column.shape) for column in self.columns.values())
@@ -114,12 +115,18 @@ class Table:
     def _columns(
         self, names: Iterable[str], kinds: Mapping[str, str], surveyed: Sequence[_Surveyed]
     ) -> dict[str, Column]:
-        columns, at = {}, 0
+        columns = {}
+        at = 0
         for name in names:
             own = [each.surveys[name] for each in surveyed if name in each.surveys]
             kind = kinds.get(name) or kind_of(own)
             shapes = (shape for each in own for shape in each.shapes)
-            shape = next(shapes) if kind == "vector" else (2,) if kind == "text" else ()
+            if kind == "vector":
+                shape = next(shapes)
+            elif kind == "text":
+                shape = (2,)
+            else:
+                shape = ()
             months = kind == "date" and not any(is_value(cell) for each in own for cell in each.distinct)
             columns[name] = Column(kind, at, shape, has_months=months)
             at += math.prod(shape)
@@ -135,7 +142,8 @@ class Table:
         every = {style for each in typed for style in each.styles}
         for each in typed:
             trained = self._trained.get(each.name, {})
-            each.decide(self.columns[each.name].kind, styles if trained.keys() - {"unit"} else every, trained)
+            evidence = styles if trained.keys() - {"unit"} else every
+            each.decide(self.columns[each.name].kind, evidence, trained)
         return [name for name, each in surveys.items() if not each.fits(self.columns[name].kind)]
 
     def _convert(self, surveyed: _Surveyed, rows: Store, texts: Store) -> None:
@@ -161,10 +169,17 @@ class Table:
         found = {pair for each in surveys for pair in each.style(column.kind).items()}
         if len(found) > 1 and any(key == "unit" and value for key, value in found):
             found.discard(("unit", ""))
-        keys = Counter(key for key, _ in found) if len(surveys) > 1 else {}
+        if len(surveys) > 1:
+            keys: dict[str, int] = Counter(key for key, _ in found)
+        else:
+            keys = {}
         column.style = {key: value for key, value in sorted(found) if keys.get(key, 1) == 1}
-        if column.kind == "number" and (unit := self._trained.get(name, {}).get("unit")) is not None:
-            largest = np.nanmax(np.abs(self.values(name)), initial=0) if unit == "%" else 0
+        unit = self._trained.get(name, {}).get("unit")
+        if column.kind == "number" and unit is not None:
+            if unit == "%":
+                largest = np.nanmax(np.abs(self.values(name)), initial=0)
+            else:
+                largest = 0
             for each in surveys:
                 each.check_unit(unit, largest)
 
@@ -173,14 +188,21 @@ class Table:
         alike = defaultdict(list)
         for word in column.codes:
             usual = word in (word.lower(), word.upper(), word.title(), word.capitalize())
-            key = word.lower() if usual and not is_code(word) else word
+            if usual and not is_code(word):
+                key = word.lower()
+            else:
+                key = word
             alike[as_typed(key).removesuffix(".")].append(word)
         meant: dict[str, str] = {}
         for key, words in alike.items():
-            best = key if key in ("true", "false") else max(sorted(words), key=column.counts.__getitem__)
+            if key in ("true", "false"):
+                best = key
+            else:
+                best = max(sorted(words), key=column.counts.__getitem__)
             meant |= dict.fromkeys(words, best)
         column.categories = [meant[word] for word in column.codes]
-        if joined := next((words for words in alike.values() if len(words) > 1), None):
+        joined = next((words for words in alike.values() if len(words) > 1), None)
+        if joined:
             self.notes.append(f"spellings such as {joined[0]!r} and {joined[1]!r} in {name!r} count as one")
 
 
@@ -190,7 +212,8 @@ class _Surveyed:
     def __init__(self, grid: Grid, names: set[str], as_words: set[str], options: ReadOptions) -> None:
         self.surveys = {name: Survey(grid, name, options) for name in grid.names if name in names}
         places = {name: at for at, name in enumerate(grid.names)}
-        self.size, self.progress = 0, Progress(grid.name)
+        self.size = 0
+        self.progress = Progress(grid.name)
         self._places: list[tuple[int, int]] = []
         with Store() as store:
             for lines, columns in grid.chunks():
@@ -213,7 +236,10 @@ class _Surveyed:
 
 def _coded(cells: Any, column: Column, missing: Collection[str], texts: Store) -> Array:
     """Return the numbers of categories, or the places of texts."""
-    found = cells if isinstance(cells, Words) else Cells(list(map(as_cell, cells))).words()
+    if isinstance(cells, Words):
+        found = cells
+    else:
+        found = Cells(list(map(as_cell, cells))).words()
     present = [at for at, cell in enumerate(found.words) if cell.lower() not in missing]
     values = np.full((len(found.words), *column.shape), np.nan)
     if column.kind == "text":

@@ -72,14 +72,20 @@ def number_of(cell: str) -> tuple[dict[str, float], str]:
     text = unicodedata.normalize("NFKC", cell).replace("−", "-")
     if text.startswith("(") and text.endswith(")"):  # as accountants write it
         text = f"-{text[1:-1]}"
-    if not (match := _NUMBER.fullmatch(text)):
+    match = _NUMBER.fullmatch(text)
+    if not match:
         return {}, ""
     first, currency, second, digits, exponent, last, unit = match.groups("")
-    unit, sign, values = (currency + unit).strip(), "-" * ("-" in first + second + last), {}
+    unit = (currency + unit).strip()
+    sign = "-" * ("-" in first + second + last)
+    values = {}
     for decimal, pattern in _DIGITS.items():
-        if found := pattern.fullmatch(digits):
+        found = pattern.fullmatch(digits)
+        if found:
             whole = "".join(filter(str.isdecimal, found[1]))
-            values[decimal] = float(f"{sign}{whole}.{found[2] or 0}{exponent}") / (100 if unit == "%" else 1)
+            values[decimal] = float(f"{sign}{whole}.{found[2] or 0}{exponent}")
+            if unit == "%":
+                values[decimal] /= 100
     return values, unit
 
 
@@ -88,10 +94,14 @@ def date_of(cell: str) -> dict[str, float]:
 
     A month stands for its first day.
     """
-    if month := _MONTH.fullmatch(cell.lower()):
+    month = _MONTH.fullmatch(cell.lower())
+    if month:
         first = _days(month[1] or month[4], month[2] or month[3][:-1], "1")
-        return {} if first is None else dict.fromkeys(("day-first", "month-first"), float(first))
-    if not (match := _DATE.fullmatch(cell.lower())):
+        if first is None:
+            return {}
+        return dict.fromkeys(("day-first", "month-first"), float(first))
+    match = _DATE.fullmatch(cell.lower())
+    if not match:
         return {}
     a, between, b, c, hour, minute, second, half, zone, zone_hours, zone_minutes = match.groups("")
     orders = [(c, b, a), (c, a, b)]
@@ -101,8 +111,13 @@ def date_of(cell: str) -> dict[str, float]:
         orders = [(c, a, b)] * 2
     elif b.isalpha() or between == ".":
         orders = [(c, b, a)] * 2
-    hours = int(hour) % 12 + 12 * (half == "pm") if half else int(hour or 0)
-    offset = (int(zone_hours or 0) * 60 + int(zone_minutes or 0)) * (-1 if zone == "-" else 1)
+    if half:
+        hours = int(hour) % 12 + 12 * (half == "pm")
+    else:
+        hours = int(hour or 0)
+    offset = int(zone_hours or 0) * 60 + int(zone_minutes or 0)
+    if zone == "-":
+        offset = -offset
     time = ((hours * 60 + int(minute or 0) - offset) * 60 + float(second or 0)) / 86400
     days = {"day-first": _days(*orders[0]), "month-first": _days(*orders[1])}
     return {order: day + time for order, day in days.items() if day is not None}
@@ -128,7 +143,13 @@ def is_value(cell: str) -> bool:
 def _days(year: str, month: str, day: str) -> int | None:
     if len(year) not in (2, 4):
         return None
-    century = 0 if len(year) == 4 else 2000 if int(year) < 30 else 1900  # as in Excel
+    # as in Excel
+    if len(year) == 4:
+        century = 0
+    elif int(year) < 30:
+        century = 2000
+    else:
+        century = 1900
     named = next((number for number, name in enumerate(_MONTHS, 1) if name.startswith(month)), None)
     try:
         return (date(century + int(year), named or int(month), int(day)) - date(1970, 1, 1)).days

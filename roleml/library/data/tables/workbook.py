@@ -64,13 +64,16 @@ def sheet_rows(path: Path, sheet: str | None, notes: list[str]) -> Iterator[tupl
             notes += [text.format(some(cells, 3)) for text, cells in found.get(name, {}).items() if cells]
             for line, row in enumerate(book[name].iter_rows(), 1):
                 places = compress(count(), map(is_not, row, repeat(empty)))
-                if values := {at: _value(row[at]) for at in places}:
+                values = {at: _value(row[at]) for at in places}
+                if values:
                     yield line, values
 
 
 def _value(cell: Any) -> Any:
     is_percent = type(cell.value) in (int, float) and cell.has_style and cell.number_format.endswith("%")
-    return Percent(name_of(cell.value)) if is_percent else cell.value
+    if is_percent:
+        return Percent(name_of(cell.value))
+    return cell.value
 
 
 def _copy_values(path: Path, target: IO[bytes]) -> dict[str, dict[str, list[str]]]:
@@ -82,7 +85,10 @@ def _copy_values(path: Path, target: IO[bytes]) -> dict[str, dict[str, list[str]
     with zipfile.ZipFile(path) as book, zipfile.ZipFile(target, "w", zipfile.ZIP_DEFLATED, True, 1) as copy:
         sheets = _sheets(book)
         for name in dict.fromkeys(book.namelist()):
-            sheet = sheets.get(PurePosixPath(name).name) if "worksheets" in name else None
+            if "worksheets" in name:
+                sheet = sheets.get(PurePosixPath(name).name)
+            else:
+                sheet = None
             with book.open(name) as source, copy.open(name, "w", force_zip64=True) as out:
                 while block := source.read(1 << 20):
                     if sheet is not None:
