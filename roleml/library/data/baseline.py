@@ -1,4 +1,4 @@
-"""The scores of the trivial model, which always gives one answer, and the rare classes that it misses."""
+"""The scores of a baseline that always predicts the same value, and the rare classes that it misses."""
 
 from __future__ import annotations
 
@@ -12,18 +12,22 @@ from roleml.library.data.sources import Array
 __all__ = ["Baseline", "baseline_of", "rare_classes"]
 
 #: A class is rare below this share of an average class: with two classes, below 20% of the samples.
-_RARE = 0.4
+_RARE_FRACTION = 0.4
 
 
 class Baseline(NamedTuple):
-    """The answer that fits the training part best, in words, and its scores on another part."""
+    """A constant prediction, described in words, and its scores, such as `{"accuracy": 0.62}`."""
 
     answer: str
     scores: dict[str, float]
 
 
 def baseline_of(data: Data, part: str) -> Baseline | None:
-    """Return the trivial model's scores on a part, or None if the task has no such model."""
+    """Score a baseline that always predicts the most common training label, or the training mean.
+
+    `part` names the split to score, such as "test". Return None if that split or the training split is
+    empty, or if the task is not classification, multilabel or regression.
+    """
     schema = data.schema
     y = data.targets.y
     train = y[data.indices("train")]
@@ -31,10 +35,12 @@ def baseline_of(data: Data, part: str) -> Baseline | None:
     if not len(train) or not len(tested):
         return None
     if schema.task == "classification":
-        known = _counts(data, train)
-        counts = _counts(data, tested)
-        accuracy = float(counts[known.argmax()] / max(counts.sum(), 1))
-        return Baseline(f"the most common class, {schema.classes[known.argmax()]!r}", {"accuracy": accuracy})
+        train_counts = _count_per_class(data, train)
+        counts = _count_per_class(data, tested)
+        accuracy = float(counts[train_counts.argmax()] / max(counts.sum(), 1))
+        return Baseline(
+            f"the most common class, {schema.classes[train_counts.argmax()]!r}", {"accuracy": accuracy}
+        )
     if schema.task == "multilabel":
         accuracy = float(np.mean((tested > 0.5) == (train.mean(axis=0) > 0.5)))
         return Baseline("the most common value of each label", {"accuracy": accuracy})
@@ -42,20 +48,28 @@ def baseline_of(data: Data, part: str) -> Baseline | None:
         return None
     errors = (tested - train.mean(axis=0, dtype=float)).reshape(len(tested), -1)
     scores = {"mae": np.abs(errors).mean(), "rmse": np.sqrt(np.square(errors).mean(axis=0)).mean()}
-    return Baseline("the mean of the training part", {name: float(each) for name, each in scores.items()})
+    return Baseline("the mean of the training part", {name: float(score) for name, score in scores.items()})
 
 
 def rare_classes(data: Data) -> dict[str, float]:
-    """Return the rare classes with their share of the training samples, the rarest first."""
+    """Return the fraction of the training samples in each rare class, by class name, the rarest first.
+
+    A class is rare if it has less than 40% of the samples of an average class.
+    """
     if data.schema.task != "classification":
         return {}
-    counts = _counts(data, data.targets.y[data.indices("train")])
+    counts = _count_per_class(data, data.targets.y[data.indices("train")])
     shares = counts / max(counts.sum(), 1)
-    usual = 1 / max(int(np.count_nonzero(counts)), 1)
+    average_share = 1 / max(int(np.count_nonzero(counts)), 1)
     order = np.argsort(shares, kind="stable")
-    return {data.schema.classes[at]: float(shares[at]) for at in order if 0 < shares[at] < _RARE * usual}
+    return {
+        data.schema.classes[label]: float(shares[label])
+        for label in order
+        if 0 < shares[label] < _RARE_FRACTION * average_share
+    }
 
 
-def _counts(data: Data, y: Array) -> Array:
+def _count_per_class(data: Data, y: Array) -> Array:
+    """Count how often each class of `data` occurs in the labels `y`. Ignored labels do not count."""
     size = len(data.schema.classes)
     return np.bincount(y[(y >= 0) & (y < size) & (y != data.targets.ignored)].astype(int), minlength=size)

@@ -73,8 +73,9 @@ class IndexSampler(ABC):
     """
 
     def __init__(self, source: Dataset) -> None:
+        """Remember the dataset whose indices this sampler yields."""
         self.source = source
 
     @abstractmethod
     def __iter__(self) -> Iterator[int]:
-        """Start a new pass. A pass may be endless."""
+        """Yield the sample indices of a new pass over the dataset. A pass may be endless."""

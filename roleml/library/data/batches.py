@@ -27,11 +27,13 @@ __all__ = ["as_labels", "combine", "in_batches", "labelled_batches", "sampler_fo
 
 Array = npt.NDArray[Any]
 
-_divided: Cache[tuple[Array, Parts]] = Cache()
+_parts_cache: Cache[tuple[Array, Parts]] = Cache()
 
 
 def as_labels(y: Any) -> Array:
-    """Return labels as an array: whole numbers as int64, and others, such as prices, with their own type.
+    """Convert labels to an array.
+
+    Integers become int64, and floating-point labels keep their dtype.
 
     Raises:
         ValueError: the labels are not numbers, or the samples have different numbers of labels.
@@ -60,7 +62,7 @@ def as_labels(y: Any) -> Array:
 
 
 def combine(samples: Iterable[tuple[Any, Any]]) -> tuple[Array, Array]:
-    """Make a batch: the samples stacked along a new first axis, and their labels as in `as_labels`."""
+    """Stack `(sample, label)` pairs into one batch `(x, y)` of NumPy arrays."""
     if isinstance(samples, Samples):
         arrays = samples.arrays()
     else:
@@ -71,8 +73,8 @@ def combine(samples: Iterable[tuple[Any, Any]]) -> tuple[Array, Array]:
     return np.stack(x), as_labels(y)
 
 
-def _as_classes(labels: Array) -> Array:
-    """Return the numbers of classes as int64, also if a table has them as 0.0 and 1.0."""
+def _class_labels_as_int(labels: Array) -> Array:
+    """Convert floating-point class labels, such as 0.0 and 1.0, to int64. Return other labels unchanged."""
     if labels.dtype.kind == "f" and has_classes(labels):
         return labels.astype(np.int64)
     return labels
@@ -91,7 +93,9 @@ def labelled_batches(
     test_fraction: float = 0.2,
     validation: float = 0.0,
 ) -> DatasetView:
-    """Return labelled samples in batches: those for training or for testing, or one client's share of them.
+    """Split `x` and `y` for training, validation and testing, and return one split in batches.
+
+    With `client` and `clients`, return only that client's samples of the split.
 
     Args:
         x: the samples: an array, a tensor, a list, or a table of pandas.
@@ -111,16 +115,18 @@ def labelled_batches(
     check_share(client, clients, alpha)
     if isinstance(x, list | tuple):
         x = np.asarray(x)
-    whole = XYDataset(x, _numbered(y))
+    whole = XYDataset(x, _encode_labels(y))
     options = DataOptions(clients=clients, alpha=alpha, seed=seed, test=test_fraction, validation=validation)
-    content = hashlib.sha256(whole.y.tobytes()).digest(), whole.y.shape, whole.y.dtype.str
-    labels, parts = _divided.get(content, vars(options), lambda: _divide(whole.y.copy(), options))
-    chosen = parts.indices(part, client)
-    return _in_order(XYDataset(whole.x[chosen], labels[chosen]), batch_size, part, client, seed)
+    labels_key = hashlib.sha256(whole.y.tobytes()).digest(), whole.y.shape, whole.y.dtype.str
+    labels, parts = _parts_cache.get(
+        labels_key, vars(options), lambda: _split_by_labels(whole.y.copy(), options)
+    )
+    indices = parts.indices(part, client)
+    return _build_batch_view(XYDataset(whole.x[indices], labels[indices]), batch_size, part, client, seed)
 
 
-def _numbered(y: Any) -> Array:
-    """Return labels as in `as_labels`, with a number for each name."""
+def _encode_labels(y: Any) -> Array:
+    """Convert labels to a numeric array. Class names are numbered from 0 in sorted order."""
     try:
         return as_labels(y)
     except ValueError:
@@ -130,49 +136,65 @@ def _numbered(y: Any) -> Array:
     return np.array([numbers[name] for name in y], np.int64)
 
 
-def _divide(labels: Array, options: DataOptions) -> tuple[Array, Parts]:
-    labels = _as_classes(labels)
+def _split_by_labels(labels: Array, options: DataOptions) -> tuple[Array, Parts]:
+    """Assign labelled samples to the training, validation and test splits, and to clients.
+
+    Return the labels, with classes as int64, and the assignment. Raise ValueError if a label is NaN, or if
+    `options.alpha` is set for labels that are not classes.
+    """
+    labels = _class_labels_as_int(labels)
     alpha = options.alpha
     if labels.ndim == 1 and np.isnan(labels).any():
         raise ValueError(f"sample {np.isnan(labels).argmax()} has no label; leave out such samples")
-    classes = has_classes(labels)
-    if alpha is not None and not classes:
+    are_classes = has_classes(labels)
+    if alpha is not None and not are_classes:
         raise ValueError(f"alpha={alpha} divides classes, and these labels have no classes; remove it")
-    strata = labels if classes else np.zeros(len(labels), int)
-    return labels, Parts(strata, options, classes=classes)
+    strata = labels if are_classes else np.zeros(len(labels), int)
+    return labels, Parts(strata, options, classes=are_classes)
 
 
 def in_batches(
     dataset: Dataset, batch_size: int, *, part: str = "train", client: int | None = None, seed: int = 0
 ) -> DatasetView:
-    """Return a dataset in batches. A training set has a new order in each pass.
+    """Wrap a dataset in a view that yields `(x, y)` batches.
+
+    The samples are shuffled in each epoch, unless `part` is "validation" or "test".
 
     The order depends on `client` and `seed`, and not on other clients in the same process. If one sample of a
     training set is left for the last batch, it belongs to the batch before, since batch normalisation cannot
     train on a single sample.
     """
     if type(dataset) is XYDataset and (isinstance(dataset.y, list | np.ndarray) or is_tensor(dataset.y)):
-        dataset = XYDataset(dataset.x, _as_classes(as_labels(dataset.y)))
-    return _in_order(dataset, batch_size, part, client, seed)
+        dataset = XYDataset(dataset.x, _class_labels_as_int(as_labels(dataset.y)))
+    return _build_batch_view(dataset, batch_size, part, client, seed)
 
 
 def sampler_for(client: int | None, seed: int, *, shuffle: bool) -> Any:
-    """Return the sampler for a client's batches, whose order does not depend on other clients."""
+    """Return the `sampler` argument for a client's dataset view: a seeded shuffle, or "sequential".
+
+    The shuffled order depends only on `seed` and the client's number, and not on other clients.
+    """
     order = {"type": "random-oneoff", "options": {"seed": 1000 * seed + (client or 0)}}
     if shuffle:
         return order
     return "sequential"
 
 
-def _in_order(dataset: Dataset, batch_size: int, part: str, client: int | None, seed: int) -> DatasetView:
-    training = part not in ("validation", "test")
+def _build_batch_view(
+    dataset: Dataset, batch_size: int, part: str, client: int | None, seed: int
+) -> DatasetView:
+    """Build a view that yields `(x, y)` batches, shuffled unless `part` is "validation" or "test".
+
+    `client` and `seed` determine the shuffled order.
+    """
+    is_training = part not in ("validation", "test")
     view = DatasetViewFactory(
         dataset,
         combiner=combine,
         batch_size=batch_size,
         always_combine=True,
-        sampler=sampler_for(client, seed, shuffle=training),
+        sampler=sampler_for(client, seed, shuffle=is_training),
     )
     if isinstance(view, DatasetBatchView):
-        view.joins_single = training
+        view.joins_single = is_training
     return view

@@ -17,15 +17,17 @@ __all__ = ["Cache"]
 
 T = TypeVar("T")
 
-_MOST_RESULTS = 4
+_MAX_RESULTS = 4
 #: the number of paths that are checked for changes on each use of a result
-_FEW = 100
+_PATHS_CHECKED_ON_EACH_USE = 100
 #: the minimum time between two checks of all paths
-_CHECK_S = 5.0
+_FULL_CHECK_INTERVAL_S = 5.0
 
 
 @dataclass
 class _Entry(Generic[T]):
+    """A cached result, with the modification time and size of each file that it was read from."""
+
     value: T
     #: kept, so that no other object gets the identity of one of them
     arguments: Any
@@ -33,16 +35,25 @@ class _Entry(Generic[T]):
     checked_s: float
 
     def is_current(self) -> bool:
-        due = time.monotonic() > self.checked_s + _CHECK_S
-        count = len(self.stamps) if due else _FEW
-        current = all(_stamp(path) == stamp for path, stamp in islice(self.stamps.items(), count))
-        if due:
+        """Return True if the files behind this cached result are unchanged.
+
+        Each call checks the first 100 paths. All paths are checked at most once in five seconds.
+        """
+        is_full_check_due = time.monotonic() > self.checked_s + _FULL_CHECK_INTERVAL_S
+        count = len(self.stamps) if is_full_check_due else _PATHS_CHECKED_ON_EACH_USE
+        current = all(
+            _modification_stamp(path) == stamp for path, stamp in islice(self.stamps.items(), count)
+        )
+        if is_full_check_due:
             self.checked_s = time.monotonic()
         return current
 
 
 class Cache(Generic[T]):
-    """The last results of a slow function. Arrays, tables and long lists count by their identity."""
+    """A thread-safe cache of the four most recently used results of a slow function.
+
+    In its keys, arrays, tables and long lists are compared by identity, and not by content.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
@@ -51,38 +62,48 @@ class Cache(Generic[T]):
     def get(
         self, sources: Any, options: Any, make: Callable[[], T], *, anew: bool = False, known_as: Any = None
     ) -> T:
-        """Return the result for these arguments. The first caller makes it, and the others wait.
+        """Return the result cached for `sources` and `options`, or call `make` and cache its result.
 
-        `known_as` identifies the sources, if that is quicker than to compare their parts.
+        `sources` are the paths or objects that `make` reads. The result is computed again if their files
+        have changed, or if `anew` is true. Other threads wait meanwhile. `known_as` replaces `sources` in
+        the cache key, for sources that are slow to compare.
         """
         arguments = (os.getcwd(), sources, options)
         if known_as is None:
-            key = _key(arguments)
+            key = _cache_key(arguments)
         else:
-            key = _key((os.getcwd(), known_as, options))
+            key = _cache_key((os.getcwd(), known_as, options))
         with self._lock:
             entry = self._entries.pop(key, None)
             if anew or entry is None or not entry.is_current():
-                stamps = {path: _stamp(path) for path in _paths(sources)}
+                stamps = {path: _modification_stamp(path) for path in _paths_to_watch(sources)}
                 entry = _Entry(make(), arguments, stamps, time.monotonic())
             self._entries[key] = entry
-            if len(self._entries) > _MOST_RESULTS:
+            if len(self._entries) > _MAX_RESULTS:
                 del self._entries[next(iter(self._entries))]
             return entry.value
 
 
-def _key(value: Any) -> Hashable:
+def _cache_key(value: Any) -> Hashable:
+    """Convert a value to a hashable cache key.
+
+    Scalars, paths, dicts and lists of up to 10,000 items count by content, and all else by identity.
+    """
     if isinstance(value, str | bytes | int | float | os.PathLike | None):
         return type(value), value
     if isinstance(value, dict):
-        return tuple((name, _key(each)) for name, each in value.items())
+        return tuple((name, _cache_key(item)) for name, item in value.items())
     if isinstance(value, list | tuple) and len(value) <= 10_000:
-        return tuple(map(_key, value))
+        return tuple(map(_cache_key, value))
     return id(value)
 
 
-def _paths(source: Any) -> Iterator[str]:
-    """Yield the paths that a source names: folders first, as they show that files came or went."""
+def _paths_to_watch(source: Any) -> Iterator[str]:
+    """Yield the existing paths in `source`, and everything below them.
+
+    `source` is a path, or a list or mapping of paths. Folders come before their files, since a folder's
+    modification time shows that files were added or removed.
+    """
     if isinstance(source, str | os.PathLike):
         path = os.path.expanduser(source)
         if not os.path.exists(path):
@@ -94,13 +115,14 @@ def _paths(source: Any) -> Iterator[str]:
         yield from (str(folder) for folder, _ in folders)
         yield from (os.path.join(folder, name) for folder, names in folders for name in names)
     elif isinstance(source, Mapping):
-        yield from _paths(list(source.values()))
+        yield from _paths_to_watch(list(source.values()))
     elif isinstance(source, list):
         for inner_source in source:
-            yield from _paths(inner_source)
+            yield from _paths_to_watch(inner_source)
 
 
-def _stamp(path: str) -> object:
+def _modification_stamp(path: str) -> object:
+    """Return the modification time and size of a file or folder, or None if it cannot be accessed."""
     try:
         status = os.stat(path)
     except OSError:

@@ -40,7 +40,10 @@ _LARGEST_USUAL_SEED = 2**32
 def decisions_of_first_guesses(
     reading: Mapping[str, Any], *, passes_before: int | None, divides: bool = True
 ) -> dict[str, Any]:
-    """Return the decisions of 5c1518a about some data, as far as they differ from today's.
+    """Reconstruct how release 5c1518a read and split some data, so that a run begun by it can continue.
+
+    Return `{"schema": ...}` if it chose other columns or column types, `{"parts": ...}` if it assigned the
+    samples to other splits or clients, and `{}` if nothing differs from the current version.
 
     Args:
         reading: the `source` of the data, and the options to read them.
@@ -55,8 +58,8 @@ def decisions_of_first_guesses(
     is_read_by_caller = isinstance(with_objects(reading["source"]), Data)
     if isinstance(data.source, TableSource):
         if not is_read_by_caller:
-            return _decisions_about_table(reading, data)
-        month_types = _types_of_months(data)
+            return _old_table_schema(reading, data)
+        month_types = _old_month_column_types(data)
         if month_types:
             raise ValueError(
                 f"version 5c1518a did not read months as dates; add types={month_types} to your call of "
@@ -67,7 +70,7 @@ def decisions_of_first_guesses(
     if data.source.raw:
         raise ValueError("this version passes the batches on as they are, and 5c1518a converted them")
     try:
-        order = _order_of_one_pass(data, None if is_read_by_caller else passes_before)
+        order = _old_sample_order(data, None if is_read_by_caller else passes_before)
     except ValueError:
         if data.holds_out_samples:
             raise
@@ -82,23 +85,31 @@ def decisions_of_first_guesses(
     return {"parts": _parts_in_order(data, order).to_dict()}
 
 
-def _decisions_about_table(reading: Mapping[str, Any], data: Data) -> dict[str, Any]:
-    if reading.get("schema"):
+def _old_table_schema(read_arguments: Mapping[str, Any], data: Data) -> dict[str, Any]:
+    """Return `{"schema": ...}` with the columns and types that release 5c1518a guessed for a table.
+
+    `data` is the table as it is read today with `read_arguments`. Return `{}` if both versions agree, or
+    if the arguments already contain a schema.
+    """
+    if read_arguments.get("schema"):
         return {}
-    earlier = dict(reading)
-    month_types = _types_of_months(data)
+    old_arguments = dict(read_arguments)
+    month_types = _old_month_column_types(data)
     if month_types:
-        earlier["types"] = {**month_types, **(reading.get("types") or {})}
-    index_columns = _index_columns_used_as_inputs(read_configured(earlier))
+        old_arguments["types"] = {**month_types, **(read_arguments.get("types") or {})}
+    index_columns = _index_columns_used_as_inputs(read_configured(old_arguments))
     if index_columns:
-        earlier["columns"] = _inputs_with(read_configured(earlier), index_columns)
+        old_arguments["columns"] = _input_columns_with(read_configured(old_arguments), index_columns)
     if not month_types and not index_columns:
         return {}
-    return {"schema": read_configured(earlier).schema.to_dict()}
+    return {"schema": read_configured(old_arguments).schema.to_dict()}
 
 
-def _types_of_months(data: Data) -> dict[str, str]:
-    """Return the type that each column of months had: a category, or a text if it has many values."""
+def _old_month_column_types(data: Data) -> dict[str, str]:
+    """Return the type that release 5c1518a gave to each input column of months, such as `2021-03`.
+
+    The type is "category", or "text" for many distinct values. Columns typed by the user are skipped.
+    """
     assert isinstance(data.source, TableSource)
     table = data.source.table
     typed_by_user = set(map(key_of, data.options.types or ()))
@@ -107,9 +118,9 @@ def _types_of_months(data: Data) -> dict[str, str]:
         if table.columns[name].has_months and key_of(name) not in typed_by_user:
             values = table.values(name)
             months = values[~np.isnan(values)]
-            different = len(np.unique(months))
-            has_many = different > min(1000, max(20, len(months) / 2))
-            are_all_different = different == len(months) > 7
+            distinct_count = len(np.unique(months))
+            has_many = distinct_count > min(1000, max(20, len(months) / 2))
+            are_all_different = distinct_count == len(months) > 7
             if has_many or are_all_different:
                 types[name] = "text"
             else:
@@ -118,7 +129,7 @@ def _types_of_months(data: Data) -> dict[str, str]:
 
 
 def _index_columns_used_as_inputs(data: Data) -> list[str]:
-    """Return the columns from an index of pandas that were inputs, and that are left out today."""
+    """Return the pandas index columns that release 5c1518a fed to the model, and that are left out today."""
     source = data.source
     assert isinstance(source, TableSource)
     if data.options.columns or source.noun != "rows":
@@ -135,6 +146,10 @@ def _index_columns_used_as_inputs(data: Data) -> list[str]:
 
 
 def _was_identifier(source: TableSource, name: str) -> bool:
+    """Return True if release 5c1518a dropped the column `name` as a row identifier.
+
+    It did so for a name such as `id` whose first 1,000 values are distinct and have no fractions.
+    """
     if not _IDENTIFIER.fullmatch(name):
         return False
     rows = min(_COMPARED_ROWS, source.table.sizes[0] or _COMPARED_ROWS)
@@ -143,17 +158,21 @@ def _was_identifier(source: TableSource, name: str) -> bool:
     return len(set(values)) == len(values) and not has_fractions
 
 
-def _inputs_with(data: Data, further: list[str]) -> list[str]:
-    """Return the inputs of a table and further columns, in the order of the table."""
+def _input_columns_with(data: Data, extra_columns: list[str]) -> list[str]:
+    """Return the names of a table's input columns and `extra_columns`, in the order of the table."""
     assert isinstance(data.source, TableSource)
-    chosen = {*data.source.inputs, *further}
+    chosen = {*data.source.inputs, *extra_columns}
     return [name for name in data.source.table.columns if name in chosen]
 
 
-def _order_of_one_pass(data: Data, passes_before: int | None) -> Array:
-    """Return the positions of the samples in the order in which 5c1518a has read them."""
+def _old_sample_order(data: Data, passes_before: int | None) -> Array:
+    """Return the sample indices in the order in which release 5c1518a drew them from the DataLoaders.
+
+    `passes_before` is the number of epochs to replay first, or None if the earlier random state is
+    unknown. Raise ValueError if the order cannot be reproduced.
+    """
     datasets = data.source.datasets.each
-    loaders = [items.loader for items in datasets if _was_read_once(items.loader)]
+    loaders = [items.loader for items in datasets if _has_custom_batching(items.loader)]
     if not loaders:
         return np.arange(len(data.source.parts))
     for loader in loaders:
@@ -162,20 +181,24 @@ def _order_of_one_pass(data: Data, passes_before: int | None) -> Array:
         raise ValueError("version 5c1518a read a loader once, and the data mix loaders with other sources")
 
     with rng_state.preserved(), ExitStack() as restoring:
-        for generator in filter(None, map(_own_generator, loaders)):
+        for generator in filter(None, map(_sampler_generator, loaders)):
             restoring.callback(generator.set_state, generator.get_state())
         for _ in range(passes_before or 0):
             for loader in loaders:
                 _indices_of_one_pass(loader)
-        return _positions_of_one_pass(datasets)
+        return _draw_sample_order(datasets)
 
 
-def _positions_of_one_pass(datasets: list[Any]) -> Array:
+def _draw_sample_order(datasets: list[Any]) -> Array:
+    """Replay one epoch of each dataset's loader, and return the drawn samples in order.
+
+    The result indexes the concatenation of all `datasets`. Raise ValueError if a sample is drawn twice.
+    """
     order: list[int] = []
-    begin = 0
+    offset = 0
     for items in datasets:
-        positions = {index: begin + at for at, index in enumerate(items.indices.tolist())}
-        if _was_read_once(items.loader):
+        positions = {index: offset + at for at, index in enumerate(items.indices.tolist())}
+        if _has_custom_batching(items.loader):
             drawn = _indices_of_one_pass(items.loader)
         else:
             drawn = list(positions)
@@ -185,12 +208,16 @@ def _positions_of_one_pass(datasets: list[Any]) -> Array:
                 "have copies of training samples"
             )
         order += [positions[index] for index in drawn]
-        begin += len(items)
+        offset += len(items)
     return np.array(order, np.int64)
 
 
-def _was_read_once(loader: Any) -> bool:
-    """Tell whether a loader selects or collates its samples. Of other loaders, the dataset was used."""
+def _has_custom_batching(loader: Any) -> bool:
+    """Return True if a DataLoader has a custom sampler, batch sampler or `collate_fn`.
+
+    Release 5c1518a iterated such a loader once and kept its samples. For other loaders, it used the
+    dataset directly.
+    """
     if loader is None:
         return False
     from torch.utils import data
@@ -199,18 +226,22 @@ def _was_read_once(loader: Any) -> bool:
     return not (has_all_samples and loader.batch_size and loader.collate_fn is data.default_collate)
 
 
-def _own_generator(loader: Any) -> Any:
-    """Return the generator of a loader's sampler, or None if it uses the global ones."""
+def _sampler_generator(loader: Any) -> Any:
+    """Return the `torch.Generator` of a DataLoader's sampler, or None if it uses the global random state."""
     return getattr(getattr(loader.batch_sampler, "sampler", loader.batch_sampler), "generator", None)
 
 
 def _require_repeatable_order(loader: Any, *, knows_generators: bool) -> None:
-    """Raise ValueError if a loader's order depends on global generators whose earlier state is unknown."""
+    """Raise ValueError if the order in which a DataLoader drew its samples in an earlier run is unknown.
+
+    `knows_generators` is True if the program is at the same point as in that run, so that seeded random
+    generators have the same state.
+    """
     import torch
 
     if knows_generators and torch.initial_seed() < _LARGEST_USUAL_SEED:
         return
-    generator = _own_generator(loader)
+    generator = _sampler_generator(loader)
     if knows_generators and generator is not None:
         return
     orders = []
@@ -229,10 +260,14 @@ def _require_repeatable_order(loader: Any, *, knows_generators: bool) -> None:
 
 
 def _indices_of_one_pass(loader: Any) -> list[int]:
-    """Return the indices that a loader draws. This uses the same random numbers as a real pass."""
+    """Return the dataset indices that a DataLoader draws in one epoch.
+
+    This consumes the same random numbers as a real epoch.
+    """
     from torch.utils import data
 
     def read_batch(indices: list[int]) -> list[int]:
+        """Load and discard a batch, to consume the random numbers of its transforms. Return `indices`."""
         if not loader.num_workers:  # workers have their own generators
             loader.collate_fn([loader.dataset[index] for index in indices])
         return indices
@@ -245,7 +280,7 @@ def _indices_of_one_pass(loader: Any) -> list[int]:
 
 
 def _parts_in_order(data: Data, order: Array) -> Parts:
-    """Divide the samples as if the source had only those in `order`, in that order."""
+    """Assign samples to splits and clients as if the data had only the indices in `order`, in that order."""
     source = data.source
     targets = data.targets
     parts = Parts(

@@ -11,11 +11,13 @@ from roleml.library.data.bases import Dataset
 from roleml.library.data.templates import SimpleDataset, XYDataset
 from roleml.library.data.views import DatasetBatchView
 
-__all__ = ["CountedData", "Passes", "count_samples", "counted", "samples_in"]
+__all__ = ["CountedData", "Passes", "count_samples", "samples_in", "with_sample_counter"]
 
 
 def count_samples(data: Any) -> int | None:
-    """Return the number of samples, or None if it is unknown until the data are read: see `counted`.
+    """Return the number of samples in a dataset, loader or list, or None if only reading it would tell.
+
+    In that case, wrap it with `with_sample_counter` before it is read.
 
     - A list, or an object with a length and an index, may contain samples or batches, such as `(x, y)`. The
       samples of batches are counted. In an object, all batches but the last have the size of the first.
@@ -39,40 +41,47 @@ def count_samples(data: Any) -> int | None:
         return sum(samples_in(item) or 0 for item in data)
     utils = sys.modules.get("torch.utils.data")  # without it, there is no DataLoader
     if utils is not None and isinstance(data, utils.DataLoader):
-        return _count_loaded(data, utils)
+        return _count_loader_samples(data, utils)
     if isinstance(data, DatasetBatchView):
-        return _in_passes(len(data), data)
+        return _count_usable_samples(len(data), data)
     if isinstance(data, Dataset):
         return _count_indexed(data, utils)
     return None
 
 
-def counted(data: Any) -> Any:
-    """Return the data for a model to read, in a form that `count_samples` can count at least afterwards."""
+def with_sample_counter(data: Any) -> Any:
+    """Wrap an iterable of unknown size in a proxy that counts its samples while they are read.
+
+    `count_samples` returns that count afterwards. Data of a known size are returned unchanged.
+    """
     if count_samples(data) is not None or isinstance(data, CountedData):
         return data
-    own = type(data)
-    methods = {name: _forwarded(name) for name in _SPECIAL if hasattr(own, name)}
-    base = _CountedIterator if hasattr(own, "__next__") else CountedData
+    data_type = type(data)
+    methods = {name: _forwarding_method(name) for name in _SPECIAL_METHODS if hasattr(data_type, name)}
+    base = _CountedIterator if hasattr(data_type, "__next__") else CountedData
     return type(base.__name__, (base,), methods)(data)
 
 
 class Passes:
-    """The passes of a model over the data of one element."""
+    """A record of a model's passes over one dataset, which counts samples and detects exhausted iterators."""
 
     def __init__(self) -> None:
+        """Start with an unknown number of samples, before the first pass over the dataset."""
         self.samples: int | None = None
         """The number of samples in the last pass that could be counted. A model may keep what it has read."""
         self._iterator: Any = None
 
     @contextmanager
     def over(self, data: Any) -> Iterator[Any]:
-        """Provide the data for one pass. Raises ValueError if an earlier pass has used them up."""
-        given = counted(data)
+        """Yield `data` for one training or test pass, and then store the number of samples in `self.samples`.
+
+        Raise ValueError if `data` is an iterator that an earlier pass has exhausted.
+        """
+        counted_data = with_sample_counter(data)
         try:
-            yield given
+            yield counted_data
         finally:  # a model without samples may fail, too, with an error that says less
-            size = count_samples(given)
+            size = count_samples(counted_data)
             if size == 0 and data is self._iterator:
                 raise ValueError(
                     f"the data, a {type(data).__qualname__}, can be read only once, and are used up; return "
@@ -84,8 +93,10 @@ class Passes:
             self._iterator = data
 
 
-def _size_in(data: Any, item: Any) -> int:
-    """Return the number of samples in an item that was read from the data."""
+def _count_item_samples(data: Any, item: Any) -> int:
+    """Return the number of samples in an `item` that `data` has yielded: its batch size, or 1
+    for a sample.
+    """
     utils = sys.modules.get("torch.utils.data")
     loads_batches = utils is not None and isinstance(data, utils.DataLoader) and data.batch_size is not None
     size = samples_in(item, is_batch=loads_batches)
@@ -104,50 +115,59 @@ class CountedData:
     _samples: int | None
 
     def __init__(self, data: Any) -> None:
+        """Wrap an iterable of samples or batches. Its number of samples is unknown until it is iterated."""
         vars(self).update(_data=data, _samples=None)  # the number in the longest pass; None before the first
 
     def __iter__(self) -> Iterator[Any]:
-        read = 0
+        """Yield the items of the wrapped iterable, and remember the largest number of samples in any pass."""
+        count = 0
         longest = self._samples or 0
         vars(self)["_samples"] = longest
         for item in self._data:
-            read += _size_in(self._data, item)
-            vars(self)["_samples"] = max(longest, read)
+            count += _count_item_samples(self._data, item)
+            vars(self)["_samples"] = max(longest, count)
             yield item
 
     @property  # type: ignore[misc]  # a class attribute of each object
     def __class__(self) -> type:
+        """The type of the wrapped object, so that `isinstance` sees through this proxy."""
         return type(self._data)
 
     def __getattr__(self, name: str) -> Any:
+        """Read an attribute of the wrapped object."""
         return getattr(self._data, name)
 
     def __setattr__(self, name: str, value: Any) -> None:
+        """Set an attribute on the wrapped object."""
         setattr(self._data, name, value)
 
     def __reduce_ex__(self, _: Any) -> tuple[Any, ...]:
-        return counted, (self._data,)  # a copy, or the data in a process that loads them
+        """Pickle or copy only the wrapped object. The copy gets a new sample counter."""
+        return with_sample_counter, (self._data,)  # a copy, or the data in a process that loads them
 
 
 class _CountedIterator(CountedData):
     """An iterator, such as a generator. It has a single pass, unless its `__iter__` begins anew."""
 
     def __iter__(self) -> Iterator[Any]:
+        """Call `iter` on the wrapped iterator, which may restart it, and return this proxy."""
         vars(self)["_pass"] = iter(self._data)
         return self
 
     def __next__(self) -> Any:
+        """Return the next sample or batch of the wrapped iterator, and add its size to the sample count."""
         vars(self)["_samples"] = self._samples or 0
         item = next(vars(self).get("_pass", self._data))
-        vars(self)["_samples"] += _size_in(self._data, item)
+        vars(self)["_samples"] += _count_item_samples(self._data, item)
         return item
 
 
 #: methods that Python looks up in the type of an object
-_SPECIAL = ("__len__", "__bool__", "__getitem__", "__contains__", "__add__")
+_SPECIAL_METHODS = ("__len__", "__bool__", "__getitem__", "__contains__", "__add__")
 
 
-def _forwarded(name: str) -> Callable[..., Any]:
+def _forwarding_method(name: str) -> Callable[..., Any]:
+    """Build a proxy method that calls the method `name`, such as `__len__`, of the wrapped object."""
     return lambda self, *args: getattr(self._data, name)(*args)
 
 
@@ -163,73 +183,85 @@ def samples_in(item: Any, *, is_batch: bool = False) -> int | None:
         if len(item.shape) >= min_dimensions:
             return int(item.shape[0])
         return None
-    if isinstance(item, list) and item and all(isinstance(each, tuple | Mapping) for each in item):
+    if isinstance(item, list) and item and all(isinstance(entry, tuple | Mapping) for entry in item):
         return len(item)
-    parts: Any = item
+    fields: Any = item
     if isinstance(item, Mapping):
-        parts = list(item.values())
-    if not isinstance(parts, list | tuple) or not parts:
+        fields = list(item.values())
+    if not isinstance(fields, list | tuple) or not fields:
         return None
-    if isinstance(item, Mapping) and not is_batch and all(map(_is_text, parts)):
+    if isinstance(item, Mapping) and not is_batch and all(map(_fits_single_text, fields)):
         return None
-    size = _length(parts[-1])
-    if hasattr(parts[0], "shape") and _length(parts[0]) != size:
+    size = _field_length(fields[-1])
+    if hasattr(fields[0], "shape") and _field_length(fields[0]) != size:
         return None
     return size
 
 
-def _is_text(part: Any) -> bool:
-    """Tell whether a part is one value, or a sequence of words, tokens or their labels."""
-    if hasattr(part, "shape"):
-        return not part.shape or (
-            len(part.shape) == 1 and any(kind in str(part.dtype) for kind in ("int", "bool"))
+def _fits_single_text(field: Any) -> bool:
+    """Return True if a value in a dict could belong to one text sample, rather than to a batch.
+
+    Such a value is a scalar, or a flat sequence of strings or integers, such as token ids.
+    """
+    if hasattr(field, "shape"):
+        return not field.shape or (
+            len(field.shape) == 1 and any(name in str(field.dtype) for name in ("int", "bool"))
         )
-    return not isinstance(part, list | tuple) or all(isinstance(each, int | str) for each in part)
+    return not isinstance(field, list | tuple) or all(isinstance(token, int | str) for token in field)
 
 
-def _length(part: Any) -> int | None:
-    if hasattr(part, "shape"):
-        if len(part.shape):
-            return int(part.shape[0])
+def _field_length(field: Any) -> int | None:
+    """Return the number of samples in one field of a batch, such as its labels, or None for a scalar."""
+    if hasattr(field, "shape"):
+        if len(field.shape):
+            return int(field.shape[0])
         return None
-    if isinstance(part, list):
-        return len(part)
-    return samples_in(part)
+    if isinstance(field, list):
+        return len(field)
+    return samples_in(field)
 
 
-def _count_indexed(data: Any, utils: Any) -> int | None:
+def _count_indexed(data: Any, torch_data: Any) -> int | None:
+    """Count the samples in an object with a length and an index, whose items are samples or batches.
+
+    `torch_data` is the module `torch.utils.data`, or None. Return None if integer indices do not work.
+    """
     size = len(data)
-    of_torch = utils is not None and isinstance(data, utils.Dataset)
+    is_torch_dataset = torch_data is not None and isinstance(data, torch_data.Dataset)
     if not size or hasattr(data, "shape") or isinstance(data, XYDataset):
         return size
-    if of_torch and isinstance(data, utils.IterableDataset | utils.TensorDataset):
+    if is_torch_dataset and isinstance(data, torch_data.IterableDataset | torch_data.TensorDataset):
         return size
     try:
         first = data[0]
-        if samples_in(first) is None or (of_torch and hasattr(first, "shape")):  # such as an image
+        if samples_in(first) is None or (is_torch_dataset and hasattr(first, "shape")):  # such as an image
             return size
-        return (size - 1) * _size_in(data, first) + _size_in(data, data[size - 1])
+        return (size - 1) * _count_item_samples(data, first) + _count_item_samples(data, data[size - 1])
     except (LookupError, TypeError, NotImplementedError):  # the index is for something else
         return None
 
 
-def _count_loaded(loader: Any, utils: Any) -> int | None:
-    if isinstance(loader.dataset, utils.IterableDataset):
+def _count_loader_samples(loader: Any, torch_data: Any) -> int | None:
+    """Return the number of samples that a DataLoader selects in an epoch, or None if it is unknown.
+
+    `torch_data` is the module `torch.utils.data`.
+    """
+    if isinstance(loader.dataset, torch_data.IterableDataset):
         if hasattr(loader.dataset, "__len__"):
             return len(loader.dataset)
         return None
     batches = loader.batch_sampler
-    if isinstance(batches, utils.BatchSampler):
+    if isinstance(batches, torch_data.BatchSampler):
         if hasattr(batches.sampler, "__len__"):
-            return _in_passes(len(batches.sampler), batches)
+            return _count_usable_samples(len(batches.sampler), batches)
         return None
     if isinstance(batches, list | tuple):
         return sum(map(len, batches))
     return None
 
 
-def _in_passes(size: int, batches: Any) -> int:
-    """Return the number of samples that passes read."""
-    if batches.drop_last and size < batches.batch_size:
+def _count_usable_samples(sample_count: int, batcher: Any) -> int:
+    """Return `sample_count`, or 0 if `batcher.drop_last` discards all samples as one incomplete batch."""
+    if batcher.drop_last and sample_count < batcher.batch_size:
         return 0
-    return size
+    return sample_count

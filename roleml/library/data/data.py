@@ -1,4 +1,7 @@
-"""Data of any source, with their parts and clients. `DataOptions` lists the options."""
+"""The function `read` and its result `Data`: samples that are split and divided among clients.
+
+`DataOptions` lists the options.
+"""
 
 from __future__ import annotations
 
@@ -20,8 +23,8 @@ from roleml.library.data.cache import Cache
 from roleml.library.data.decisions import decisions_from_text
 from roleml.library.data.description import describe
 from roleml.library.data.divisions import error_of_division, warnings_of_division
-from roleml.library.data.leaks import leaks
-from roleml.library.data.loading import Batches, Finish, Share
+from roleml.library.data.leaks import find_leaks
+from roleml.library.data.loading import Batches, BatchTransform, Share
 from roleml.library.data.options import PARTS, STORED_DECISIONS, BatchOptions, DataOptions, ReadOptions
 from roleml.library.data.parts import Parts
 from roleml.library.data.preparation import Preparation
@@ -29,9 +32,9 @@ from roleml.library.data.reader_choice import open_source
 from roleml.library.data.sample_hashes import checksum
 from roleml.library.data.schema import Schema, moments
 from roleml.library.data.shown_warnings import not_warning
-from roleml.library.data.site_rules import enough_rows, require_client
+from roleml.library.data.site_rules import apply_min_count, require_client
 from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, blocks, some
-from roleml.library.data.tables.inputs import inputs_of
+from roleml.library.data.tables.inputs import describe_input_columns
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
 from roleml.library.floors import floors
@@ -44,7 +47,9 @@ logger = logging.getLogger("roleml.data")
 
 
 class Data:
-    """Samples with their labels, parts and clients, as `read` returns them.
+    """Labelled samples, split for training, validation and testing, and divided among clients.
+
+    `read` creates this object.
 
     A `part` is `train`, `validation`, `test` or `all`. A `client` is a number from 0, a name, or None.
     """
@@ -52,6 +57,12 @@ class Data:
     def __init__(
         self, name: str, source: Source, options: DataOptions, stored_parts: Mapping[str, Any] | None = None
     ) -> None:
+        """Encode the labels of loaded samples, assign the samples to splits and clients, and infer the
+        schema.
+
+        `name` stands for the data in messages. A continued run passes its earlier assignment, from
+        `Parts.to_dict`, as `stored_parts`.
+        """
         self.name = name
         self.source = source
         self.options = options
@@ -59,7 +70,7 @@ class Data:
         self.warnings = [*source.warnings, *targets.warnings]
         self._division_error: tuple[str, str] | None = None
         if stored_parts is None:
-            self.parts = self._divide()
+            self.parts = self._assign_samples()
         else:
             self.parts = Parts.of(stored_parts, targets.usable)
         #: the names of the clients; empty if the samples are not divided
@@ -67,19 +78,20 @@ class Data:
         if options.schema:
             self.schema = Schema.of(options.schema)
         else:
-            self.schema = self._measure()
+            self.schema = self._infer_schema()
         self._take = self.preparation.encoder(source)
         self.warnings += getattr(self._take, "warnings", [])
-        shape = self._shape()
+        shape = self._sample_shape()
         if self.schema.shape not in ((), shape):
             raise ValueError(
                 f"the samples of {name} have the shape {shape}, and the others {self.schema.shape}"
             )
         self.schema = replace(self.schema, shape=shape)
-        self._unfit = self._why_unfit()
+        self._inputs_error = self._missing_inputs_error()
 
     def require_division(self) -> None:
-        """Raise ValueError if the labels do not allow `alpha` or `classes_per_client`.
+        """Raise ValueError if `alpha` or `classes_per_client` is set, but the labels cannot divide the
+        samples.
 
         Reading does not raise it, since only a trial of the model may tell which field has the labels.
         """
@@ -87,7 +99,11 @@ class Data:
             raise option_error(*self._division_error)
 
     def indices(self, part: str = "train", client: int | str | None = None) -> Array:
-        """Return the positions of samples in the source."""
+        """Return the indices of the samples in a split: "train", "validation", "test" or "all".
+
+        With `client`, return only that client's samples. Samples that the site's privacy rule `min_count`
+        forbids are left out.
+        """
         if client is not None and self.clients:
             self.require_division()
             require_client(self.parts, client)
@@ -96,16 +112,20 @@ class Data:
             return indices
         has_classes = self.targets.task == "classification" and self.targets.y.ndim == 1
         classes = self.targets.y if has_classes else None
-        return enough_rows(indices, part, classes, self.parts.indices("train", client))
+        return apply_min_count(indices, part, classes, self.parts.indices("train", client))
 
     def size(self, part: str = "train", client: int | str | None = None) -> int:
-        """Return the number of samples."""
+        """Return the number of samples in the split `part`, of one client or, by default, of all clients."""
         return len(self.indices(part, client))
 
     def share(self, part: str = "train", client: int | str | None = None) -> Share:
-        """Return samples as a dataset. Raises ValueError if the part is empty, or a file lacks a column."""
-        if self._unfit:
-            raise ValueError(self._unfit)
+        """Return the split `part` as a dataset of `(x, y)` items, for one client or for all clients.
+
+        This also logs the warnings about the data. Raise ValueError if the split does not exist, or if a
+        file lacks an input column.
+        """
+        if self._inputs_error:
+            raise ValueError(self._inputs_error)
         if not len(self.parts.indices(part)) and (part == "train" or not self.options.share(part)):
             if part == "train":
                 hint = ""
@@ -113,19 +133,19 @@ class Data:
                 hint = f"; add '{part}: 0.1' to the options of all parts"
             raise ValueError(f"{self.name} has no {self.source.noun} in the part {part!r}{hint}")
         is_device = bool(self.options.schema) and not self.clients  # its log goes to others
-        for warning in (*self.warnings, *self._of_transforms()):
+        for warning in (*self.warnings, *self._transform_warnings()):
             if is_device and isinstance(warning, Quoting):
                 warning = warning.unquoted
             warn_once(logger, warning)
         indices = self.indices(part, client)
-        finish = Finish(self.schema, part, self.options)
-        share = Share(self._take, indices, self.targets.y[indices], self.schema, finish)
+        transform = BatchTransform(self.schema, part, self.options)
+        share = Share(self._take, indices, self.targets.y[indices], self.schema, transform)
         share.data = self
         share.datasets = self.source.datasets
         return share
 
     def batches(self, part: str = "train", client: int | str | None = None) -> Batches:
-        """Return samples in batches `(x, y)` of arrays."""
+        """Return the split `part` in batches `(x, y)` of arrays, for one client or for all clients."""
         share = self.share(part, client)
         if part == "train" and client is None:
             self.log_leaks()
@@ -134,13 +154,15 @@ class Data:
         return Batches(share, part, self.options, client, self.options.seed)
 
     def sample(self, size: int) -> Any:
-        """Return the first samples for training as one batch. The random generators stay as they are."""
+        """Return the first `size` training samples as one batch, without changing the global random state."""
         options = replace(self.options, batch_size=size, prefetch=0)
         with rng_state.seeded("sample"):
             return next(iter(Batches(self.share("train"), "test", options, None, 0)))
 
     def arrays(self, part: str = "train", client: int | str | None = None) -> tuple[Array, Array]:
-        """Return samples and labels as two arrays."""
+        """Return the preprocessed samples and labels of the split `part`, for one client or for
+        all clients.
+        """
         share = self.share(part, client)
         if not len(share):
             return np.empty((0, *self.schema.shape), np.float32), share.y
@@ -148,21 +170,28 @@ class Data:
 
     @property
     def kinds(self) -> dict[str, str]:
-        """The kind of each column of a table, except those that name clients and parts."""
-        rows = self._rows()
-        return {name: each.kind for name, each in rows.table.columns.items() if name not in rows.structure}
+        """The type of each table column by name: "number", "date", "category", "vector" or "text".
+
+        Columns that only assign rows to clients or splits are left out.
+        """
+        source = self._require_table()
+        return {
+            name: column.kind for name, column in source.table.columns.items() if name not in source.structure
+        }
 
     def columns(self, part: str = "all", client: int | str | None = None) -> dict[str, Array]:
-        """Return the columns of a table as they are: floats with NaN, or strings with None.
+        """Return the unscaled values of each table column, for the rows of the split `part` and of `client`.
+
+        Missing values are NaN among floats, and None among strings.
 
         Dates are days since 1970. A column that a file lacks has missing values there.
         """
         indices = self.indices(part, client)
-        return {name: self._rows().table.values(name, indices) for name in self.kinds}
+        return {name: self._require_table().table.values(name, indices) for name in self.kinds}
 
     @property
     def preparation(self) -> Preparation:
-        """The way from new samples to the model's inputs."""
+        """The preprocessing that turns new samples into model inputs in the same way as these data."""
         options = self.options
         datasets = self.source.datasets
         if datasets is not None and datasets.raw:
@@ -174,43 +203,57 @@ class Data:
         return Preparation(self.schema, options, bool(self.source.files), styles)
 
     def encode(self, samples: Any) -> Array:
-        """Return new rows, images or arrays as the model gets them. They need no labels."""
+        """Preprocess new rows, images or arrays like the test samples, and return the model's inputs.
+
+        The samples need no labels.
+        """
         return self.preparation.encode(samples)
 
     def describe(self) -> list[tuple[str, str]]:
-        """Return labelled lines that say what was understood, guessed and left out."""
+        """Summarise the data for the user: sizes, clients, columns, guesses and warnings.
+
+        Each line is a `(heading, text)` pair, such as `("target", "price, mean 3.2")`.
+        """
         self.require_division()
         schema = self.schema
         if self.options.schema and len(schema.target_mean) == 1 and self.size():  # its mean is of other data
             schema = replace(schema, target_mean=[float(self.targets.y[self.indices()].mean(dtype=float))])
-        notes = [*self.source.notes[:10], *self.targets.notes, *self._of_datasets(), *self.leaks]
-        own = self.source.batch_size
-        if own not in (None, self.options.batch_size):
-            notes.append(f"the loader's batch size is not used; for its batches, add 'batch_size: {own}'")
+        notes = [*self.source.notes[:10], *self.targets.notes, *self._dataset_notes(), *self.leaks]
+        loader_batch_size = self.source.batch_size
+        if loader_batch_size not in (None, self.options.batch_size):
+            notes.append(
+                f"the loader's batch size is not used; for its batches, add 'batch_size: {loader_batch_size}'"
+            )
         return [
             *describe(Path(self.name).name or self.name, self.source, schema, self.parts),
             *(("note", note) for note in notes),
             *(
                 ("warning", warning)
-                for warning in (*self.warnings, *self._of_transforms(), self._unfit)
+                for warning in (*self.warnings, *self._transform_warnings(), self._inputs_error)
                 if warning
             ),
         ]
 
     @property
     def lacking_columns(self) -> str | None:
-        """The warning of `describe` for files that lack inputs which other files have."""
+        """A warning that names the table files which lack some input columns, or None if no file does."""
         if isinstance(self.source, TableSource) and self.source.inputs:
-            return self._unfit
+            return self._inputs_error
         return None
 
     @cached_property
     def leaks(self) -> list[str]:
-        """The notes on signs that the test score will be too good. They quote no cell."""
-        return leaks(self.source, self.targets, self.parts, self.options)
+        """Notes on suspected leakage that would inflate the test score, such as duplicate rows.
+
+        The notes never quote a cell.
+        """
+        return find_leaks(self.source, self.targets, self.parts, self.options)
 
     def log_leaks(self) -> None:
-        """Warn of the `leaks` if these are the data of one machine, which has no summary to show them."""
+        """Log the notes on suspected data leakage as warnings, each once.
+
+        Do nothing for data that a simulation divides among clients, since its summary shows these notes.
+        """
         if self.clients and not self.options.schema:
             return
         for note in self.leaks:
@@ -218,34 +261,46 @@ class Data:
 
     @property
     def test_checksum(self) -> str:
-        """A short text that is equal for data with the same samples for testing."""
+        """A short hash of the test split, which tells whether two runs were tested on the same samples."""
         return checksum(self.source, self.indices("test"))
 
     @property
     def checksum(self) -> str:
-        """A short text that is equal for data with the same samples in the same order."""
+        """A short hash that is equal for data with the same samples in the same order."""
         return checksum(self.source, np.arange(len(self.source.parts)))
 
     @property
     def decisions(self) -> dict[str, Any]:
-        """The schema and the parts, with which a continued run reads these data: see `decisions.py`."""
+        """The inferred schema and the assignment of samples to splits and clients, in JSON types.
+
+        A run stores them, so that it reads the data in the same way when it is continued.
+        """
         return {"schema": self.schema.to_dict(), "parts": self.parts.to_dict()}
 
     @property
     def given_parts(self) -> Array:
-        """The part of each sample as the source defines it, or `LEFT_OUT` if the sample cannot be used."""
+        """The split that the user's files or objects define for each sample, before any are held out.
+
+        The values are 0 (training), 1 (validation), 2 (test), and -1 for a sample that cannot be used.
+        """
         return np.where(self.targets.usable, self.source.parts, LEFT_OUT)
 
     @property
     def holds_out_samples(self) -> bool:
-        """True if samples for validation or testing were taken from the source's samples for training."""
-        measured = np.concatenate([self.parts.indices(part, None) for part in ("validation", "test")])
-        return bool((self.source.parts[measured] == PARTS.index("train")).any())
+        """True if RoleML took validation or test samples out of the user's training data."""
+        held_out = np.concatenate([self.parts.indices(part, None) for part in ("validation", "test")])
+        return bool((self.source.parts[held_out] == PARTS.index("train")).any())
 
     def __deepcopy__(self, _: Any) -> Data:
+        """Return this object itself instead of a copy."""
         return self  # data never change, and configurations are copied for each client
 
-    def _divide(self) -> Parts:
+    def _assign_samples(self) -> Parts:
+        """Assign each sample to the training, validation or test split, and to a client.
+
+        If the labels do not allow the requested non-IID division, divide evenly, and keep the error for
+        `require_division` to raise.
+        """
         source = self.source
         options = self.options
         self._division_error = error_of_division(self.targets, options)
@@ -264,11 +319,13 @@ class Data:
             times=source.times,
         )
 
-    def _shape(self) -> tuple[int, ...]:
-        """Return the shape of one sample, or `()` if raw samples have several."""
+    def _sample_shape(self) -> tuple[int, ...]:
+        """Return the shape of one preprocessed sample, or `()` if samples vary in shape or have several
+        inputs.
+        """
         if not self.source.raw:
             with rng_state.preserved() if self.source.datasets else nullcontext():
-                transform = Finish(self.schema, "test", self.options)
+                transform = BatchTransform(self.schema, "test", self.options)
                 first_batch = self._take(self.indices("all")[:1])
                 return transform(first_batch).shape[1:]
         shapes = self.source.datasets.shapes
@@ -277,7 +334,8 @@ class Data:
             return tuple(*shapes)
         return ()
 
-    def _of_datasets(self) -> Iterator[str]:
+    def _dataset_notes(self) -> Iterator[str]:
+        """Yield notes for the user on how a dataset or DataLoader is used: its fields, task and sampler."""
         datasets = self.source.datasets
         if datasets is None:
             return
@@ -296,7 +354,11 @@ class Data:
         if datasets.has_sampler(self.indices("train")):
             yield f"the {some(datasets.samplers)} draws from each client's training part, and not in tests"
 
-    def _of_transforms(self) -> list[str]:
+    def _transform_warnings(self) -> list[str]:
+        """Return warnings about transforms that may move the pixels of an image but not those of its mask.
+
+        Raise ValueError if preprocessing options are set for batches that bypass preprocessing (`raw`).
+        """
         options = self.options
         if self.source.raw:
             for name in ("augment", "transforms", "normalize"):
@@ -304,14 +366,20 @@ class Data:
                     raise option_error(name, "has no effect on raw batches; do this in the dataset")
         if not (options.augment or options.transforms) or self.targets.y.ndim < 3:
             return []
-        return Finish(self.schema, "train", options).warnings(self.schema.shape, self.targets.y.shape[1:])
+        return BatchTransform(self.schema, "train", options).warnings(
+            self.schema.shape, self.targets.y.shape[1:]
+        )
 
-    def _rows(self) -> TableSource:
+    def _require_table(self) -> TableSource:
+        """Return the table that these data were read from. Raise ValueError if they are not a table."""
         if isinstance(self.source, TableSource):
             return self.source
         raise ValueError(f"{self.name} has {self.source.noun} without columns; pass a table")
 
-    def _measure(self) -> Schema:
+    def _infer_schema(self) -> Schema:
+        """Build the schema: the task, classes, input columns, and the training means and
+        standard deviations.
+        """
         source = self.source
         targets = self.targets
         train = self.indices("train" if self.size("train") else "all")
@@ -322,15 +390,18 @@ class Data:
             _, mean, std = moments(targets.y[block].reshape(len(block), -1) for block in blocks(train))
             schema = replace(schema, target_mean=mean, target_std=std)
         if isinstance(source, TableSource):
-            return replace(schema, inputs=inputs_of(source, train, self.options))
+            return replace(schema, inputs=describe_input_columns(source, train, self.options))
         if self.options.normalize and source.noun != "texts" and not source.raw:
-            samples = map(Finish(schema, "test", self.options), map(source.take, blocks(train, 64)))
+            samples = map(BatchTransform(schema, "test", self.options), map(source.take, blocks(train, 64)))
             _, mean, std = moments(np.moveaxis(x, 1, -1).reshape(-1, x.shape[1]) for x in samples)
             schema = replace(schema, mean=mean, std=std)
         return schema
 
-    def _why_unfit(self) -> str | None:
-        """Return why a model cannot get the rows of a table, although its columns can be read."""
+    def _missing_inputs_error(self) -> str | None:
+        """Return an error message if a table has no input columns, or if a file lacks some.
+
+        Else return None.
+        """
         source = self.source
         if not isinstance(source, TableSource):
             return None
@@ -338,25 +409,27 @@ class Data:
             return (
                 f"{self.name} has no inputs, only {some(self.kinds)}; set 'delimiter', 'columns' or 'files'"
             )
-        gaps = []
+        problems = []
         for grid in source.table.grids:
             lacking = sorted(set(source.inputs) - set(grid.names))
             if lacking:
-                gaps.append(f"{grid.name} lacks the columns {some(lacking)}")
+                problems.append(f"{grid.name} lacks the columns {some(lacking)}")
         advice = "add them, even if empty, or use 'rename' or 'ignore'"
-        if gaps:
-            return "; ".join([*gaps[:3], advice])
+        if problems:
+            return "; ".join([*problems[:3], advice])
         return None
 
 
-_sources: Cache[Source] = Cache()
-_divided: Cache[Data] = Cache()
-_READING = [each.name for each in fields(ReadOptions)]
-_BATCHING = {each.name for each in fields(BatchOptions)} - {"transforms"}
+_source_cache: Cache[Source] = Cache()
+_data_cache: Cache[Data] = Cache()
+_READ_OPTIONS = [each.name for each in fields(ReadOptions)]
+_BATCH_OPTIONS = {each.name for each in fields(BatchOptions)} - {"transforms"}
 
 
 def read(source: Any, **options: Any) -> Data:
-    """Read and divide data. Files are read once in a process, and again if they have changed.
+    """Read data, split them for training, validation and testing, and divide them among clients.
+
+    Files are read once in a process, and again if they have changed.
 
     Args:
         source: the path of images, a table, or a folder of them; `(x, y)`; a table of pandas or polars; a
@@ -368,16 +441,22 @@ def read(source: Any, **options: Any) -> Data:
         FileNotFoundError: a path does not exist.
         ValueError: the data cannot be read, are ambiguous, or do not fit an option.
     """
-    return _read(source, options, anew=not isinstance(source, str | os.PathLike))
+    return _read_cached(source, options, anew=not isinstance(source, str | os.PathLike))
 
 
 def shared(source: Any, **options: Any) -> Data:
-    """Return data as `read` does, but read an object only once for all clients of a process."""
-    return _read(source, options, anew=False)
+    """Read and split data like `read`, but reuse the cached result for an in-memory object too.
+
+    All clients in a process then share one copy. Changes to the object in place go unnoticed.
+    """
+    return _read_cached(source, options, anew=False)
 
 
 def read_configured(reading: Mapping[str, Any]) -> Data:
-    """Return the data for the arguments of a dataset in a configuration: its `source`, and its options."""
+    """Read the data that a run configuration describes, or reuse them from this process's cache.
+
+    `reading` has the keyword arguments of `read`, such as `{"source": "a.csv", "target": "price"}`.
+    """
     options = dict(reading)
     source = options.pop("source", None)
     if isinstance(with_objects(source), Data):  # these data have their seed
@@ -388,7 +467,9 @@ def read_configured(reading: Mapping[str, Any]) -> Data:
 def batches(
     source: Any, part: str = "train", client: int | str | None = None, seed: int = 0, **options: Any
 ) -> Batches:
-    """Return a part of some data in batches, or one client's share of it. In a configuration, this is `data`.
+    """Read data, and return the split `part` in batches `(x, y)`, for one client or for all clients.
+
+    In a configuration, this function has the short name `data`.
 
     The arguments are those of `read`, and `source` may be its result. All clients of a process share one
     division, so call `read` again after you have changed an object in place.
@@ -405,48 +486,62 @@ def batches(
 def table(
     file: Any, part: str = "train", client: int | str | None = None, seed: int = 0, **options: Any
 ) -> Batches:
-    """Return the rows of a table in batches: see `batches`."""
+    """Read a table file, and return the split `part` in batches `(x, y)`, for one client or for all clients.
+
+    The options are those of `read`.
+    """
     return batches(file, part, client, seed, **options)
 
 
-def _read(source: Any, given: dict[str, Any], *, anew: bool) -> Data:
+def _read_cached(source: Any, arguments: dict[str, Any], *, anew: bool) -> Data:
+    """Load and split a path or object with the keyword `arguments` of `read`, using this process's cache.
+
+    `anew` forces loading it again. If `source` is already a `Data`, return a copy with the new batch
+    options, and raise ValueError if any other option differs.
+    """
     token = source.token if isinstance(source, Named) else None
     source = with_objects(source)
-    given = with_objects(given)
-    given = dict(given)
-    decided = given.pop(STORED_DECISIONS, None)
-    decisions = _checked_decisions(decided, source)
+    arguments = with_objects(arguments)
+    arguments = dict(arguments)
+    stored_decisions = arguments.pop(STORED_DECISIONS, None)
+    decisions = _decode_stored_decisions(stored_decisions, source)
     if "schema" in decisions:
-        given["schema"] = decisions["schema"]
+        arguments["schema"] = decisions["schema"]
     if isinstance(source, Data):
         data = source
-        options = DataOptions.checked({**vars(source.options), **given})
-        for name in given.keys() - _BATCHING:
+        options = DataOptions.checked({**vars(source.options), **arguments})
+        for name in arguments.keys() - _BATCH_OPTIONS:
             used_value = getattr(data.options, name)
-            if given[name] is not used_value and given[name] != used_value:
+            if arguments[name] is not used_value and arguments[name] != used_value:
                 raise ValueError(f"the data are already read and divided; pass {name!r} to 'read'")
     else:
-        options = DataOptions.checked(given)
+        options = DataOptions.checked(arguments)
         is_path = isinstance(source, str | os.PathLike)
         name = os.fspath(source) if is_path else "the data"
-        reading = [token, *(getattr(options, each) for each in _READING)]
+        read_key = [token, *(getattr(options, option) for option in _READ_OPTIONS)]
         if not (is_path and os.path.exists(source)):  # a function is called for each client
-            reading.append(options.clients)
+            read_key.append(options.clients)
         sources = [source, options.test, options.validation]
         known_as = token and [token, *sources[1:]]  # the source may be a list with a part for each client
-        samples = _sources.get(
-            sources, reading, lambda: open_source(source, options), anew=anew, known_as=known_as
+        samples = _source_cache.get(
+            sources, read_key, lambda: open_source(source, options), anew=anew, known_as=known_as
         )
-        dividing = {key: value for key, value in vars(options).items() if key not in _BATCHING}
+        division_key = {key: value for key, value in vars(options).items() if key not in _BATCH_OPTIONS}
         parts = decisions.get("parts")
-        data = _divided.get(samples, [dividing, decided], lambda: Data(name, samples, options, parts))
+        data = _data_cache.get(
+            samples, [division_key, stored_decisions], lambda: Data(name, samples, options, parts)
+        )
     data = copy.copy(data)
     data.options = options
     return data
 
 
-def _checked_decisions(text: str | None, source: Any) -> Mapping[str, Any]:
-    """Return the decisions of a continued run. Raises ValueError where they must not or cannot be used."""
+def _decode_stored_decisions(text: str | None, source: Any) -> Mapping[str, Any]:
+    """Decode the schema and sample assignment that a continued run has stored.
+
+    Return `{}` if `text` is None. Raise ValueError at a site with privacy rules, or if `source` is a
+    `Data`, which is already split.
+    """
     if text is None:
         return {}
     if floors().active:  # else the submitter of a run could choose the rows of a test

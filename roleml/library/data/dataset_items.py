@@ -19,16 +19,19 @@ from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import LABELS, Inputs, RawBatch
 from roleml.shared.errors import option_error
 
-__all__ = ["Items", "Layout", "collate", "fields_of", "new_batches", "next_draws"]
+__all__ = ["FieldLayout", "Items", "collate", "fields_of", "new_batches", "next_draws"]
 
 #: a sampler that draws each item this often in a pass is taken for endless
-_MOST_DRAWS = 100
+_MAX_DRAWS_PER_ITEM = 100
 #: the number of passes that show which items a random sampler selects
-_PASSES = 20
+_PROBE_EPOCHS = 20
 
 
 def fields_of(batch: Any) -> dict[Any, Any]:
-    """Return the fields of a batch or an item. Anything but a dict, tuple or list is a single field."""
+    """Return a batch or dataset item as a dict of its fields: `(x, y)` gives `{0: x, 1: y}`.
+
+    A mapping keeps its keys. Anything but a mapping, tuple or list becomes `{0: batch}`.
+    """
     if isinstance(batch, Mapping):
         return dict(batch)
     is_packed = hasattr(batch, "batch_sizes")  # a PackedSequence is a tuple
@@ -38,19 +41,24 @@ def fields_of(batch: Any) -> dict[Any, Any]:
 
 
 @dataclass(frozen=True)
-class Layout:
-    """The fields of the batches: all of them, those for the model, and those for the loss."""
+class FieldLayout:
+    """The keys of a batch's fields: all of them, the model's inputs (`columns`), and the loss's `target`."""
 
     keys: tuple[Any, ...]
     columns: tuple[Any, ...]
     target: tuple[Any, ...]
 
     @staticmethod
-    def of(keys: Sequence[Any], options: ReadOptions) -> Layout:
-        """Return the layout that the options name. By default, the label is last, or has a usual key."""
+    def of(keys: Sequence[Any], options: ReadOptions) -> FieldLayout:
+        """Choose which fields of a dataset item are model inputs and which are targets.
+
+        `keys` are the item's dict keys or tuple positions. The options `columns` and `target` decide. By
+        default, the target is the last field of a tuple, or has a usual key such as "label".
+        """
         by_text = {str(key): key for key in keys}
 
-        def named(option: str, value: Any) -> list[Any]:
+        def resolve_fields(option: str, value: Any) -> list[Any]:
+            """Return the item keys that an option's `value` names. Raise ValueError for an unknown field."""
             for name in listed(value):
                 if str(name) not in by_text:
                     raise option_error(
@@ -60,41 +68,47 @@ class Layout:
                     )
             return [by_text[str(name)] for name in listed(value)]
 
-        columns = named("columns", options.columns or options.text)
+        columns = resolve_fields("columns", options.columns or options.text)
         if 0 not in keys:
-            usual = [key for key in LABELS if key in keys][:1]
+            default_target = [key for key in LABELS if key in keys][:1]
         else:
-            usual = list(keys[1:][-1:])
+            default_target = list(keys[1:][-1:])
         if columns and 0 in keys:
-            usual = [key for key in keys if key not in columns][-1:]
-        target = named("target", options.target) or usual
+            default_target = [key for key in keys if key not in columns][-1:]
+        target = resolve_fields("target", options.target) or default_target
         columns = columns or [key for key in keys if key not in target]
         if 0 in target and not options.columns and len(keys) <= 2:  # an autoencoder
             columns = [0]
         if options.raw and options.target is False:
             target = []
-        return Layout(tuple(keys), tuple(columns or keys), tuple(target))
+        return FieldLayout(tuple(keys), tuple(columns or keys), tuple(target))
 
     def split(self, batch: Any, size: int) -> RawBatch:
-        """Return a batch with its inputs and targets. New samples may lack the targets."""
+        """Separate a collated batch of `size` samples into model inputs and targets.
+
+        The targets may be absent.
+        """
         if self.keys != (0,) or len(fields_of(batch)) == 1:
             fields = fields_of(batch)
         else:
             fields = {0: batch}
         targets = {key: fields[key] for key in self.target if key in fields}
         inputs = Inputs({key: fields[key] for key in self.columns if key in fields})
-        made = RawBatch((inputs, next(iter(targets.values()), None)))
-        made.whole = batch
-        made.targets = targets
-        made.size = size
-        return made
+        raw_batch = RawBatch((inputs, next(iter(targets.values()), None)))
+        raw_batch.whole = batch
+        raw_batch.targets = targets
+        raw_batch.size = size
+        return raw_batch
 
 
 def collate(items: Sequence[Any]) -> Any:
-    """Work like the `default_collate` of torch, but take a list of numbers for a tensor."""
+    """Stack dataset items into a batch like torch's `default_collate`, but treat lists of
+    numbers as tensors.
+    """
     import torch
 
-    def converted(field: Any) -> Any:
+    def list_to_tensor(field: Any) -> Any:
+        """Convert a list of numbers, which may be nested, to a tensor. Other values keep their type."""
         numbers = field = _writable(field)
         while isinstance(numbers, list) and numbers:
             numbers = numbers[0]
@@ -103,10 +117,11 @@ def collate(items: Sequence[Any]) -> Any:
         return field
 
     def with_tensors(item: Any) -> Any:
+        """Return a dict or tuple item with each list of numbers in it converted to a tensor."""
         if isinstance(item, Mapping):
-            return {key: converted(each) for key, each in item.items()}
+            return {key: list_to_tensor(value) for key, value in item.items()}
         if type(item) is tuple:
-            return tuple(map(converted, item))
+            return tuple(map(list_to_tensor, item))
         return _writable(item)
 
     try:
@@ -119,7 +134,10 @@ def collate(items: Sequence[Any]) -> Any:
 
 
 def _writable(value: Any) -> Any:
-    """Copy an array that is read-only, as those of pandas are, since torch warns of it."""
+    """Return a copy of a read-only array, and any other value unchanged.
+
+    The arrays of pandas are read-only, and torch warns about those.
+    """
     if isinstance(value, np.ndarray) and not value.flags.writeable:
         return value.copy()
     return value
@@ -131,7 +149,10 @@ def new_batches(
     size: int,
     check_first: Callable[[Callable[[Sequence[int]], Inputs], int], None] | None = None,
 ) -> Iterator[tuple[Inputs, int]]:
-    """Yield the inputs of new samples in raw batches, in their order, each with its number of samples.
+    """Collate samples for prediction in their order, and yield `(model inputs, sample count)` for each batch.
+
+    `columns` are the keys of the fields that the model takes. `size` is the batch size, unless a loader
+    has its own.
 
     The samples are a loader, a dataset, a list of items, or one batch as an array, a tuple or a dict.
     `check_first` gets a function that returns the inputs of the items at some positions, and the size of the
@@ -153,6 +174,10 @@ def new_batches(
     size = getattr(samples, "batch_size", None) or size
 
     def inputs_at(positions: Sequence[int]) -> Inputs:
+        """Collate the items at `positions`, and return the fields that the model takes.
+
+        Raise ValueError if the items lack them.
+        """
         fields = fields_of((items.collate or collate)(items.read(positions)))
         if 0 in fields and len(fields) == len(columns):  # there are no labels
             fields = dict(zip(columns, fields.values(), strict=True))
@@ -171,7 +196,10 @@ def new_batches(
 
 
 def next_draws() -> tuple[float, ...]:
-    """Return the next number of each global generator, which tells whether code has drawn any before."""
+    """Draw one number from each global random generator: those of Python, NumPy and torch.
+
+    Comparing two results after the same seed shows whether the code in between used random numbers.
+    """
     torch = sys.modules.get("torch")
     return random.random(), np.random.random(), torch.rand(()).item() if torch else 0.0
 
@@ -180,6 +208,7 @@ class Items:
     """The items of a dataset, or those that a loader selects from its dataset, each index once."""
 
     def __init__(self, data: Any) -> None:
+        """Wrap a dataset or a DataLoader. From a loader, also take the sampler and the `collate_fn`."""
         self.is_loader = hasattr(data, "batch_sampler")
         self.loader = data if self.is_loader else None
         self.dataset = data.dataset if self.is_loader else data
@@ -193,19 +222,25 @@ class Items:
         self.drop_last = bool(getattr(data, "drop_last", False)) and self.is_loader
         self._lock = threading.Lock()  # all clients share the sampler
         if self.is_loader:
-            self._take_from(data)
+            self._adopt_loader_settings(data)
 
     def __len__(self) -> int:
+        """Return the number of distinct dataset items that are selected."""
         return len(self.indices)
 
     def read(self, positions: Sequence[int]) -> list[Any]:
-        """Return items, each from one call of the dataset."""
+        """Fetch items from the dataset, one by one.
+
+        `positions` count within the subset that the loader selects.
+        """
         return [self.dataset[index] for index in self.indices[list(positions)].tolist()]
 
-    def drawn(self, positions: Array) -> list[list[int]]:
-        """Return what the sampler draws from these items in one pass, as places in `positions`.
+    def draw_from(self, positions: Array) -> list[list[int]]:
+        """Run the loader's sampler for one epoch, restricted to the items at `positions`, such as one
+        client's.
 
-        The result has a list for each batch of a `batch_sampler`, and else one list.
+        Return the drawn items as indices into `positions`: a list for each batch of a custom
+        `batch_sampler`, or else a single list.
         """
         from torch.utils import data
 
@@ -217,54 +252,74 @@ class Items:
                 return [list(data.RandomSampler(range(len(indices)), sampler.replacement, count))]
             weights = sampler.weights[indices]
             if sampler.replacement and weights.any():
-                most = count
+                max_count = count
             else:
-                most = int(weights.count_nonzero())
-            count = min(count, most)
+                max_count = int(weights.count_nonzero())
+            count = min(count, max_count)
             if count:
                 return [list(data.WeightedRandomSampler(weights, count, sampler.replacement))]
             return []
         places = {index: at for at, index in enumerate(indices.tolist())}
         batches = []
-        for batch in self._pass():
+        for batch in self._draw_epoch():
             selected = [places[index] for index in batch if index in places]
             if selected:
                 batches.append(selected)
         return batches
 
-    def keep_drawn(self) -> None:
-        """Leave out the items that a random sampler does not draw."""
+    def drop_undrawn_items(self) -> None:
+        """Restrict the selected items to those that the loader's random sampler can draw.
+
+        These are the items with a nonzero weight or, for a custom sampler, those seen in 20 trial epochs.
+        """
         from torch.utils import data
 
         if type(self.sampler) is data.WeightedRandomSampler:
             self.indices = np.flatnonzero(as_array(self.sampler.weights))
         elif type(self.sampler) is not data.RandomSampler:
-            self.indices = np.unique(np.concatenate([each for _ in range(_PASSES) for each in self._pass()]))
+            self.indices = np.unique(
+                np.concatenate([batch for _ in range(_PROBE_EPOCHS) for batch in self._draw_epoch()])
+            )
 
-    def keep_present(self) -> None:
-        """Leave out the items that are None. A `collate_fn` often skips these, such as damaged files."""
+    def drop_none_items(self) -> None:
+        """Deselect the items for which the dataset returns None.
+
+        A `collate_fn` often skips such items, for example damaged files.
+        """
         self.indices = self.indices[[self.dataset[index] is not None for index in self.indices.tolist()]]
 
-    def _pass(self) -> list[list[int]]:
+    def _draw_epoch(self) -> list[list[int]]:
+        """Return the dataset indices that the sampler draws in one epoch.
+
+        A batch sampler gives a list for each batch, and any other sampler a single list.
+        """
         with self._lock:
-            drawn = self._drawn_by(self.sampler)
+            drawn = self._exhaust_sampler(self.sampler)
         if self.draws_batches:
             return [list(map(int, batch)) for batch in drawn]
         return [list(map(int, drawn))]
 
-    def _drawn_by(self, sampler: Any) -> list[Any]:
-        most = _MOST_DRAWS * len(self.dataset)
+    def _exhaust_sampler(self, sampler: Any) -> list[Any]:
+        """Return everything that a sampler yields in one epoch.
+
+        Raise ValueError if it seems to be endless.
+        """
+        max_draws = _MAX_DRAWS_PER_ITEM * len(self.dataset)
         if hasattr(sampler, "__len__"):
-            most = max(most, len(sampler))
-        drawn = list(islice(sampler, most + 1))
-        if len(drawn) > most:
+            max_draws = max(max_draws, len(sampler))
+        drawn = list(islice(sampler, max_draws + 1))
+        if len(drawn) > max_draws:
             raise ValueError(
                 f"the loader's sampler, a {type(sampler).__name__}, does not end; let it end after an "
                 "epoch, or use the loader in a 'script'"
             )
         return drawn
 
-    def _take_from(self, loader: Any) -> None:
+    def _adopt_loader_settings(self, loader: Any) -> None:
+        """Record a DataLoader's custom `collate_fn`, the dataset indices that it selects, and its sampler.
+
+        A sampler that only selects a subset or shuffles is dropped, since RoleML does that itself.
+        """
         from torch.utils import data
 
         if loader.collate_fn is data.default_collate:
@@ -284,18 +339,18 @@ class Items:
                 self.sampler = None
         else:
             if isinstance(sampler, Iterator):
-                self.sampler = self._drawn_by(sampler)
+                self.sampler = self._exhaust_sampler(sampler)
             is_subset = type(sampler) is data.SubsetRandomSampler
             if is_subset:
                 passes = [as_array(sampler.indices)]
             else:
-                passes = [np.concatenate(self._pass()) for _ in range(2)]
+                passes = [np.concatenate(self._draw_epoch()) for _ in range(2)]
             if set(passes[0].tolist()) == set(passes[-1].tolist()):  # else it may draw any item
                 self.indices = np.array(list(dict.fromkeys(passes[0].tolist())), np.int64)
-            selects = is_subset or isinstance(
+            only_selects = is_subset or isinstance(
                 self.sampler, data.DistributedSampler | list | range | np.ndarray
             )
-            if selects and not self.draws_batches and len(self) == len(passes[0]):
+            if only_selects and not self.draws_batches and len(self) == len(passes[0]):
                 self.sampler = None
             else:
                 self.indices = np.sort(self.indices)

@@ -28,33 +28,41 @@ _INDEX_TYPE = "<i8"
 
 
 def decisions_as_text(decisions: Mapping[str, Any]) -> str:
-    """Return decisions as one text, which has no character with a meaning in a configuration."""
+    """Encode a run's data schema and sample assignment as compressed JSON in URL-safe Base64.
+
+    The result has no character with a special meaning in a configuration.
+    """
     return _compress(json.dumps(decisions).encode())
 
 
 @lru_cache(maxsize=2)  # each client of a simulation passes the same text
 def decisions_from_text(text: str) -> Mapping[str, Any]:
-    """Return the decisions in a result of `decisions_as_text`. The caller must not change them."""
+    """Decode the data schema and sample assignment that `decisions_as_text` has encoded.
+
+    The result is cached, so the caller must not change it.
+    """
     return dict(json.loads(_decompress(text)))
 
 
 def indices_as_text(indices: Array | Sequence[int]) -> str:
-    """Return whole numbers as a short text. Sorted numbers need about one character each."""
+    """Encode integers as a compressed Base64 string. Sorted integers need about one character each."""
     differences = np.diff(np.asarray(indices, np.int64), prepend=0)
     return _compress(differences.astype(_INDEX_TYPE).tobytes())
 
 
 def indices_from_text(text: str) -> Array:
-    """Return the numbers in a result of `indices_as_text`."""
+    """Decode the int64 array that `indices_as_text` has encoded."""
     differences = np.frombuffer(_decompress(text), _INDEX_TYPE)
     return np.cumsum(differences, dtype=np.int64)
 
 
 def _compress(content: bytes) -> str:
+    """Compress bytes with zlib, and encode them as URL-safe Base64."""
     return base64.urlsafe_b64encode(zlib.compress(content, level=1)).decode()
 
 
 def _decompress(text: str) -> bytes:
+    """Decode URL-safe Base64, and decompress it with zlib. Raise ValueError if the text is damaged."""
     try:
         return zlib.decompress(base64.urlsafe_b64decode(text))
     except (ValueError, zlib.error) as error:

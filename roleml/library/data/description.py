@@ -16,28 +16,31 @@ from roleml.library.data.targets import Targets
 __all__ = ["aligned", "describe", "plot"]
 
 _PURPOSES = ("to train", "to choose the model", "to test it")
-_MOST_CLIENTS = 20
-_MOST_CLASSES = 40
+_MAX_CLIENTS = 20
+_MAX_CLASSES = 40
 
 
 def describe(name: str, source: Source, schema: Schema, parts: Parts) -> list[tuple[str, str]]:
-    """Return lines about the samples, the clients and the columns, each with its label."""
+    """Summarise the split sizes, clients, target and columns of some data as `(heading, text)` pairs.
+
+    `name`, such as the file name, is the heading of the first line.
+    """
     sizes = [len(parts.indices(part)) for part in PARTS]
     purposes = ", ".join(
         f"{size:,} {purpose}" for size, purpose in zip(sizes, _PURPOSES, strict=True) if size
     )
     lines = [(name, f"{sum(sizes):,} {source.noun}{_describe_task(schema)}: {purposes}")]
     if parts.clients:
-        own = sorted(len(parts.indices("train", client)) for client in range(len(parts.clients)))
+        client_sizes = sorted(len(parts.indices("train", client)) for client in range(len(parts.clients)))
         if parts.natural and parts.clients[0] != "0":
             names = f" ({some(parts.clients, 5)})"
         else:
             names = ""
-        if own[0] == own[-1]:
-            amount = f"{own[0]:,}"
+        if client_sizes[0] == client_sizes[-1]:
+            amount = f"{client_sizes[0]:,}"
         else:
-            amount = f"{own[0]:,} to {own[-1]:,}"
-        lines.append(("clients", f"{len(own):,}{names}, with {amount} {source.noun} each"))
+            amount = f"{client_sizes[0]:,} to {client_sizes[-1]:,}"
+        lines.append(("clients", f"{len(client_sizes):,}{names}, with {amount} {source.noun} each"))
     if parts.held_out:
         lines.append(
             ("held out", f"{len(parts.held_out):,} more ({some(parts.held_out, 5)}), which do not train")
@@ -50,15 +53,19 @@ def describe(name: str, source: Source, schema: Schema, parts: Parts) -> list[tu
         lines.append(("target", some(schema.target) + scale))
     if isinstance(source, TableSource):
         kinds: dict[str, list[str]] = {}
-        for each in schema.inputs:
-            if each.categories:
-                kinds.setdefault("categories", []).append(f"{each.name} ({len(each.categories)})")
+        for column in schema.inputs:
+            if column.categories:
+                kinds.setdefault("categories", []).append(f"{column.name} ({len(column.categories)})")
             else:
-                kinds.setdefault(f"{each.kind}s", []).append(each.name)
+                kinds.setdefault(f"{column.kind}s", []).append(column.name)
         lines.append(("columns", "; ".join(f"{kind}: {some(names)}" for kind, names in kinds.items())))
-        gaps = {name: len(source.parts) - source.table.columns[name].filled for name in source.inputs}
-        if any(gaps.values()):
-            lines.append(("missing", some(f"{count:,} in {name}" for name, count in gaps.items() if count)))
+        missing_counts = {
+            name: len(source.parts) - source.table.columns[name].filled for name in source.inputs
+        }
+        if any(missing_counts.values()):
+            lines.append(
+                ("missing", some(f"{count:,} in {name}" for name, count in missing_counts.items() if count))
+            )
     return lines
 
 
@@ -80,8 +87,11 @@ def _describe_task(schema: Schema) -> str:
 
 
 def plot(targets: Targets, parts: Parts, marks: str) -> list[str]:
-    """Return a row for each client: its number of training samples, and a bar for each class."""
-    shares = {name: parts.indices("train", at) for at, name in enumerate(parts.clients[:_MOST_CLIENTS])}
+    """Draw the label distribution of each client's training samples as a text chart, and return its lines.
+
+    `marks` has the characters for the bar heights, from empty to full. At most 20 clients are shown.
+    """
+    shares = {name: parts.indices("train", at) for at, name in enumerate(parts.clients[:_MAX_CLIENTS])}
     shares = shares or {"all": parts.indices("train")}
     if targets.task == "multilabel":
         labels = targets.y.reshape(len(targets.y), len(targets.classes), -1).max(axis=2)
@@ -89,12 +99,12 @@ def plot(targets: Targets, parts: Parts, marks: str) -> list[str]:
     else:
         labels = targets.y if targets.classes else targets.strata
         width = len(targets.classes) or labels.max() + 1
-        counted = (labels >= 0) & (labels < width) & (labels != targets.ignored)
-        own = (labels[share][counted[share]].astype(int) for share in shares.values())
-        counts = np.array([np.bincount(each, minlength=width) for each in own])
-    heights = np.ceil(counts / max(counts.max(), 1) * (len(marks) - 1)).astype(int)[:, :_MOST_CLASSES]
-    named = 0 < len(targets.classes) <= 10
-    if named:
+        is_class = (labels >= 0) & (labels < width) & (labels != targets.ignored)
+        client_labels = (labels[share][is_class[share]].astype(int) for share in shares.values())
+        counts = np.array([np.bincount(each, minlength=width) for each in client_labels])
+    heights = np.ceil(counts / max(counts.max(), 1) * (len(marks) - 1)).astype(int)[:, :_MAX_CLASSES]
+    shows_names = 0 < len(targets.classes) <= 10
+    if shows_names:
         titles = [name[:8] for name in targets.classes]
         title = " ".join(titles)
     else:
@@ -104,9 +114,11 @@ def plot(targets: Targets, parts: Parts, marks: str) -> list[str]:
         title = "low to high"
     lines = [("client", f"{'samples':>9}  {title}")]
     for (name, share), row in zip(shares.items(), heights, strict=True):
-        bars = (" " * named).join(marks[height] * len(each) for height, each in zip(row, titles, strict=True))
+        bars = (" " * shows_names).join(
+            marks[height] * len(each) for height, each in zip(row, titles, strict=True)
+        )
         lines.append((name, f"{len(share):>9,}  {bars}"))
-    more = len(parts.clients) - _MOST_CLIENTS
+    more = len(parts.clients) - _MAX_CLIENTS
     chart = aligned(lines)
     if more > 0:
         chart.append(f"and {more:,} more")
@@ -114,6 +126,6 @@ def plot(targets: Targets, parts: Parts, marks: str) -> list[str]:
 
 
 def aligned(lines: Sequence[tuple[str, str]]) -> list[str]:
-    """Return labelled lines with their texts below each other."""
+    """Format `(heading, text)` pairs as lines with two aligned columns."""
     width = max((len(label) for label, _ in lines), default=0)
     return [f"{label:<{width}}  {text}".rstrip() for label, text in lines]

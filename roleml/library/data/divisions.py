@@ -44,6 +44,7 @@ class Equal(Division):
     """Random shares of the same size."""
 
     def split(self, labels: Array, clients: int, seed: int) -> list[Array]:
+        """Return the sample indices of each client, drawn at random, with sizes that differ by at most 1."""
         return split_evenly(len(labels), clients, seed=seed)
 
 
@@ -54,6 +55,9 @@ class Dirichlet(Division):
     alpha: float
 
     def split(self, labels: Array, clients: int, seed: int) -> list[Array]:
+        """Return the sample indices of each client, with each class spread in
+        Dirichlet(`alpha`) proportions.
+        """
         return split_dirichlet(labels, clients, alpha=self.alpha, seed=seed)
 
 
@@ -64,6 +68,7 @@ class ClassesPerClient(Division):
     count: int
 
     def split(self, labels: Array, clients: int, seed: int) -> list[Array]:
+        """Return the sample indices of each client, so that each client has exactly `self.count` classes."""
         classes = np.unique(labels)
         generator = generator_of(seed)
         if not self.count <= len(classes) <= self.count * clients:
@@ -75,18 +80,18 @@ class ClassesPerClient(Division):
         owners: list[list[int]] = [[] for _ in classes]
         for client in range(clients):
             shuffled = generator.permutation(len(classes))
-            least_used_first = sorted(shuffled, key=lambda at: len(owners[at]))
-            for at in least_used_first[: self.count]:
-                owners[at].append(client)
+            least_used_first = sorted(shuffled, key=lambda class_index: len(owners[class_index]))
+            for class_index in least_used_first[: self.count]:
+                owners[class_index].append(client)
         shares: list[list[Array]] = [[] for _ in range(clients)]
-        for label, own in zip(classes, owners, strict=True):
+        for label, class_owners in zip(classes, owners, strict=True):
             members = generator.permutation(np.flatnonzero(labels == label))
-            if len(members) < len(own):
+            if len(members) < len(class_owners):
                 raise ValueError(
-                    f"a class has {len(members)} samples for {len(own)} clients; lower 'clients' or "
+                    f"a class has {len(members)} samples for {len(class_owners)} clients; lower 'clients' or "
                     "'classes_per_client'"
                 )
-            for client, piece in zip(own, np.array_split(members, len(own)), strict=True):
+            for client, piece in zip(class_owners, np.array_split(members, len(class_owners)), strict=True):
                 shares[client].append(piece)
         return [np.sort(np.concatenate(share)) for share in shares]
 
@@ -98,6 +103,10 @@ class Sizes(Division):
     sizes: Sequence[float] | float
 
     def split(self, labels: Array, clients: int, seed: int) -> list[Array]:
+        """Return the sample indices of each client, drawn at random, in the proportions set by `self.sizes`.
+
+        Each client gets at least one sample.
+        """
         generator = generator_of(seed)
         weights = np.array(self.sizes, float)
         if weights.ndim == 0 and weights >= 0:
@@ -116,10 +125,10 @@ class Sizes(Division):
 
 
 def division_of(options: DataOptions) -> Division:
-    """Return the division that the options ask for."""
+    """Return the strategy for dividing samples among clients that the options select: by default `Equal`."""
     if options.division is not None:
-        own: Division = load(options.division, Division)
-        return own
+        custom: Division = load(options.division, Division)
+        return custom
     if options.alpha is not None:
         return Dirichlet(options.alpha)
     if options.classes_per_client is not None:
@@ -130,7 +139,10 @@ def division_of(options: DataOptions) -> Division:
 
 
 def error_of_division(targets: Targets, options: DataOptions) -> tuple[str, str] | None:
-    """Return the option that divides by classes and the text of its error, if the labels do not allow it."""
+    """Check that the labels allow the non-IID option `alpha` or `classes_per_client`.
+
+    Return `(option name, error message)` if they do not, and None otherwise.
+    """
     if options.alpha is None and options.classes_per_client is None:
         return None
     if options.clients is None:  # `Parts` asks for their number
@@ -151,7 +163,9 @@ def error_of_division(targets: Targets, options: DataOptions) -> tuple[str, str]
 
 
 def warnings_of_division(targets: Targets, options: DataOptions) -> list[str]:
-    """Return a warning if `classes_per_client` cannot count classes, since a sample has none or several."""
+    """Return a warning if `classes_per_client` is set for a regression, or for samples with
+    several classes.
+    """
     if options.classes_per_client is None:
         return []
     if targets.task == "regression":
@@ -168,7 +182,10 @@ def warnings_of_division(targets: Targets, options: DataOptions) -> list[str]:
 
 
 def _has_several_classes(targets: Targets) -> bool:
-    """Tell whether a sample has several labels. In a mask or a sequence, the class 0 is the background."""
+    """Return True if any sample has several classes.
+
+    In a mask or sequence, the background 0 does not count.
+    """
     if targets.y.ndim == 1:
         return False
     y = targets.y[targets.usable]

@@ -1,4 +1,4 @@
-"""The meaning of the names of folders and files: parts, clients and classes."""
+"""The meaning of folder and file names: splits such as `train`, clients, and classes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-__all__ = ["PART_NAMES", "Placed", "files_in", "folders_in", "in_natural_order", "placed"]
+__all__ = ["PART_NAMES", "PlacedFile", "detect_splits", "files_in", "folders_in", "in_natural_order"]
 
 #: the names that the image folders of Hugging Face accept
 PART_NAMES = {
@@ -18,12 +18,12 @@ PART_NAMES = {
     **dict.fromkeys(("test", "testing", "eval", "evaluation"), "test"),
 }
 #: among more names, a single `train` is a class or a client
-_FEW = 3
-_OF_SYSTEMS = {"__macosx", "__pycache__", "thumbs.db", "desktop.ini", "@eadir"}
+_MAX_NAMES_WITH_LONE_TRAIN = 3
+_SYSTEM_FILES = {"__macosx", "__pycache__", "thumbs.db", "desktop.ini", "@eadir"}
 
 
-class Placed(NamedTuple):
-    """A file, its part, and the other names on its path."""
+class PlacedFile(NamedTuple):
+    """A file, the names on its path that may be clients or classes, and its split, such as "train"."""
 
     file: Path
     names: tuple[str, ...]
@@ -33,100 +33,125 @@ class Placed(NamedTuple):
 def folders_in(root: Path) -> Iterator[tuple[Path, list[str]]]:
     """Yield each folder with the names of its files. Links are followed, and hidden files left out."""
 
-    def fail(error: OSError) -> None:
+    def raise_error(error: OSError) -> None:
+        """Raise an error that `os.walk` would otherwise ignore."""
         raise error
 
-    for name, folders, files in os.walk(root, onerror=fail, followlinks=True):
+    for name, folders, files in os.walk(root, onerror=raise_error, followlinks=True):
         folder = Path(name)
         if folders:
-            above = {each.resolve() for each in (folder, *folder.parents)}
+            ancestors = {entry.resolve() for entry in (folder, *folder.parents)}
         else:
-            above = set()
-        folders[:] = [each for each in folders if _shown(each) and (folder / each).resolve() not in above]
-        yield folder, list(filter(_shown, files))
+            ancestors = set()
+        folders[:] = [
+            entry for entry in folders if _is_visible(entry) and (folder / entry).resolve() not in ancestors
+        ]
+        yield folder, list(filter(_is_visible, files))
 
 
 def files_in(root: Path) -> list[Path]:
     """Return the files below a folder, in the same order on every machine."""
-    found = (folder / name for folder, names in folders_in(root) for name in names)
-    return sorted(found, key=lambda file: file.parts)
+    files = (folder / name for folder, names in folders_in(root) for name in names)
+    return sorted(files, key=lambda file: file.parts)
 
 
-def placed(files: Sequence[Placed], classes: Collection[str] = ()) -> list[Placed]:
-    """Find the parts on the paths of files, and remove folders that only wrap the others.
+def detect_splits(files: Sequence[PlacedFile], classes: Collection[str] = ()) -> list[PlacedFile]:
+    """Detect each file's split from its path, and remove the folder names that only wrap all others.
 
-    A name in `classes` is neither. Files beside the folders of parts are not returned.
+    For example, the names `("archive", "train", "cat")` become `("cat",)` with the `part` "train". A name
+    in `classes` is never a split or a wrapper. Files in other folders beside those of the splits are
+    dropped.
     """
-    found = list(_with_parts(files, 0, classes))
-    wrappers = {}
-    for part in {each.part for each in found}:
-        own = [each.names for each in found if each.part == part and each.names]
-        others = {each.names[0] for each in found if each.part != part and each.names}
-        kept = set(classes)
+    entries = list(_assign_splits(files, 0, classes))
+    wrapper_depths = {}
+    for part in {entry.part for entry in entries}:
+        paths = [entry.names for entry in entries if entry.part == part and entry.names]
+        others = {entry.names[0] for entry in entries if entry.part != part and entry.names}
+        meaningful_names = set(classes)
         if len(others) > 1:
-            kept |= others
+            meaningful_names |= others
         depth = 0
-        while own and all(len(names) > depth + 1 and names[depth] == own[0][depth] for names in own):
-            if own[0][depth] in kept:
+        while paths and all(len(names) > depth + 1 and names[depth] == paths[0][depth] for names in paths):
+            if paths[0][depth] in meaningful_names:
                 break
             depth += 1
-        wrappers[part] = depth
-    found = [each._replace(names=each.names[wrappers[each.part] :]) for each in found]
-    return sorted(found, key=lambda each: each.file.parts)
+        wrapper_depths[part] = depth
+    entries = [entry._replace(names=entry.names[wrapper_depths[entry.part] :]) for entry in entries]
+    return sorted(entries, key=lambda entry: entry.file.parts)
 
 
 def in_natural_order(names: Collection[str]) -> list[str]:
     """Sort names so that `site2` comes before `site10`."""
 
-    def key(name: str) -> tuple[list[Any], str]:
-        return [int(each) if each.isdecimal() else each for each in re.split(r"(\d+)", name)], name
+    def natural_key(name: str) -> tuple[list[Any], str]:
+        """Return a sort key in which runs of digits compare as numbers."""
+        return [int(token) if token.isdecimal() else token for token in re.split(r"(\d+)", name)], name
 
-    return sorted(names, key=key)
-
-
-def _shown(name: str) -> bool:
-    return not name.startswith((".", "~$")) and name.lower() not in _OF_SYSTEMS
+    return sorted(names, key=natural_key)
 
 
-def _with_parts(files: Sequence[Placed], depth: int, classes: Collection[str]) -> Iterator[Placed]:
-    below = defaultdict(list)
-    for each in files:
-        if len(each.names) > depth:
-            below[each.names[depth]].append(each)
+def _is_visible(name: str) -> bool:
+    """Return False for the names of hidden, lock and system files, such as `.git` and `Thumbs.db`."""
+    return not name.startswith((".", "~$")) and name.lower() not in _SYSTEM_FILES
+
+
+def _assign_splits(files: Sequence[PlacedFile], depth: int, classes: Collection[str]) -> Iterator[PlacedFile]:
+    """Yield the files with a split name on their path, such as `train`, moved from `names` to `part`.
+
+    The search begins at the path level `depth`, and descends until it finds splits. Their siblings are
+    dropped. A name in `classes` is never a split.
+    """
+    files_by_name = defaultdict(list)
+    for entry in files:
+        if len(entry.names) > depth:
+            files_by_name[entry.names[depth]].append(entry)
         else:
-            yield each
-    parts = _parts_among([name for name in below if name not in classes])
-    if not parts and len(below) <= _FEW:
-        parts = {name: "train" for name in below.keys() - classes if _is_for_training(below[name], depth)}
-    for name, inside in below.items():
+            yield entry
+    parts = _splits_among([name for name in files_by_name if name not in classes])
+    if not parts and len(files_by_name) <= _MAX_NAMES_WITH_LONE_TRAIN:
+        parts = {
+            name: "train"
+            for name in files_by_name.keys() - classes
+            if _is_training_split(files_by_name[name], depth)
+        }
+    for name, inside in files_by_name.items():
         if not parts:
-            yield from _with_parts(inside, depth + 1, classes)
+            yield from _assign_splits(inside, depth + 1, classes)
         elif name in parts:
             # in north_train and south_train, the rest of the name is a client
             rest = []
             if list(parts.values()).count(parts[name]) > 1:
-                rest.append(_split(name)[1])
+                rest.append(_parse_split_name(name)[1])
             for file, names, _ in inside:
-                yield Placed(file, (*names[:depth], *filter(None, rest), *names[depth + 1 :]), parts[name])
+                yield PlacedFile(
+                    file, (*names[:depth], *filter(None, rest), *names[depth + 1 :]), parts[name]
+                )
 
 
-def _is_for_training(inside: Sequence[Placed], depth: int) -> bool:
-    """Tell whether a name is `train`, and not that of a class: it is a table, or has only several folders."""
-    file, names, _ = inside[0]
+def _is_training_split(files: Sequence[PlacedFile], depth: int) -> bool:
+    """Return True if the name that `files` share at the path level `depth` means the training split.
+
+    `train` may also be a class of vehicles. It is a split if it names a table file, or a folder with
+    several subfolders and no files.
+    """
+    file, names, _ = files[0]
     if PART_NAMES.get(names[depth].lower()) != "train":
         return False
-    below = {each.names[depth + 1 : depth + 2] for each in inside}
+    below = {entry.names[depth + 1 : depth + 2] for entry in files}
     if below == {()}:
         return file.parent.name != names[depth]
     return len(below) > 1 and () not in below
 
 
-def _parts_among(names: Sequence[str]) -> dict[str, str]:
-    """Return the parts among the names in one folder. `train` beside `bus` and `car` is a class."""
+def _splits_among(names: Sequence[str]) -> dict[str, str]:
+    """Map the sibling file or folder names that denote splits to "train", "validation" or "test".
+
+    `["seg_train", "seg_test"]` are splits. `["train", "bus", "car"]` are classes, and give `{}`.
+    """
     exact = {name: PART_NAMES[name.lower()] for name in names if name.lower() in PART_NAMES}
     similar = {}
     for name in names:
-        part, _ = _split(name)
+        part, _ = _parse_split_name(name)
         if part:
             similar[name] = part
     if 2 * len(similar) > len(names) and {"train"} < set(similar.values()):
@@ -138,8 +163,8 @@ def _parts_among(names: Sequence[str]) -> dict[str, str]:
     return {}
 
 
-def _split(name: str) -> tuple[str | None, str]:
-    """Return the part that a name such as `seg_train` mentions, and the rest of the name."""
+def _parse_split_name(name: str) -> tuple[str | None, str]:
+    """Return the split that a name mentions, or None, and the rest: `seg_train` gives `("train", "seg")`."""
     words = re.split(r"([-._ \d]+)", re.sub(r"-\d+-of-\d+.*", "", name))
     for at, word in enumerate(words):
         if word.lower() in PART_NAMES:

@@ -1,4 +1,4 @@
-"""The parts that the options `group` and `time_column` ask for: whole groups, or the latest samples."""
+"""Validation and test splits of whole groups (option `group`), or of the latest samples (`time_column`)."""
 
 from __future__ import annotations
 
@@ -12,13 +12,16 @@ from roleml.library.data.partition import SPLIT_ALONE
 from roleml.library.data.sources import LEFT_OUT, Array, Source
 from roleml.shared.errors import option_error
 
-__all__ = ["NO_GROUP", "check_keys", "group_keys", "hold_out"]
+__all__ = ["NO_GROUP", "drop_samples_without_group_or_time", "group_keys", "hold_out"]
 
 NO_GROUP = 0
 
 
 def group_keys(names: Iterable[str | None]) -> Array:
-    """Return a hash of each name, or `NO_GROUP`. So the order of groups is random, and equal everywhere."""
+    """Hash each name to a positive integer, and an empty name or None to 0.
+
+    Sorting by these keys gives a random order that is the same on every machine.
+    """
     names = list(names)
     keys = {
         name: int.from_bytes(hashlib.sha256(name.encode(errors="replace")).digest()[:7], "big") + 1
@@ -28,8 +31,12 @@ def group_keys(names: Iterable[str | None]) -> Array:
     return np.array([keys[name] if name else NO_GROUP for name in names], np.int64)
 
 
-def check_keys(source: Source, options: DataOptions) -> None:
-    """Leave out the samples that have no group or no time. Raises ValueError if the source has none."""
+def drop_samples_without_group_or_time(source: Source, options: DataOptions) -> None:
+    """Exclude the training samples that have no value in the column named by `group` or `time_column`.
+
+    This changes `source` in place, and adds a warning. If `group` names the clients, they become the
+    groups. Raise ValueError if the data have no columns, or if no training sample has a value.
+    """
     if source.groups is None and options.holds_out_clients and any(source.owners):
         source.groups = group_keys(source.owners)
     for option, keys in (("group", source.groups), ("time_column", source.times)):
@@ -57,7 +64,11 @@ def check_keys(source: Source, options: DataOptions) -> None:
 def hold_out(
     parts: Array, owner: Array, labels: Array, options: DataOptions, groups: Array | None, times: Array | None
 ) -> None:
-    """Move samples for training to the parts that the data lack. `labels` are classes, or all 0.
+    """Move whole groups, or the latest samples, from training to the validation and test splits.
+
+    Each array has one entry per sample. `parts` has its split (0 training, 1 validation, 2 test), and is
+    changed in place. `owner` has its client's number, and `labels` its class, or 0 without classes. A
+    split that the data already define gets no further samples.
 
     Raises:
         ValueError: there are too few groups or times, or the parts that the data define contradict them.
@@ -65,47 +76,54 @@ def hold_out(
     option = "time_column" if groups is None else "group"
     subject = f"{option!r} is {getattr(options, option)!r}"
     lacking = [part for part in ("test", "validation") if PARTS.index(part) not in parts]
-    shares = {PARTS.index(part): options.share(part) for part in lacking if options.share(part)}
-    if not shares and not (parts > 0).any():
+    fractions = {PARTS.index(part): options.share(part) for part in lacking if options.share(part)}
+    if not fractions and not (parts > 0).any():
         raise ValueError(f"{subject}, but all samples are for training; remove it, or add 'test: 0.2'")
-    given = parts > 0
+    is_predefined = parts > 0
     train = np.flatnonzero(parts == 0)
     keys = times if groups is None else groups
     assert keys is not None
-    values, first, unit, sizes = np.unique(
+    values, first, group_index, sizes = np.unique(
         keys[train], return_index=True, return_inverse=True, return_counts=True
     )
-    if len(values) <= len(shares):
+    if len(values) <= len(fractions):
         if len(values) == 2:
             advice = "add 'validation: 0'"
         else:
             advice = "pass your own part as 'test'"
         raise ValueError(
-            f"{subject}, which has too few different values: {len(values)} for {len(shares) + 1} parts; "
+            f"{subject}, which has too few different values: {len(values)} for {len(fractions) + 1} parts; "
             f"choose another column, or {advice}"
         )
     if times is None:
         rarity = np.argsort(np.argsort(np.bincount(labels[train]), kind="stable"))
-        rarest = _least(rarity[labels[train]], unit)
-        parts[train] = _at_random(sizes, _buckets(owner[train][first], rarest), shares)[unit]
+        rarest = _minimum_per_group(rarity[labels[train]], group_index)
+        parts[train] = _assign_groups_stratified(
+            sizes, _stratification_buckets(owner[train][first], rarest), fractions
+        )[group_index]
     else:
-        order = np.argsort(-_least(times[train], unit), kind="stable")
-        parts[train] = _in_order(sizes[order], shares)[np.argsort(order)][unit]
+        order = np.argsort(-_minimum_per_group(times[train], group_index), kind="stable")
+        parts[train] = _assign_groups_in_order(sizes[order], fractions)[np.argsort(order)][group_index]
     if groups is not None:
-        _refuse_shared(subject, parts, groups)
+        _refuse_groups_in_two_splits(subject, parts, groups)
     if times is not None:
-        _refuse_earlier(f"'time_column' is {options.time_column!r}", parts, given, owner, times)
+        _refuse_overlap_in_time(
+            f"'time_column' is {options.time_column!r}", parts, is_predefined, owner, times
+        )
 
 
-def _least(values: Array, unit: Array) -> Array:
-    """Return the least value of each unit."""
-    least = np.full(unit.max() + 1, values.max())
-    np.minimum.at(least, unit, values)
-    return least
+def _minimum_per_group(values: Array, group_index: Array) -> Array:
+    """Return the smallest value in each group. `group_index[i]` is the group of `values[i]`, from 0."""
+    minima = np.full(group_index.max() + 1, values.max())
+    np.minimum.at(minima, group_index, values)
+    return minima
 
 
-def _buckets(*keys: Array) -> Array:
-    """Return a number that is equal for groups with the same keys. A key of few groups is not told apart."""
+def _stratification_buckets(*keys: Array) -> Array:
+    """Combine integer arrays, such as each group's client and class, into one bucket number per group.
+
+    Each further array subdivides the buckets. Subdivisions with fewer than 10 groups stay together.
+    """
     bucket = np.zeros(len(keys[0]), np.int64)
     for key in keys:
         finer = bucket * (key.max() + 3) + key + 2  # a key may be -1
@@ -114,53 +132,72 @@ def _buckets(*keys: Array) -> Array:
     return bucket
 
 
-def _at_random(sizes: Array, bucket: Array, shares: dict[int, float]) -> Array:
-    """Return the part of each group, so that the parts have their shares of the samples of each bucket."""
+def _assign_groups_stratified(sizes: Array, bucket: Array, fractions: dict[int, float]) -> Array:
+    """Return a split number for each group, so that each split gets its fraction of each bucket's samples.
+
+    `sizes` and `bucket` have each group's sample count and stratum. `fractions` is like `{2: 0.2, 1: 0.1}`
+    for test (2) and validation (1). The rest is for training (0). Each split gets at least one group.
+    """
     order = np.argsort(bucket, kind="stable")
     ends = np.cumsum(sizes[order])
     _, first, place = np.unique(bucket[order], return_index=True, return_inverse=True)
     begins = (ends - sizes[order])[first]
     totals = np.add.reduceat(sizes[order], first)
     middles = (ends - sizes[order] / 2 - begins[place]) / totals[place]
-    found = np.array([*shares, 0])[np.searchsorted(np.cumsum(list(shares.values())), middles)]
-    found = found[np.argsort(order)]
-    for part in (0, *shares):
-        if part not in found:
-            others = np.flatnonzero(found == np.bincount(found).argmax())
-            found[others[sizes[others].argmin()]] = part
-    return np.asarray(found)
+    splits = np.array([*fractions, 0])[np.searchsorted(np.cumsum(list(fractions.values())), middles)]
+    splits = splits[np.argsort(order)]
+    for part in (0, *fractions):
+        if part not in splits:
+            others = np.flatnonzero(splits == np.bincount(splits).argmax())
+            splits[others[sizes[others].argmin()]] = part
+    return np.asarray(splits)
 
 
-def _in_order(sizes: Array, shares: dict[int, float]) -> Array:
-    """Return the part of each unit: the first ones are for testing, and the last ones for training."""
+def _assign_groups_in_order(sizes: Array, fractions: dict[int, float]) -> Array:
+    """Return a split number for each group: the first groups are held out, and the last ones train (0).
+
+    `sizes` has each group's sample count. `fractions` is like `{2: 0.2, 1: 0.1}` for test (2) and
+    validation (1). Each split gets at least one group.
+    """
     middles = (np.cumsum(sizes) - sizes / 2) / sizes.sum()
-    found = np.zeros(len(sizes), np.int8)
+    splits = np.zeros(len(sizes), np.int8)
     begin = 0
-    for at, (part, share) in enumerate(zip(shares, np.cumsum(list(shares.values())), strict=True)):
-        end = min(max(int(np.searchsorted(middles, share)), begin + 1), len(sizes) - len(shares) + at)
-        found[begin:end] = part
+    for at, (part, share) in enumerate(zip(fractions, np.cumsum(list(fractions.values())), strict=True)):
+        end = min(max(int(np.searchsorted(middles, share)), begin + 1), len(sizes) - len(fractions) + at)
+        splits[begin:end] = part
         begin = end
-    return found
+    return splits
 
 
-def _refuse_shared(subject: str, parts: Array, groups: Array) -> None:
+def _refuse_groups_in_two_splits(message_prefix: str, parts: Array, groups: Array) -> None:
+    """Raise ValueError if a group, such as a patient, has samples in two splits.
+
+    `parts` and `groups` have the split number and the group key of each sample.
+    """
     for first, second in ((0, 2), (0, 1), (1, 2)):
         both = np.intersect1d(groups[parts == first], groups[parts == second])
         count = np.count_nonzero(both != NO_GROUP)
         if count:
             raise ValueError(
-                f"{subject}, but the data define their own parts, and {count:,} of its values are in both "
-                f"{PARTS[first]!r} and {PARTS[second]!r}; pass the data as one part, or remove 'group'"
+                f"{message_prefix}, but the data define their own parts, and {count:,} of its values are in "
+                f"both {PARTS[first]!r} and {PARTS[second]!r}; pass the data as one part, or remove 'group'"
             )
 
 
-def _refuse_earlier(subject: str, parts: Array, given: Array, owner: Array, times: Array) -> None:
-    """Raise ValueError if a part that the data define begins before the end of its client's training part."""
+def _refuse_overlap_in_time(
+    message_prefix: str, parts: Array, is_predefined: Array, owner: Array, times: Array
+) -> None:
+    """Raise ValueError if a user-defined validation or test sample predates its client's last training
+    sample.
+
+    The arrays have, for each sample: its split number, whether the user held it out, its client, and its
+    time.
+    """
     latest = np.full(owner.max() + 2, -np.inf)
     np.maximum.at(latest, owner[parts == 0], times[parts == 0])
     latest[-1] = latest.max()  # for the samples of no client
-    for part in np.unique(parts[given & (times < latest[owner])]):
+    for part in np.unique(parts[is_predefined & (times < latest[owner])]):
         raise ValueError(
-            f"{subject}, but the data define the part {PARTS[part]!r}, which has samples from before the end "
-            "of the training part; pass the data as one part, or remove 'time_column'"
+            f"{message_prefix}, but the data define the part {PARTS[part]!r}, which has samples from "
+            "before the end of the training part; pass the data as one part, or remove 'time_column'"
         )

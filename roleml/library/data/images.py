@@ -44,6 +44,12 @@ class ImageFolderDataset(Share):
         keep: bool = True,
         **options: Any,
     ) -> None:
+        """Read a folder with a subfolder for each class, and select the split `part`, or one client's samples
+        of it.
+
+        Images are resized to `size` x `size` pixels, and `keep` caches them in memory. `alpha` skews the
+        labels of the `clients` by a Dirichlet distribution.
+        """
         if part == "train" and not options.keys() & {"by", "sizes"}:
             check_share(client, clients, alpha)
         options = {"test": test_fraction, "validation": 0, "by": False, "classes": classes, **options}

@@ -14,7 +14,7 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.data.object_reader import read_objects, stored
+from roleml.library.data.object_reader import collect_batches, read_objects
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.sources import Piece, Source
 
@@ -22,7 +22,7 @@ __all__ = ["is_leaf", "read_leaf"]
 
 
 def is_leaf(path: Path) -> bool:
-    """Tell by its beginning whether a file is one of LEAF."""
+    """Return True if a file begins like a JSON file of the LEAF benchmark, such as those of FEMNIST."""
     if path.suffix.lower() != ".json":
         return False
     with path.open("rb") as file:
@@ -32,7 +32,9 @@ def is_leaf(path: Path) -> bool:
 
 
 def read_leaf(pieces: Sequence[Piece], options: ReadOptions) -> Source:
-    """Return the samples of all users. One file at a time is in memory.
+    """Read JSON files of the LEAF benchmark, with each user as a client.
+
+    One file at a time is in memory.
 
     An image of FEMNIST has the shape `(1, 28, 28)`. A line of Shakespeare is the ASCII codes of its
     characters, and its class is the next character. A tweet of Sent140 is a text.
@@ -40,28 +42,35 @@ def read_leaf(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     users = []
     sizes = []
 
-    def batches() -> Iterator[tuple[Any, Any]]:
+    def user_batches() -> Iterator[tuple[Any, Any]]:
+        """Yield `(samples, labels)` for each user in the LEAF files, and record the user's name and size."""
         for file, _, part in pieces:
             try:
                 data = json.loads(file.read_bytes())["user_data"]
-                found = {user: list(zip(own["x"], own["y"], strict=True)) for user, own in data.items()}
+                pairs_by_user = {
+                    user: list(zip(samples["x"], samples["y"], strict=True)) for user, samples in data.items()
+                }
             except (ValueError, KeyError, TypeError, AttributeError) as error:
                 raise ValueError(
                     f"{file} needs 'user_data' with 'x' and 'y' for each user: {error}"
                 ) from error
-            for user, pairs in found.items():
+            for user, pairs in pairs_by_user.items():
                 if pairs:
                     users.append(Piece(file, user, part))
                     sizes.append(len(pairs))
-                    yield [_sample(x, y) for x, y in pairs], [y for _, y in pairs]
+                    yield [_convert_sample(x, y) for x, y in pairs], [y for _, y in pairs]
 
-    source = read_objects([Piece(stored(batches(), options))], replace(options, by=None))
+    source = read_objects([Piece(collect_batches(user_batches(), options))], replace(options, by=None))
     source.parts, source.owners = Source.places(users, sizes)
     source.task = "classification"
     return source
 
 
-def _sample(x: Any, y: Any) -> Any:
+def _convert_sample(x: Any, y: Any) -> Any:
+    """Convert a LEAF sample `x` from JSON to a float array, to a text, or to an array of ASCII codes.
+
+    A string becomes ASCII codes if its label `y` is a string too, as in the Shakespeare data.
+    """
     if isinstance(x, str):
         if isinstance(y, str):
             return np.frombuffer(x.encode("ascii", "replace"), np.uint8)

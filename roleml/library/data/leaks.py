@@ -1,4 +1,6 @@
-"""Notes on data whose test score is probably too good, each with the option that helps.
+"""Detection of data leakage, which inflates the test score.
+
+Each note names the option that helps.
 
 A note names columns, and never quotes a cell, since the log of a device goes to others. Only the search for
 copies reads all rows. The other checks use a sample, whose size does not grow with the table.
@@ -15,44 +17,48 @@ from roleml.library.data.holdout import group_keys
 from roleml.library.data.options import DataOptions, listed
 from roleml.library.data.partition import generator_of
 from roleml.library.data.parts import Parts
-from roleml.library.data.sample_hashes import copied_share
+from roleml.library.data.sample_hashes import duplicate_fraction
 from roleml.library.data.sources import Array, Source, key_of, some
-from roleml.library.data.tables.group_columns import groups_in, names_entity
+from roleml.library.data.tables.group_columns import groups_in, is_identifier_name
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
 
-__all__ = ["leaks"]
+__all__ = ["find_leaks"]
 
 #: the rows and the columns among which identifiers, counters and dates are looked for
-_ROWS = 10_000
-_COLUMNS = 60
+_SEARCHED_ROWS = 10_000
+_SEARCHED_COLUMNS = 60
 #: the size of the subsample in which all inputs are compared with the target: its cells, and its row limits
-_CELLS = 1_000_000
-_LEAST_ROWS = 64
-_MOST_ROWS = 2000
+_COMPARED_CELLS = 1_000_000
+_MIN_COMPARED_ROWS = 64
+_MAX_COMPARED_ROWS = 2000
 #: the distinct values that an identifier needs if its name suggests one, such as `patient_id`
-_NAMED_VALUES = 10
+_MIN_DISTINCT_IF_NAMED = 10
 #: the distinct values that an identifier with any other name needs
-_OTHER_VALUES = 20
+_MIN_DISTINCT = 20
 #: A column determines another if its equal rows differ there at most this often, relative to random rows.
-_LEFT = 0.05
+_MAX_DIFFERENCE_RATIO = 0.05
 #: the differences that chance must predict before their absence counts as evidence
-_BY_CHANCE = 15
+_MIN_EXPECTED_DIFFERENCES = 15
 #: the rank correlation from which a column gives a number away
 _CORRELATION = 0.999
 _BIRTH = re.compile(r"birth|born|\bdob\b")
 
 
-def leaks(source: Source, targets: Targets, parts: Parts, options: DataOptions) -> list[str]:
-    """Return the notes on some data. Data without a test or validation part have none."""
+def find_leaks(source: Source, targets: Targets, parts: Parts, options: DataOptions) -> list[str]:
+    """Search for data leakage, and return a note with a remedy for each finding.
+
+    Examples are duplicate samples, one patient in several splits, and a column that reveals the target.
+    Datasets, loaders, and data without validation or test samples are not searched.
+    """
     train = parts.indices("train")
-    held = np.concatenate([parts.indices("validation"), parts.indices("test")])
-    if not len(train) or not len(held) or source.datasets is not None:
+    held_out = np.concatenate([parts.indices("validation"), parts.indices("test")])
+    if not len(train) or not len(held_out) or source.datasets is not None:
         return []
     notes: list[str] = []
     if source.labels is not None and targets.y.ndim <= 2:
-        notes += _Search(source, targets, train, held, options).notes()
-    share = copied_share(source, targets.y, train, held)
+        notes += _LeakSearch(source, targets, train, held_out, options).notes()
+    share = duplicate_fraction(source, targets.y, train, held_out)
     if share:
         notes.append(
             f"{share:.0%} of the {source.noun} for testing and validation are copies of training "
@@ -62,23 +68,27 @@ def leaks(source: Source, targets: Targets, parts: Parts, options: DataOptions) 
     return notes
 
 
-class _Search:
-    """The columns of a table, of the table that names images, or of an array with a row for each sample."""
+class _LeakSearch:
+    """A search for leaking columns in a table, in the table that lists images, or in a 2-D array."""
 
     def __init__(
-        self, source: Source, targets: Targets, train: Array, held: Array, options: DataOptions
+        self, source: Source, targets: Targets, train: Array, held_out: Array, options: DataOptions
     ) -> None:
+        """Collect the columns to search for leakage.
+
+        `train` and `held_out` are the indices of the training rows, and of the validation and test rows.
+        """
         self._source = source
         self._options = options
         self._train = train
-        self._held = held
+        self._held = held_out
         self._y = targets.y.reshape(len(targets.y), -1)
         self._are_classes = targets.task != "regression"
         self._rows = rows = source if isinstance(source, TableSource) else source.listing
         self._has_own_test = bool((source.parts == 2).any())
         if rows is not None:
             columns = rows.table.columns.items()
-            self._kinds = {name: each.kind for name, each in columns if name not in source.target}
+            self._kinds = {name: column.kind for name, column in columns if name not in source.target}
             self._inputs = [name for name in rows.inputs if self._kinds[name] not in ("text", "vector")]
         else:
             if source.noun == "samples":
@@ -89,15 +99,20 @@ class _Search:
             self._kinds = dict.fromkeys(self._inputs, "number")
 
     def notes(self) -> Iterator[str]:
-        every = np.sort(np.concatenate([self._train, self._held]))
+        """Yield a note for the user on each kind of leakage found in the columns.
+
+        The kinds are an identifier shared between splits, a row counter, dates that the splits ignore, and
+        inputs that reveal the target.
+        """
+        all_rows = np.sort(np.concatenate([self._train, self._held]))
         groups = self._source.groups
-        sample = _sample(every)
-        columns = self._suspects(sample)
+        sample = _subsample_rows(all_rows)
+        columns = self._candidate_columns(sample)
         if groups is None:
-            identifier = self._identifier(columns, sample)
+            identifier = self._find_shared_identifier(columns, sample)
         else:
-            sample = _sample(self._independent(every, groups))
-            identifier = self._identifier(self._suspects(sample), sample)
+            sample = _subsample_rows(self._independent_rows(all_rows, groups))
+            identifier = self._find_shared_identifier(self._candidate_columns(sample), sample)
         if identifier:
             groups = groups_in(self._rows.table, [identifier])
             if self._has_own_test:
@@ -108,7 +123,7 @@ class _Search:
                 f"rows with the same {identifier!r} are in several parts, so the test score says little "
                 f"about new ones; {remedy} write 'group: {identifier}'"
             )
-            if identifier in self._inputs and not names_entity(identifier):
+            if identifier in self._inputs and not is_identifier_name(identifier):
                 note += f", or 'ignore: [{identifier}]' if it is a code for the target"
             yield note
         time = key_of(self._options.time_column)
@@ -119,7 +134,7 @@ class _Search:
             if name in inputs
             and self._kinds[name] == "number"
             and key_of(name) != time
-            and self._counts(values)
+            and self._is_row_counter(values)
         ]
         if counters:
             name = counters[0]
@@ -127,53 +142,68 @@ class _Search:
                 f"the column {name!r} counts the rows, so the model can learn their order; write 'ignore: "
                 f"[{some(counters)}]', or 'time_column: {name}' if it is a time"
             )
-        dates = [name for name, values in columns.items() if self._is_time(name, values)]
+        dates = [name for name, values in columns.items() if self._is_timestamp_column(name, values)]
         if dates and not self._options.time_column and not self._has_own_test:
             name = dates[0]
             yield (
                 f"the parts ignore the order of the dates in {name!r}, so the model learns from the future; "
                 f"to test on the latest rows, write 'time_column: {name}'"
             )
-        told = {identifier, *counters}
-        telling = [name for name in self._telling(self._independent(self._train, groups)) if name not in told]
-        if telling:
+        reported = {identifier, *counters}
+        revealing = [
+            name
+            for name in self._columns_revealing_target(self._independent_rows(self._train, groups))
+            if name not in reported
+        ]
+        if revealing:
             if self._rows:
-                remedy = f"write 'ignore: [{some(telling)}]'"
+                remedy = f"write 'ignore: [{some(revealing)}]'"
             else:
                 remedy = "remove it"
-            subject = "each of the columns" if len(telling) > 1 else "the column"
-            which = f"{subject} {some(map(repr, telling), 3)}"
+            subject = "each of the columns" if len(revealing) > 1 else "the column"
+            which = f"{subject} {some(map(repr, revealing), 3)}"
             yield f"{which} alone gives the target away; if new rows will not have it, {remedy}"
 
-    def _independent(self, rows: Array, groups: Array | None) -> Array:
-        """Return one row of each group if groups decide the target. Each of their properties would, too."""
+    def _independent_rows(self, rows: Array, groups: Array | None) -> Array:
+        """Keep one row index per group if the target is nearly constant within groups, and else all `rows`.
+
+        Otherwise, any property of a group, such as a patient's age, would seem to reveal the target.
+        """
         if groups is None:
             return rows
         _, first, group = np.unique(groups[rows], return_index=True, return_inverse=True)
         y = self._y[rows, 0]
-        if np.mean(y != y[first][group]) <= _LEFT * _chance_to_differ(y):
+        if np.mean(y != y[first][group]) <= _MAX_DIFFERENCE_RATIO * _chance_to_differ(y):
             return np.sort(rows[first])
         return rows
 
-    def _suspects(self, sample: Array) -> dict[str, Array]:
-        """Return the first and the last columns, the dates, and the identifiers by name, as numbers."""
+    def _candidate_columns(self, rows: Array) -> dict[str, Array]:
+        """Return the columns that may be identifiers, counters or dates, by name, as numbers for these rows.
+
+        They are the first and last 30 columns, the dates, and those with a name such as `patient_id`.
+        """
         if self._rows is None:  # the options that help need names
             return {}
         names = [name for name, kind in self._kinds.items() if kind != "vector"]
-        marked = [name for name in names if self._kinds[name] == "date" or names_entity(name)]
-        chosen = dict.fromkeys([*marked[:_COLUMNS], *names[: _COLUMNS // 2], *names[-_COLUMNS // 2 :]])
+        marked = [name for name in names if self._kinds[name] == "date" or is_identifier_name(name)]
+        chosen = dict.fromkeys(
+            [*marked[:_SEARCHED_COLUMNS], *names[: _SEARCHED_COLUMNS // 2], *names[-_SEARCHED_COLUMNS // 2 :]]
+        )
         texts = {name for name in chosen if self._kinds[name] == "text"}
         others = [name for name in chosen if name not in texts]
-        found = dict(zip(others, self._numbers(sample, others).T, strict=True))
+        values = dict(zip(others, self._numeric_columns(rows, others).T, strict=True))
         if self._source.noun == "texts":
             texts -= set(self._rows.inputs)
         for name in texts:
-            keys = group_keys(self._rows.table.values(name, sample))
-            found[name] = np.where(keys, keys, np.nan)
-        return {name: found[name] for name in chosen if name in found}
+            keys = group_keys(self._rows.table.values(name, rows))
+            values[name] = np.where(keys, keys, np.nan)
+        return {name: values[name] for name in chosen if name in values}
 
-    def _numbers(self, rows: Array, names: list[str]) -> Array:
-        """Return some columns, with NaN for missing values. Categories are numbered."""
+    def _numeric_columns(self, rows: Array, names: list[str]) -> Array:
+        """Return these rows of the columns `names` as a float matrix.
+
+        Missing values are NaN, and categories are numbered.
+        """
         if self._rows is None:
             return self._source.take(rows).astype(float)
         table = self._rows.table
@@ -181,70 +211,82 @@ class _Search:
             table.rows[np.ix_(rows, np.array([table.columns[name].at for name in names], int))], float
         )
 
-    def _identifier(self, columns: dict[str, Array], sample: Array) -> str | None:
-        """Return the column that most likely names things with rows in several parts, such as patients."""
+    def _find_shared_identifier(self, columns: dict[str, Array], rows: Array) -> str | None:
+        """Return the column that most likely identifies entities, such as patients, with rows in several
+        splits.
+
+        `columns` has the candidates' values at the indices `rows`. Return None if no column qualifies.
+        """
         options = self._options
-        found = []
-        is_held = np.isin(sample, self._held)
-        y = self._y[sample, 0].astype(float)
-        least = max(3, 0.05 * is_held.sum() * len(sample) / (len(self._train) + len(self._held)))
+        candidates = []
+        is_held = np.isin(rows, self._held)
+        y = self._y[rows, 0].astype(float)
+        min_shared_rows = max(3, 0.05 * is_held.sum() * len(rows) / (len(self._train) + len(self._held)))
         clients = set(map(key_of, listed(options.by)))
         for name, values in columns.items():
             known = values[~np.isnan(values)]
-            is_named = names_entity(name)
+            is_named = is_identifier_name(name)
             if self._kinds[name] == "date" or (known % 1).any():
                 continue
             count = len(np.unique(known))
             is_client = key_of(name) in clients
-            min_count = _NAMED_VALUES if is_named or is_client else _OTHER_VALUES
+            min_count = _MIN_DISTINCT_IF_NAMED if is_named or is_client else _MIN_DISTINCT
             if count < min_count:
                 continue
-            if np.isin(values[is_held], values[~is_held]).sum() < least:
+            if np.isin(values[is_held], values[~is_held]).sum() < min_shared_rows:
                 continue
             is_number = self._kinds[name] == "number" and not is_named
             order = np.argsort(values, kind="stable")[: len(known)]
             same = np.diff(values[order]) == 0
-            decides = _is_property(y[order], same, is_number)
+            determines_target = _is_constant_per_identifier(y[order], same, is_number)
             if is_client or options.group or options.time_column:  # the user expects such rows
-                is_identifier = decides
+                is_identifier = determines_target
             else:
-                others = (each[order] for other, each in columns.items() if other != name)
+                others = (column[order] for other, column in columns.items() if other != name)
                 is_identifier = (
-                    is_named or decides or sum(_is_property(each, same, True) for each in others) > 1
+                    is_named
+                    or determines_target
+                    or sum(_is_constant_per_identifier(column, same, True) for column in others) > 1
                 )
             if is_identifier:
-                found.append((decides, is_named, count, name))
-        if found:
-            return max(found)[-1]
+                candidates.append((determines_target, is_named, count, name))
+        if candidates:
+            return max(candidates)[-1]
         return None
 
-    def _counts(self, values: Array) -> bool:
-        """Tell whether a column numbers the rows: in their order, also anew in each file, or shuffled."""
-        if len(values) < _OTHER_VALUES or np.isnan(values).any() or (values % 1).any():
+    def _is_row_counter(self, values: Array) -> bool:
+        """Return True if a column's values number the rows: in order, restarting in each file,
+        or shuffled.
+        """
+        if len(values) < _MIN_DISTINCT or np.isnan(values).any() or (values % 1).any():
             return False
-        steps = np.diff(values[: _ROWS // 2])
+        steps = np.diff(values[: _SEARCHED_ROWS // 2])
         if np.mean(steps == 1) > 0.5 and np.count_nonzero(steps < 1) < len(self._rows.table.sizes):
             return True
         return len(np.unique(values)) == len(values) and np.ptp(values) < 2 * len(self._source.parts)
 
-    def _is_time(self, name: str, values: Array) -> bool:
+    def _is_timestamp_column(self, name: str, values: Array) -> bool:
+        """Return True if a column has more than two distinct dates, and is not named like a date of birth."""
         is_date = self._kinds[name] == "date" and not _BIRTH.search(key_of(name))
         return is_date and len(np.unique(values[~np.isnan(values)])) > 2
 
-    def _telling(self, train: Array) -> list[str]:
-        """Return the inputs that decide a target. An only input is expected to, as are an autoencoder's."""
+    def _columns_revealing_target(self, train_rows: Array) -> list[str]:
+        """Return the input columns that each predict the target almost perfectly on their own.
+
+        Return none for a single input or an autoencoder, where that is expected.
+        """
         if len(self._inputs) < 2 or (self._rows is None and self._y.shape[1] == len(self._inputs)):
             return []
-        size = min(max(_CELLS // len(self._inputs), _LEAST_ROWS), _MOST_ROWS)
+        size = min(max(_COMPARED_CELLS // len(self._inputs), _MIN_COMPARED_ROWS), _MAX_COMPARED_ROWS)
         is_ordered = np.array([self._kinds[name] != "category" for name in self._inputs])
-        found = np.zeros(len(self._inputs), bool)
-        shuffled = generator_of(0).permutation(train)
+        reveals = np.zeros(len(self._inputs), bool)
+        shuffled = generator_of(0).permutation(train_rows)
         for target in self._y.T[:5]:
             if self._are_classes:
-                rows = _of_each(shuffled, target[shuffled], size)
+                rows = _class_balanced_rows(shuffled, target[shuffled], size)
             else:
                 rows = shuffled[:size]
-            x = self._numbers(rows, self._inputs).T
+            x = self._numeric_columns(rows, self._inputs).T
             y = target[rows]
             order = np.argsort(x, axis=1)
             x = np.take_along_axis(x, order, axis=1)
@@ -253,22 +295,25 @@ class _Search:
             both_missing = np.isnan(x[:, :-1])
             neither_missing = ~np.isnan(x[:, 1:])
             for pairs in (same, same | both_missing):
-                found |= _are_few(changes, pairs, y, 0)
+                reveals |= _target_rarely_changes(changes, pairs, y, 0)
             if self._are_classes:  # each class may have its own range
                 for pairs in (neither_missing, neither_missing | both_missing):
-                    found |= is_ordered & _are_few(changes, pairs, y, len(np.unique(y)) - 1)
+                    reveals |= is_ordered & _target_rarely_changes(changes, pairs, y, len(np.unique(y)) - 1)
             else:
-                found |= is_ordered & (np.abs(_rank_correlation(y, order, ~np.isnan(x))) >= _CORRELATION)
-        return [name for name, each in zip(self._inputs, found, strict=True) if each]
+                reveals |= is_ordered & (np.abs(_rank_correlation(y, order, ~np.isnan(x))) >= _CORRELATION)
+        return [name for name, is_revealing in zip(self._inputs, reveals, strict=True) if is_revealing]
 
 
-def _sample(rows: Array) -> Array:
-    """Return the first rows, since related ones are often neighbours, and as many at random."""
-    half = _ROWS // 2
+def _subsample_rows(rows: Array) -> Array:
+    """Return the first 5,000 row indices, and up to 5,000 of the others at random.
+
+    The first ones are consecutive because related rows are often neighbours.
+    """
+    half = _SEARCHED_ROWS // 2
     return np.concatenate([rows[:half], np.sort(generator_of(0).permutation(rows[half:])[:half])])
 
 
-def _of_each(rows: Array, labels: Array, size: int) -> Array:
+def _class_balanced_rows(rows: Array, labels: Array, size: int) -> Array:
     """Return up to `size` rows, with equally many of each class that has enough. They keep their order."""
     order = np.argsort(labels, kind="stable")
     place_in_class = np.arange(len(rows)) - np.searchsorted(labels[order], labels[order])
@@ -276,38 +321,60 @@ def _of_each(rows: Array, labels: Array, size: int) -> Array:
 
 
 def _chance_to_differ(values: Array) -> float:
+    """Return the probability that two random draws from `values` differ (the Gini impurity)."""
     return float(1 - np.square(np.unique(values, return_counts=True)[1] / len(values)).sum())
 
 
-def _are_few(changes: Array, pairs: Array, y: Array, needed: int) -> Array:
-    """Tell for each column whether the target hardly changes within these pairs of neighbouring rows."""
-    by_chance = pairs.sum(axis=1) * _chance_to_differ(y) - needed
+def _target_rarely_changes(changes: Array, compared: Array, y: Array, allowed_changes: int) -> Array:
+    """Return, for each column, whether sorting by it makes the target `y` change far less often than by
+    chance.
+
+    Both masks have the shape `(columns, rows - 1)`, with an entry for each two neighbours in sorted order.
+    `changes` marks where the target differs, and `compared` the neighbours that count. `allowed_changes`
+    are free, such as the borders between classes.
+    """
+    by_chance = compared.sum(axis=1) * _chance_to_differ(y) - allowed_changes
     if len(y) > 1:
-        is_evident = (by_chance >= _BY_CHANCE) & (pairs.mean(axis=1) >= 0.5)
+        is_evident = (by_chance >= _MIN_EXPECTED_DIFFERENCES) & (compared.mean(axis=1) >= 0.5)
     else:
         is_evident = False
-    return np.asarray(is_evident & ((changes & pairs).sum(axis=1) - needed <= _LEFT * by_chance))
+    return np.asarray(
+        is_evident & ((changes & compared).sum(axis=1) - allowed_changes <= _MAX_DIFFERENCE_RATIO * by_chance)
+    )
 
 
-def _is_property(values: Array, same: Array, is_number: bool) -> bool:
-    """Tell whether values are equal for the `same` identifier. Those that follow its number are formulas."""
+def _is_constant_per_identifier(values: Array, same_identifier: Array, reject_trends: bool) -> bool:
+    """Return True if `values` are nearly constant for each identifier, as a patient's birth year is.
+
+    The rows are sorted by identifier, and `same_identifier[i]` is True if rows `i` and `i + 1` share it.
+    With `reject_trends`, values that rise or fall with the identifier do not count, since they are
+    probably computed from it.
+    """
     values = np.nan_to_num(values, nan=np.finfo(np.float32).min)
     steps = np.diff(values)
     chance = _chance_to_differ(values)
-    if same.sum() * chance < _BY_CHANCE or np.count_nonzero(steps[same]) > _LEFT * same.sum() * chance:
+    if (
+        same_identifier.sum() * chance < _MIN_EXPECTED_DIFFERENCES
+        or np.count_nonzero(steps[same_identifier]) > _MAX_DIFFERENCE_RATIO * same_identifier.sum() * chance
+    ):
         return False
-    turns = np.count_nonzero(np.diff(np.sign(steps[~same & (steps != 0)])))
-    return not is_number or bool(turns > 0.25 * chance * np.count_nonzero(~same))
+    turns = np.count_nonzero(np.diff(np.sign(steps[~same_identifier & (steps != 0)])))
+    return not reject_trends or bool(turns > 0.25 * chance * np.count_nonzero(~same_identifier))
 
 
 def _rank_correlation(y: Array, order: Array, present: Array) -> Array:
-    """Return Spearman's correlation of each column with `y`, or 0 if it has few values. `order` sorts it."""
+    """Return Spearman's correlation of each column with `y`, or 0 for a column with too few values.
+
+    `order[c]` is the argsort of column `c`, and `present[c]` marks its non-missing values in that order.
+    """
     ordered = np.sort(y)
     ranks = np.searchsorted(ordered, y) + np.searchsorted(ordered, y, "right")
     count = np.maximum(present.sum(axis=1, keepdims=True), 1)
-    a, b = (
-        (each - (each * present).sum(axis=1, keepdims=True) / count) * present
-        for each in (ranks[order], np.arange(len(y)))
+    target_ranks, column_ranks = (
+        (values - (values * present).sum(axis=1, keepdims=True) / count) * present
+        for values in (ranks[order], np.arange(len(y)))
     )
-    found = (a * b).sum(axis=1) / np.maximum(np.sqrt((a * a).sum(axis=1) * (b * b).sum(axis=1)), 1)
-    return np.asarray(found * (count[:, 0] >= max(_OTHER_VALUES, len(y) / 2)))
+    correlation = (target_ranks * column_ranks).sum(axis=1) / np.maximum(
+        np.sqrt((target_ranks * target_ranks).sum(axis=1) * (column_ranks * column_ranks).sum(axis=1)), 1
+    )
+    return np.asarray(correlation * (count[:, 0] >= max(_MIN_DISTINCT, len(y) / 2)))

@@ -1,4 +1,4 @@
-"""The way of samples to the model: order, batches, transforms, and reading ahead."""
+"""Loading of samples for a model: their order, batches, transforms and prefetching."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.library.data.batches import combine, sampler_for
-from roleml.library.data.mask_augmentation import has_pixels, together, unpaired
+from roleml.library.data.mask_augmentation import augment_with_target, is_image_target, misalignment_warnings
 from roleml.library.data.options import BatchOptions, listed
 from roleml.library.data.schema import Schema
 from roleml.library.data.sources import Array, extra
@@ -23,29 +23,36 @@ from roleml.shared.errors import noted, option_error
 from roleml.shared.importing import load_definition
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["Batches", "Finish", "Share"]
+__all__ = ["BatchTransform", "Batches", "Share"]
 
 
-class Finish:
-    """The last steps for the samples of a part: augmentation, other transforms, and normalisation."""
+class BatchTransform:
+    """The last preprocessing steps for a batch: augmentation, other transforms, and normalisation."""
 
     def __init__(self, schema: Schema, part: str, options: BatchOptions) -> None:
+        """Build the transforms that the options set for the split `part`.
+
+        Only "train" is augmented. `schema` has the means and standard deviations for normalisation.
+        """
         if isinstance(options.transforms, Mapping):
-            own = options.transforms.get(part)
+            transforms = options.transforms.get(part)
         else:
-            own = options.transforms
+            transforms = options.transforms
         augmentations = listed(options.augment) if part == "train" else []
-        given = [*augmentations, *listed(own)]
-        self._transforms = list(map(_transform, given))
+        specs = [*augmentations, *listed(transforms)]
+        self._transforms = list(map(_build_transform, specs))
         self._schema = schema
-        self._augmenting = len(given) - len(listed(own))
+        self._augment_count = len(specs) - len(listed(transforms))
 
     def pair(self, x: Array, y: Array) -> tuple[Array, Array]:
-        """Return samples and labels. `augment` moves a mask or a target image together with its input."""
-        if not self._augmenting or not has_pixels(x.shape[1:], y.shape[1:]):
+        """Transform and normalise the batch `x`, and return it with its labels `y`.
+
+        If the labels are masks or target images, augmentation moves them together with their inputs.
+        """
+        if not self._augment_count or not is_image_target(x.shape[1:], y.shape[1:]):
             return self(x), y
-        first = self._transforms[: self._augmenting]
-        rest = self._transforms[self._augmenting :]
+        augmentations = self._transforms[: self._augment_count]
+        other_transforms = self._transforms[self._augment_count :]
         is_mask = self._schema.task != "regression"
         samples = []
         labels = []
@@ -53,30 +60,35 @@ class Finish:
             with noted(
                 f"'augment' gets a sample of the shape {sample.shape} with its target of {label.shape}"
             ):
-                moved = together(first, sample, label, is_mask=is_mask)
-            samples.append(self._transformed(moved[0], rest))
+                moved = augment_with_target(augmentations, sample, label, is_mask=is_mask)
+            samples.append(self._apply_transforms(moved[0], other_transforms))
             labels.append(moved[1])
-        return self._normalised(np.stack(samples)), np.stack(labels)
+        return self._normalise(np.stack(samples)), np.stack(labels)
 
-    def warnings(self, shape: tuple[int, ...], labels: tuple[int, ...]) -> list[str]:
-        """Return the transforms that may move the pixels of samples, and not those of their targets."""
-        if has_pixels(shape, labels):
-            return unpaired(self._transforms, self._augmenting)
+    def warnings(self, sample_shape: tuple[int, ...], label_shape: tuple[int, ...]) -> list[str]:
+        """Return warnings about transforms that may move an image's pixels but not those of its
+        target mask.
+        """
+        if is_image_target(sample_shape, label_shape):
+            return misalignment_warnings(self._transforms, self._augment_count)
         return []
 
     def __call__(self, x: Array) -> Array:
+        """Apply the transforms to each sample of the batch `x`, and normalise the result."""
         if self._transforms:
-            x = np.stack([self._transformed(sample, self._transforms) for sample in x])
-        return self._normalised(x)
+            x = np.stack([self._apply_transforms(sample, self._transforms) for sample in x])
+        return self._normalise(x)
 
-    def _normalised(self, x: Array) -> Array:
+    def _normalise(self, x: Array) -> Array:
+        """Standardise each channel of a batch if the schema has means, and return a contiguous array."""
         if self._schema.mean:
             scales = (self._schema.mean, self._schema.std)
             mean, std = np.array(scales).reshape(2, -1, *[1] * (x.ndim - 2))
             x = ((x - mean) / np.where(std, std, 1)).astype(np.float32)
         return np.ascontiguousarray(x)  # torch keeps the order in memory, and 'view' fails on any other
 
-    def _transformed(self, sample: Array, transforms: Sequence[Any]) -> Array:
+    def _apply_transforms(self, sample: Array, transforms: Sequence[Any]) -> Array:
+        """Pass one sample through `transforms` as a torch tensor, and return the result as an array."""
         tensor = extra("torch", "vision", "a transform").tensor(sample)
         with noted(f"'augment' and 'transforms' get each sample as a tensor of the shape {sample.shape}"):
             for transform in transforms:
@@ -85,7 +97,7 @@ class Finish:
 
 
 class Share:
-    """The samples of a part or a client, which are read as they are needed. Item `i` is `(x, y)`."""
+    """A dataset with the samples of one split or client, which are read on demand. Item `i` is `(x, y)`."""
 
     #: the `Data` that the samples belong to
     data: Any = None
@@ -93,8 +105,12 @@ class Share:
     datasets: Any = None
 
     def __init__(
-        self, take: Callable[[Array], Array], indices: Array, y: Array, schema: Schema, finish: Finish
+        self, take: Callable[[Array], Array], indices: Array, y: Array, schema: Schema, finish: BatchTransform
     ) -> None:
+        """Create a lazily read dataset of the samples `indices`, whose labels are `y`.
+
+        `take` reads samples by their indices, and `finish` augments and normalises them.
+        """
         self._take = take
         self.indices = indices
         self.y = y
@@ -104,22 +120,30 @@ class Share:
         self.classes = schema.classes
 
     def __len__(self) -> int:
+        """Return the number of samples."""
         return len(self.indices)
 
     def __getitem__(self, index: int) -> tuple[Any, Any]:
+        """Read one sample, transform and normalise it, and return it with its label."""
         x, y = self.finish.pair(*self.read([index]))
         return x[0], y[0]
 
     def read(self, positions: Sequence[int] | Array) -> tuple[Array, Array]:
-        """Return samples as they are before `finish`, and their labels."""
+        """Return the samples at `positions` of this dataset, before transforms are applied, and
+        their labels.
+        """
         indices = self.indices[positions]
         if self.datasets is None or self.data.source.take_pairs is None:
             return self._take(indices), self.y[positions]
         x, labels = self.data.source.take_pairs(indices)
-        return x, self.data.targets.again(indices, labels)
+        return x, self.data.targets.encode_again(indices, labels)
 
     def check_records(self) -> None:
-        """Raise ValueError unless batches can be drawn from single records, each with the same chance."""
+        """Raise ValueError if this dataset cannot be used with record-level differential privacy.
+
+        That needs `(array, label)` items of one shape, each drawn with the same probability, so no custom
+        sampler.
+        """
         if self.datasets is not None and self.datasets.has_sampler(self.indices):
             raise option_error(
                 "of",
@@ -135,63 +159,77 @@ class Share:
 
 
 class Batches(DatasetBatchView):
-    """The batches `(x, y)` of a share. Only the part for training is shuffled, or loses its last batch."""
+    """The batches `(x, y)` of a split. `shuffle` and `drop_last` apply only to the training split."""
 
     dataset: Share
 
     def __init__(self, share: Share, part: str, options: BatchOptions, client: int | None, seed: int) -> None:
-        training = part == "train"
+        """Set up the batching of the dataset `share`, which belongs to the split `part`.
+
+        Only "train" is shuffled, in an order that depends on the client's number and `seed`.
+        """
+        is_training = part == "train"
         super().__init__(
             share,
             batch_size=options.batch_size,
-            drop_last=training and options.drop_last,
+            drop_last=is_training and options.drop_last,
             combiner=combine,
-            index_sampler=sampler_for(client, seed, shuffle=training and options.shuffle),
+            index_sampler=sampler_for(client, seed, shuffle=is_training and options.shuffle),
         )
-        self.is_for_training = training
-        self.joins_single = training and not options.drop_last
+        self.is_for_training = is_training
+        self.joins_single = is_training and not options.drop_last
         self.prefetch = options.prefetch
         #: a last batch with fewer samples belongs to the one before it
-        self.__least = floors().least_rows if training else 1
-        if training:
+        self.__min_batch_size = floors().least_rows if is_training else 1
+        if is_training:
             floors().require_batches(options.batch_size)
         datasets = share.datasets
-        self.__is_drawn = training and datasets is not None and datasets.has_sampler(share.indices)
+        self.__uses_sampler = is_training and datasets is not None and datasets.has_sampler(share.indices)
         #: True if a pass draws numbers from the global generators
-        self.is_random = self.__is_drawn or bool(datasets is not None and datasets.is_random)
+        self.is_random = self.__uses_sampler or bool(datasets is not None and datasets.is_random)
         #: random items of the other parts are the same in each pass, so that tests can be compared
-        self.__is_fixed = self.is_random and not training
+        self.__is_fixed = self.is_random and not is_training
 
     @property
     def number_of_batches(self) -> int:
-        if not self.__is_drawn:
+        """The number of batches in one epoch. A custom sampler is run once to count them."""
+        if not self.__uses_sampler:
             rest = len(self) % self.batch_size
-            is_joined = self.joins_single and len(self) > self.batch_size and 1 < rest < self.__least
+            is_joined = self.joins_single and len(self) > self.batch_size and 1 < rest < self.__min_batch_size
             return super().number_of_batches - is_joined
         with rng_state.preserved():
             return sum(1 for _ in self._index_batches())
 
     def _index_batches(self) -> Iterator[list[int]]:
+        """Return the sample positions of each batch of one epoch.
+
+        A last batch that is smaller than the site's privacy rules allow joins the batch before it.
+        """
         share = self.dataset
         batches: Iterator[list[int]]
-        if self.__is_drawn:
-            batches = iter(share.datasets.drawn(share.indices, self.batch_size, drop_last=self.drop_last))
+        if self.__uses_sampler:
+            batches = iter(
+                share.datasets.draw_batches(share.indices, self.batch_size, drop_last=self.drop_last)
+            )
         else:
             batches = super()._index_batches()
-        if self.__least == 1:
+        if self.__min_batch_size == 1:
             return batches
-        found = list(batches)
-        if len(found) > 1 and len(found[-1]) < self.__least:
-            found[-2:] = [found[-2] + found[-1]]
-        return iter(found)
+        all_batches = list(batches)
+        if len(all_batches) > 1 and len(all_batches[-1]) < self.__min_batch_size:
+            all_batches[-2:] = [all_batches[-2] + all_batches[-1]]
+        return iter(all_batches)
 
     def _batches(self) -> Iterator[Any]:
+        """Return an iterator that reads and transforms the batches of one epoch, with
+        prefetching if enabled.
+        """
         if self.modifier is not identity or self.combiner is not combine:
             return super()._batches()
         share = self.dataset
         batches = self._index_batches()
         if self.prefetch:
-            read = _ahead(self.__read, batches, self.prefetch)
+            read = _prefetch(self.__read, batches, self.prefetch)
         else:
             read = map(self.__read, batches)
         if share.datasets is not None and share.datasets.raw:
@@ -206,6 +244,11 @@ class Batches(DatasetBatchView):
         return (NamedPair.of(pair, (*layout.columns, *layout.target)) for pair in pairs)
 
     def __read(self, positions: list[int]) -> Any:
+        """Read the samples at `positions` as one batch, before RoleML's transforms.
+
+        For validation and testing, a random dataset gets a fixed seed, so that each pass sees the same
+        items.
+        """
         share = self.dataset
         with rng_state.seeded(f"item {share.indices[positions[0]]}") if self.__is_fixed else nullcontext():
             if share.datasets is not None and share.datasets.raw:
@@ -213,8 +256,8 @@ class Batches(DatasetBatchView):
             return share.read(positions)
 
 
-def _ahead(read: Callable[[Any], Any], batches: Iterable[Any], count: int) -> Iterator[Any]:
-    """Yield the batches in their order, while a thread reads the next ones."""
+def _prefetch(read: Callable[[Any], Any], batches: Iterable[Any], count: int) -> Iterator[Any]:
+    """Yield `read(batch)` for each batch in order, while a thread reads up to `count` batches ahead."""
     pending: deque[Future[Any]] = deque()
     with ThreadPoolExecutor(1, "roleml-prefetch") as pool:
         for batch in batches:
@@ -225,27 +268,30 @@ def _ahead(read: Callable[[Any], Any], batches: Iterable[Any], count: int) -> It
             yield pending.popleft().result()
 
 
-def _transform(given: Any) -> Any:
-    """Return the transform for an object, a name, or `{RandomCrop: {size: 32, padding: 4}}`."""
-    if callable(given):
-        return given
-    if not isinstance(given, str) and not (isinstance(given, Mapping) and len(given) == 1):
-        raise ValueError(f"{given!r} is not a transform; write a name, or {{RandomCrop: {{size: 32}}}}")
-    if isinstance(given, str):
-        name = given
+def _build_transform(spec: Any) -> Any:
+    """Build a transform from a name, or from a mapping such as `{RandomCrop: {size: 32, padding: 4}}`.
+
+    The name is one of torchvision, or a dotted import path. A callable is returned unchanged.
+    """
+    if callable(spec):
+        return spec
+    if not isinstance(spec, str) and not (isinstance(spec, Mapping) and len(spec) == 1):
+        raise ValueError(f"{spec!r} is not a transform; write a name, or {{RandomCrop: {{size: 32}}}}")
+    if isinstance(spec, str):
+        name = spec
         arguments: Any = {}
     else:
-        name, arguments = next(iter(given.items()))
+        name, arguments = next(iter(spec.items()))
     if "." in name:
-        found = load_definition(name)
+        definition = load_definition(name)
     else:
         known = vars(extra("torchvision.transforms.v2", "vision", f"the transform {name}"))
         if name not in known:
             raise ValueError(f"torchvision has no transform {name!r}{did_you_mean(name, known)}")
-        found = known[name]
-    if not isinstance(found, type) and not arguments:
-        return found
+        definition = known[name]
+    if not isinstance(definition, type) and not arguments:
+        return definition
     with noted(f"this is the transform {name}"):
         if isinstance(arguments, Mapping):
-            return found(**arguments)
-        return found(arguments)
+            return definition(**arguments)
+        return definition(arguments)

@@ -11,24 +11,31 @@ import numpy as np
 from roleml.library.data.sources import Array, extra
 from roleml.shared.errors import option_error
 
-__all__ = ["has_pixels", "together", "unpaired"]
+__all__ = ["augment_with_target", "is_image_target", "misalignment_warnings"]
 
 #: the names of torchvision's transforms that move pixels
-_MOVING = re.compile("Flip|Crop|Rotation|Affine|Perspective|Elastic|ZoomOut")
+_GEOMETRIC_TRANSFORMS = re.compile("Flip|Crop|Rotation|Affine|Perspective|Elastic|ZoomOut")
 #: these move pixels too, and refuse masks
 _POLICIES = re.compile("Augment|AugMix")
 
 
-def has_pixels(sample: tuple[int, ...], label: tuple[int, ...]) -> bool:
-    """Tell by their shapes whether the label of a sample is an image of the same scene."""
-    if min(len(sample), len(label)) < 2:
+def is_image_target(sample_shape: tuple[int, ...], label_shape: tuple[int, ...]) -> bool:
+    """Guess from their shapes whether a sample's label is an image of the same scene, such as a mask."""
+    if min(len(sample_shape), len(label_shape)) < 2:
         return False
-    is_scaled = sample[-2] * label[-1] == sample[-1] * label[-2] and min(label[-2:]) > 4  # not boxes
-    return is_scaled or sample[-2:] == label[-2:]
+    is_scaled = (
+        sample_shape[-2] * label_shape[-1] == sample_shape[-1] * label_shape[-2] and min(label_shape[-2:]) > 4
+    )  # not boxes
+    return is_scaled or sample_shape[-2:] == label_shape[-2:]
 
 
-def together(transforms: Sequence[Any], x: Array, y: Array, *, is_mask: bool) -> tuple[Array, Array]:
-    """Return a sample and its target, moved in the same way. Colours and noise change only the sample."""
+def augment_with_target(
+    transforms: Sequence[Any], x: Array, y: Array, *, is_mask: bool
+) -> tuple[Array, Array]:
+    """Apply transforms to the image `x`, and the same flips, crops and rotations to its target image `y`.
+
+    Return both. Colours and noise change only `x`. With `is_mask`, the target is not interpolated.
+    """
     torch = extra("torch", "vision", "a transform")
     image = torch.tensor(x)
     target = torch.tensor(y)
@@ -36,26 +43,32 @@ def together(transforms: Sequence[Any], x: Array, y: Array, *, is_mask: bool) ->
         if not _is_v2(transform):
             image = transform(image)
             continue
-        kinds = extra("torchvision.tv_tensors", "vision", "a transform")
-        moves = any(_MOVING.search(name) or "Resize" in name for name in _names(transform))
-        kind = kinds.Image if moves and not is_mask else kinds.Mask  # a mask is not interpolated
-        image, target = transform(kinds.Image(image), kind(target))
+        tv_tensors = extra("torchvision.tv_tensors", "vision", "a transform")
+        moves = any(
+            _GEOMETRIC_TRANSFORMS.search(name) or "Resize" in name for name in _transform_names(transform)
+        )
+        target_type = (
+            tv_tensors.Image if moves and not is_mask else tv_tensors.Mask
+        )  # a mask is not interpolated
+        image, target = transform(tv_tensors.Image(image), target_type(target))
     image = np.asarray(image)
     target = np.asarray(target)
     return image.reshape(image.shape[-x.ndim :]), target.reshape(target.shape[-y.ndim :])
 
 
-def unpaired(transforms: Sequence[Any], augmenting: int) -> list[str]:
-    """Return warnings for transforms that get no target. The first `augmenting` ones are those of `augment`.
+def misalignment_warnings(transforms: Sequence[Any], augment_count: int) -> list[str]:
+    """Return warnings about transforms that may move an image's pixels but not those of its target mask.
+
+    The first `augment_count` transforms come from the option `augment`, and the rest from `transforms`.
 
     Raises:
         ValueError: a transform of `augment` moves the pixels of the samples alone.
     """
     warnings = []
     for at, transform in enumerate(transforms):
-        names = list(_names(transform))
-        moves = any(map(_MOVING.search, names))
-        if at >= augmenting:
+        names = list(_transform_names(transform))
+        moves = any(map(_GEOMETRIC_TRANSFORMS.search, names))
+        if at >= augment_count:
             if moves:
                 warnings.append(
                     f"'transforms' has {names[0]}, which leaves the targets; 'augment' moves both"
@@ -75,11 +88,14 @@ def unpaired(transforms: Sequence[Any], augmenting: int) -> list[str]:
 
 
 def _is_v2(transform: Any) -> bool:
-    return any(each.__module__.startswith("torchvision.transforms.v2") for each in type(transform).__mro__)
+    """Return True if a transform's class is from `torchvision.transforms.v2`, or inherits from
+    one that is.
+    """
+    return any(base.__module__.startswith("torchvision.transforms.v2") for base in type(transform).__mro__)
 
 
-def _names(transform: Any) -> Iterator[str]:
+def _transform_names(transform: Any) -> Iterator[str]:
     """Yield the name of a transform, and of those inside it."""
     yield getattr(transform, "__name__", type(transform).__name__)
-    for each in getattr(transform, "transforms", ()):
-        yield from _names(each)
+    for inner in getattr(transform, "transforms", ()):
+        yield from _transform_names(inner)

@@ -41,16 +41,16 @@ def read_idx(path: str | os.PathLike[str]) -> npt.NDArray[Any]:
         data = gzip.decompress(data)
     if len(data) < 4 or data[:2] != b"\0\0" or data[2] not in _TYPES:
         raise ValueError(f"{path} is not an IDX file: it begins with {data[:4]!r}")
-    kind = np.dtype(_TYPES[data[2]])
+    dtype = np.dtype(_TYPES[data[2]])
     dimensions = data[3]
     begin = 4 + 4 * dimensions
     if len(data) < begin:
         raise ValueError(f"{path} ends within its own header")
     shape = struct.unpack(f">{dimensions}I", data[4:begin])
-    expected = begin + math.prod(shape) * kind.itemsize
+    expected = begin + math.prod(shape) * dtype.itemsize
     if len(data) != expected:
         raise ValueError(f"{path} has {len(data)} bytes, but its header says {expected}, for shape {shape}")
-    return np.frombuffer(data, kind, offset=begin).reshape(shape).astype(kind.newbyteorder("="))
+    return np.frombuffer(data, dtype, offset=begin).reshape(shape).astype(dtype.newbyteorder("="))
 
 
 class MNISTDataset(XYDataset):
@@ -82,21 +82,30 @@ class MNISTDataset(XYDataset):
         seed: int = 0,
         name: str = "",
     ) -> None:
+        """Load the training or test IDX files in `root`, or the samples of client number `client` of
+        `clients`.
+
+        `alpha` skews the clients' labels by a Dirichlet distribution. `name` selects one of several sets
+        in the folder, such as EMNIST's `letters`.
+        """
         if part not in _FILES:
             raise ValueError(f"unknown part {part!r}: choose 'train' or 'test'")
         check_share(client, clients, alpha)
         # a client with a share is probably not the only one on this machine
-        read = _read if clients is None else _read_for_all
+        read = _read_split if clients is None else _read_split_cached
         images, labels = read(os.fspath(root), part, name)
         y = labels.astype(np.int64)
-        chosen = np.arange(len(y))
+        indices = np.arange(len(y))
         if client is not None and clients is not None:
-            chosen = split_for_clients(y, clients, alpha=alpha, seed=seed)[client]
-        super().__init__((images[chosen] / np.float32(255)).astype(np.float32)[:, None], y[chosen])
+            indices = split_for_clients(y, clients, alpha=alpha, seed=seed)[client]
+        super().__init__((images[indices] / np.float32(255)).astype(np.float32)[:, None], y[indices])
 
 
 def read_parts(folder: Path) -> dict[str, tuple[npt.NDArray[Any], npt.NDArray[Any]]]:
-    """Return the images and labels of each part that a folder has as IDX files: `train` and `test`."""
+    """Read a folder of MNIST-style IDX files as `{"train": (images, labels), "test": (images, labels)}`.
+
+    A split without files is left out.
+    """
     names = [file.name for file in folder.glob("*-images[-.]idx*")]
     parts = [
         part for part, word in _FILES.items() if any(re.search(f"{word}-images", name) for name in names)
@@ -105,8 +114,12 @@ def read_parts(folder: Path) -> dict[str, tuple[npt.NDArray[Any], npt.NDArray[An
     return {part: (dataset.x, dataset.y) for part, dataset in datasets.items()}
 
 
-def _read(root: str, part: Any, name: str) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
-    files = [_find(Path(root), part, content, name) for content in ("images", "labels")]
+def _read_split(root: str, part: Any, name: str) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
+    """Return the unscaled images and the labels of the split `part` from the IDX files in `root`.
+
+    `name` selects one of several sets, such as EMNIST's `letters`, and may be empty.
+    """
+    files = [_find_idx_file(Path(root), part, content, name) for content in ("images", "labels")]
     images, labels = map(read_idx, files)
     if labels.ndim == 2 and "idx2" in files[1].name:  # in QMNIST, the other columns describe the writer
         labels = labels[:, 0]
@@ -118,21 +131,25 @@ def _read(root: str, part: Any, name: str) -> tuple[npt.NDArray[Any], npt.NDArra
     return images, labels
 
 
-_read_for_all = read_once(_read)
+_read_split_cached = read_once(_read_split)
 
 
-def _find(folder: Path, part: Any, content: str, name: str) -> Path:
-    """Return the file with the images or labels of a part. Archives use `-idx3-ubyte` or `.idx3-ubyte`."""
+def _find_idx_file(folder: Path, part: Any, content: str, name: str) -> Path:
+    """Return the IDX file with the `content` "images" or "labels" of the split `part`, "train" or "test".
+
+    `name` selects one of several sets, such as EMNIST's `letters`. Archives use `-idx3-ubyte` or
+    `.idx3-ubyte`. Raise an error if no file matches, or if several sets do.
+    """
     pattern = re.compile(rf"(?:(\w.*)-)?{_FILES[part]}-{content}[-.]idx\d-(ubyte|int)(\.gz)?")
     matches = (
         pattern.fullmatch(file.name) for file in sorted(folder.glob("*"), reverse=True) if file.is_file()
     )
-    found = {
+    files_by_set = {
         match[1] or "": folder / match[0] for match in matches if match and (match[1] or "").endswith(name)
     }
-    if not found:
+    if not files_by_set:
         wanted = f"{name}{'-' * bool(name)}{'t10k' if part == 'test' else part}-{content}"
         raise FileNotFoundError(f"no file {wanted}-idx... in {folder}, nor {wanted}-idx....gz")
-    if len(found) > 1 and name not in found:
-        raise ValueError(f"{folder} has the sets {', '.join(sorted(found))}; choose one with 'name'")
-    return found.get(name) or found.popitem()[1]
+    if len(files_by_set) > 1 and name not in files_by_set:
+        raise ValueError(f"{folder} has the sets {', '.join(sorted(files_by_set))}; choose one with 'name'")
+    return files_by_set.get(name) or files_by_set.popitem()[1]

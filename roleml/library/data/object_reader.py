@@ -1,4 +1,4 @@
-"""Samples in objects: arrays, and datasets of torch and Hugging Face. They are not copied."""
+"""The reader of Python objects: arrays, and datasets of torch and Hugging Face. They are not copied."""
 
 from __future__ import annotations
 
@@ -11,21 +11,23 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
-from roleml.library.data.dataset_items import Layout, fields_of
-from roleml.library.data.datasets import Datasets, plain
+from roleml.library.data.dataset_items import FieldLayout, fields_of
+from roleml.library.data.datasets import Datasets, label_without_tensor
 from roleml.library.data.options import ReadOptions, listed
-from roleml.library.data.sources import Array, Piece, Source, Store, blocks, name_of, some
+from roleml.library.data.sources import Array, Piece, Source, SpooledArray, blocks, name_of, some
 from roleml.library.data.tables.formats import as_cell
 from roleml.library.data.tables.source import TARGETS, read_tables
 from roleml.library.models.arrays import as_array
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["image_column", "is_itemised", "read_objects", "stored"]
+__all__ = ["collect_batches", "image_column", "is_itemised", "read_objects"]
 
 
 @dataclass
 class _Samples:
+    """The samples of one array or dataset: their number, a function that reads them by index, and labels."""
+
     size: int
     take: Callable[[Array], Any]
     labels: Any
@@ -38,7 +40,9 @@ class _Samples:
 
 
 def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
-    """Return the samples of pairs `(x, y)`, datasets and loaders. Floats become float32.
+    """Join `(x, y)` arrays, datasets and DataLoaders into one indexed collection of samples.
+
+    Each piece is one such object, with its client and split. Floats become float32.
 
     Raises:
         ValueError: the samples have different shapes, or do not match their labels.
@@ -46,7 +50,7 @@ def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     contents = [piece.content for piece in pieces]
     if options.raw:
         contents = list(map(_as_items, contents))
-    itemised = [at for at, each in enumerate(contents) if _has_items(each, options)]
+    itemised = [at for at, content in enumerate(contents) if _is_map_style(content, options)]
     if itemised:
         datasets = Datasets([contents[at] for at in itemised], options)
     else:
@@ -58,23 +62,35 @@ def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
         and options.target is False
         and not options.raw
     ):
-        return _unlabelled(pieces, datasets, options)
+        return _source_for_prediction(pieces, datasets, options)
     if datasets is not None and datasets.raw:
         if len(itemised) < len(pieces):
             raise ValueError("some of the data are not a dataset with a length; pass all in the same form")
-        source = Source("samples", _refuse_arrays, datasets.raw_labels(), *_places(pieces, datasets.each))
+        source = Source(
+            "samples", _refuse_arrays, datasets.raw_labels(), *_splits_and_clients(pieces, datasets.each)
+        )
     else:
-        of_datasets = {at: _of_dataset(datasets, own) for own, at in enumerate(itemised) if datasets}
-        found = [of_datasets.get(at) or _samples(each, options) for at, each in enumerate(contents)]
-        source = _of_pairs(pieces, found, options)
-        arrays = (each[0] for each in contents if isinstance(each, tuple))
-        if not options.pixel_range and (any(map(_has_pixels, arrays)) or (datasets and datasets.has_pixels)):
+        of_datasets = {
+            at: _wrap_dataset(datasets, dataset_index)
+            for dataset_index, at in enumerate(itemised)
+            if datasets
+        }
+        sample_sets = [
+            of_datasets.get(at) or _wrap_object(content, options) for at, content in enumerate(contents)
+        ]
+        source = _concatenate_samples(pieces, sample_sets, options)
+        arrays = (content[0] for content in contents if isinstance(content, tuple))
+        if not options.pixel_range and (
+            any(map(_is_integer_image_batch, arrays)) or (datasets and datasets.has_pixels)
+        ):
             source.notes.append("the model gets the pixels as floats from 0 to 1; else set 'raw'")
     source.datasets = datasets
     if datasets is not None and datasets.missing:
         source.warnings.append(f"the items that are None are left out: {datasets.missing:,}")
     training = (piece.content for piece in pieces if piece.part in (None, "train"))
-    source.batch_size = next((each.batch_size for each in training if hasattr(each, "batch_sampler")), None)
+    source.batch_size = next(
+        (content.batch_size for content in training if hasattr(content, "batch_sampler")), None
+    )
     if options.by and not pieces[0].client and source.owners[0] is None:
         raise option_error(
             "by", f"is {options.by!r}, but the data have no columns; pass a list of the clients' data"
@@ -82,67 +98,102 @@ def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     return source
 
 
-def _unlabelled(pieces: Sequence[Piece], datasets: Datasets, options: ReadOptions) -> Source:
-    """Return new samples for a model that was trained on pairs."""
+def _source_for_prediction(pieces: Sequence[Piece], datasets: Datasets, options: ReadOptions) -> Source:
+    """Wrap datasets without labels as samples for prediction.
+
+    Each item's first input field is the sample.
+    """
 
     def take(indices: Array) -> Array:
-        return _stacked(next(iter(datasets.batch(indices)[0].values())), options)
+        """Read the dataset items with these indices, and return their first input field as one array."""
+        return _stack_samples(next(iter(datasets.batch(indices)[0].values())), options)
 
-    return Source("samples", take, None, *_places(pieces, datasets.each))
+    return Source("samples", take, None, *_splits_and_clients(pieces, datasets.each))
 
 
-def _places(pieces: Sequence[Piece], contents: Sequence[Any]) -> tuple[Array, Array]:
-    return Source.places(pieces, list(map(len, contents)))
+def _splits_and_clients(pieces: Sequence[Piece], datasets: Sequence[Any]) -> tuple[Array, Array]:
+    """Return two arrays with the split number and the client name of every sample in `datasets`.
+
+    `pieces[i]` names the split and the client of `datasets[i]`.
+    """
+    return Source.places(pieces, list(map(len, datasets)))
 
 
 def _refuse_arrays(_: Array) -> Array:
+    """Always raise ValueError.
+
+    This replaces the sample reader of datasets whose items cannot be one array.
+    """
     raise ValueError("the items are not pairs of one array and one label; use a torch module, or a 'script'")
 
 
-def _of_pairs(pieces: Sequence[Piece], found: Sequence[_Samples], options: ReadOptions) -> Source:
-    sizes = [each.size for each in found]
-    filled = [each for each in found if each.size]
-    begins = np.cumsum([0, *sizes])
-    if not filled:
+def _concatenate_samples(
+    pieces: Sequence[Piece], sample_sets: Sequence[_Samples], options: ReadOptions
+) -> Source:
+    """Join several sets of samples and labels into one collection that is read on demand.
+
+    `pieces[i]` names the split and the client of `sample_sets[i]`. Raise ValueError if all are empty, or
+    if their shapes differ.
+    """
+    sizes = [each.size for each in sample_sets]
+    non_empty = [each for each in sample_sets if each.size]
+    offsets = np.cumsum([0, *sizes])
+    if not non_empty:
         raise ValueError("the data have no samples")
 
-    def gathered(indices: Array, read: Callable[[int, Array], tuple[Array, ...]]) -> list[Array]:
-        where = np.searchsorted(begins, indices, side="right") - 1
-        places = sorted(set(where.tolist()))
-        if len(places) == 1:
-            return list(read(places[0], indices - begins[places[0]]))
-        own = [read(at, indices[where == at] - begins[at]) for at in places]
-        _check_shapes(each[0].shape[1:] for each in own)
-        order = np.argsort(np.argsort(where, kind="stable"))
-        return [np.concatenate(each)[order] for each in zip(*own, strict=True)]
+    def gather(indices: Array, read: Callable[[int, Array], tuple[Array, ...]]) -> list[Array]:
+        """Read samples that may lie in several concatenated sets, and return them in the order of `indices`.
+
+        `read(set number, positions in that set)` returns arrays such as `(x, y)`. Each is joined over the
+        sets.
+        """
+        set_indices = np.searchsorted(offsets, indices, side="right") - 1
+        used_sets = sorted(set(set_indices.tolist()))
+        if len(used_sets) == 1:
+            return list(read(used_sets[0], indices - offsets[used_sets[0]]))
+        results = [read(at, indices[set_indices == at] - offsets[at]) for at in used_sets]
+        _require_equal_shapes(arrays[0].shape[1:] for arrays in results)
+        order = np.argsort(np.argsort(set_indices, kind="stable"))
+        return [np.concatenate(arrays)[order] for arrays in zip(*results, strict=True)]
 
     def take(indices: Array) -> Array:
-        return gathered(indices, lambda at, own: (_stacked(found[at].take(own), options),))[0]
+        """Return the samples with these indices into the concatenated sets, as one array."""
+        return gather(
+            indices,
+            lambda set_index, positions: (_stack_samples(sample_sets[set_index].take(positions), options),),
+        )[0]
 
-    def read_pairs(at: int, own: Array) -> tuple[Array, Array]:
-        pairs = found[at].pairs
+    def read_pairs(set_index: int, positions: Array) -> tuple[Array, Array]:
+        """Return `(samples, labels)` at `positions` of one of the concatenated sets."""
+        pairs = sample_sets[set_index].pairs
         if pairs is None:
             assert labels is not None
-            return _stacked(found[at].take(own), options), labels[begins[at] + own]
-        x, y = pairs(own)
-        return _stacked(x, options), _labels(y, found[at].classes)
+            return _stack_samples(sample_sets[set_index].take(positions), options), labels[
+                offsets[set_index] + positions
+            ]
+        x, y = pairs(positions)
+        return _stack_samples(x, options), _as_label_array(y, sample_sets[set_index].classes)
 
     def take_pairs(indices: Array) -> tuple[Array, Array]:
-        x, y = gathered(indices, read_pairs)
+        """Return `(samples, labels)` for these indices.
+
+        Each item is read once, so both match even if it is random.
+        """
+        x, y = gather(indices, read_pairs)
         return x, y
 
-    with rng_state.seeded("data") if any(each.pairs for each in found) else nullcontext():
-        first = take(begins[:-1][np.array(sizes) > 0])
+    with rng_state.seeded("data") if any(each.pairs for each in sample_sets) else nullcontext():
+        first = take(offsets[:-1][np.array(sizes) > 0])
     labels = None
-    if filled[0].labels is not None:
-        of_pieces = [_labels(each.labels, each.classes) for each in filled]
-        shapes = {each.shape[1:] for each in of_pieces}
+    if non_empty[0].labels is not None:
+        label_arrays = [_as_label_array(each.labels, each.classes) for each in non_empty]
+        shapes = {each.shape[1:] for each in label_arrays}
         if len(shapes) > 1:
             raise ValueError(
                 f"the labels have different shapes, {some(sorted(shapes), 3)}; give them the same form in "
                 "all parts and clients"
             )
-        labels = np.concatenate(of_pieces)
+        labels = np.concatenate(label_arrays)
     if first.dtype == object:
         noun = "texts"
     elif first.ndim == 4:
@@ -150,20 +201,24 @@ def _of_pairs(pieces: Sequence[Piece], found: Sequence[_Samples], options: ReadO
     else:
         noun = "samples"
     source = Source(noun, take, labels, *Source.places(pieces, sizes))
-    if labels is not None and any(each.pairs for each in found):
+    if labels is not None and any(each.pairs for each in sample_sets):
         source.take_pairs = take_pairs
     if labels is not None and labels.dtype == object:
-        source.classes = list({name: None for each in filled for name in each.classes or ()}) or None
-    if filled[0].owners is not None:
-        source.owners = np.array([name_of(owner) for each in filled for owner in each.owners], object)
+        source.classes = list({name: None for each in non_empty for name in each.classes or ()}) or None
+    if non_empty[0].owners is not None:
+        source.owners = np.array([name_of(owner) for each in non_empty for owner in each.owners], object)
     for name in ("groups", "times"):
-        if all(getattr(each, name) is not None for each in filled):
-            setattr(source, name, np.concatenate([getattr(each, name) for each in filled]))
+        if all(getattr(each, name) is not None for each in non_empty):
+            setattr(source, name, np.concatenate([getattr(each, name) for each in non_empty]))
     return source
 
 
 def is_itemised(data: Any, options: ReadOptions) -> bool:
-    """Tell whether a table is read item by item: a raw one, or one of Hugging Face with a transform."""
+    """Return True if table-like data must be read item by item like a torch dataset, and not by column.
+
+    This applies to a Hugging Face dataset with a custom transform. With the option `raw`, it applies to
+    any list or Hugging Face dataset.
+    """
     if options.raw:
         return isinstance(data, list) or hasattr(data, "with_format")
     if not hasattr(data, "with_format") or options.raw is False or options.by or options.text:
@@ -182,18 +237,21 @@ def image_column(dataset: Any) -> str | None:
     return next((name for name, kind in (features or {}).items() if type(kind).__name__ == "Image"), None)
 
 
-def stored(batches: Iterable[tuple[Any, Any]], options: ReadOptions) -> tuple[Array, list[Any]]:
-    """Read batches once, and return all samples and labels. Many samples stay in a temporary file."""
+def collect_batches(batches: Iterable[tuple[Any, Any]], options: ReadOptions) -> tuple[Array, list[Any]]:
+    """Consume `(samples, labels)` batches, and return all samples as one array, and all labels as a list.
+
+    A large array is backed by a temporary file.
+    """
     texts: list[str] = []
     labels: list[Any] = []
     first = None
-    with Store() as store:
+    with SpooledArray() as store:
         for samples, y in batches:
-            x = _stacked(samples, options)
+            x = _stack_samples(samples, options)
             if first is None:
                 first = x
-            _check_shapes((first.shape[1:], x.shape[1:]))
-            labels.extend(map(plain, y))
+            _require_equal_shapes((first.shape[1:], x.shape[1:]))
+            labels.extend(map(label_without_tensor, y))
             if x.dtype == object:
                 texts.extend(x)
             else:
@@ -204,16 +262,22 @@ def stored(batches: Iterable[tuple[Any, Any]], options: ReadOptions) -> tuple[Ar
 
 
 def _as_items(data: Any) -> Any:
-    """Return a pair `(x, y)` as a list of pairs."""
+    """Convert a tuple of arrays `(x, y)` to `[(x[0], y[0]), ...]`, with float32 for float64.
+
+    Return other data unchanged.
+    """
     if not isinstance(data, tuple):
         return data
-    _pair(*data)
-    x, y = (each.astype(np.float32) if each.dtype == np.float64 else each for each in map(as_array, data))
+    _wrap_arrays(*data)
+    x, y = (array.astype(np.float32) if array.dtype == np.float64 else array for array in map(as_array, data))
     return list(zip(x, y, strict=True))
 
 
-def _has_items(data: Any, options: ReadOptions) -> bool:
-    """Tell whether data are a dataset with indices, or a loader that makes batches of one."""
+def _is_map_style(data: Any, options: ReadOptions) -> bool:
+    """Return True for a map-style dataset, or a DataLoader that batches one.
+
+    Arrays, lists of strings, streams and ordinary tables give False.
+    """
     if hasattr(data, "batch_sampler"):
         return data.batch_sampler is not None and _has_indices(data.dataset)
     if hasattr(data, "column_names"):
@@ -224,30 +288,39 @@ def _has_items(data: Any, options: ReadOptions) -> bool:
 
 
 def _has_indices(data: Any) -> bool:
-    streams = any(each.__name__ == "IterableDataset" for each in type(data).__mro__)
-    return not streams and hasattr(data, "__getitem__") and hasattr(data, "__len__")
+    """Return True if an object has `__getitem__` and `__len__`, and is not an `IterableDataset`."""
+    is_stream = any(base.__name__ == "IterableDataset" for base in type(data).__mro__)
+    return not is_stream and hasattr(data, "__getitem__") and hasattr(data, "__len__")
 
 
-def _samples(data: Any, options: ReadOptions) -> _Samples:
+def _wrap_object(data: Any, options: ReadOptions) -> _Samples:
+    """Give access by index to `(x, y)`, an unlabelled array, a Hugging Face image dataset, or a stream.
+
+    A stream is read to its end. Raise ValueError for an object that is not iterable.
+    """
     if isinstance(data, tuple):
         x, y = data
-        if y is x and _has_pixels(x):  # an autoencoder's target is its input
-            y = _stacked(x, options)
-        return _pair(x, y)
+        if y is x and _is_integer_image_batch(x):  # an autoencoder's target is its input
+            y = _stack_samples(x, options)
+        return _wrap_arrays(x, y)
     column = image_column(data)
     if column:
-        return _of_hugging_face(data, column, options)
+        return _wrap_hugging_face_images(data, column, options)
     if hasattr(data, "shape") or isinstance(data, list):
-        return _pair(data, None)
+        return _wrap_arrays(data, None)
     if not hasattr(data, "__iter__"):
         raise ValueError(f"a {type(data).__name__} is not data; pass a path, (x, y), a table or a dataset")
-    pairs = (_split(item, options) for item in data)
+    pairs = (_split_stream_item(item, options) for item in data)
     if not hasattr(data, "batch_sampler"):  # single samples become batches of one
         pairs = (([x], [y]) for x, y in pairs)
-    return _pair(*stored(pairs, options))
+    return _wrap_arrays(*collect_batches(pairs, options))
 
 
-def _pair(x: Any, y: Any) -> _Samples:
+def _wrap_arrays(x: Any, y: Any) -> _Samples:
+    """Give access by index to the samples `x`, an array, list or sparse matrix, with the labels `y` or None.
+
+    Raise ValueError if the lengths differ, or if an array has NaN or infinity.
+    """
     size = x.shape[0] if hasattr(x, "shape") else len(x)
     if y is not None and size != len(y):
         raise ValueError(f"there are {size} samples x, but {len(y)} labels y")
@@ -260,22 +333,29 @@ def _pair(x: Any, y: Any) -> _Samples:
     if array.dtype.kind != "f":
         return _Samples(size, array.__getitem__, y)
     for block in blocks(np.arange(size)):
-        wrong = np.argwhere(~np.isfinite(array[block]))
-        if len(wrong):
+        non_finite = np.argwhere(~np.isfinite(array[block]))
+        if len(non_finite):
             raise ValueError(
-                f"sample {block[wrong[0, 0]]} of x has NaN or infinity; replace such values, or pass a "
+                f"sample {block[non_finite[0, 0]]} of x has NaN or infinity; replace such values, or pass a "
                 "DataFrame, whose missing values are filled in"
             )
     return _Samples(size, array.__getitem__, y)
 
 
-def _of_dataset(datasets: Datasets, at: int) -> _Samples:
-    pairs = partial(datasets.pairs, at)
-    labels = datasets.labels[at]
-    return _Samples(len(labels), lambda indices: pairs(indices)[0], labels, datasets.classes(at), pairs=pairs)
+def _wrap_dataset(datasets: Datasets, dataset_index: int) -> _Samples:
+    """Return the size, labels, class names and sample reader of one dataset among `datasets`."""
+    pairs = partial(datasets.read_pairs, dataset_index)
+    labels = datasets.labels[dataset_index]
+    return _Samples(
+        len(labels), lambda indices: pairs(indices)[0], labels, datasets.classes(dataset_index), pairs=pairs
+    )
 
 
-def _of_hugging_face(dataset: Any, column: str, options: ReadOptions) -> _Samples:
+def _wrap_hugging_face_images(dataset: Any, column: str, options: ReadOptions) -> _Samples:
+    """Give access by index to the images in `column` of a Hugging Face dataset.
+
+    The labels, clients, groups and times come from the columns that the options name.
+    """
     dataset = dataset.with_format(None)
     keys = [*listed(options.by), *listed(options.group), *listed(options.time_column)]
     names = [name for name in dataset.column_names if name not in (column, *keys)]
@@ -292,7 +372,9 @@ def _of_hugging_face(dataset: Any, column: str, options: ReadOptions) -> _Sample
     else:
         classes = None
     owners = dataset[options.by] if options.by else None
-    found = _Samples(len(dataset), lambda indices: dataset[indices.tolist()][column], labels, classes, owners)
+    samples = _Samples(
+        len(dataset), lambda indices: dataset[indices.tolist()][column], labels, classes, owners
+    )
     keys = [*listed(options.group), *listed(options.time_column)]
     if keys:
         table = {name: list(dataset[name]) for name in keys}
@@ -302,15 +384,15 @@ def _of_hugging_face(dataset: Any, column: str, options: ReadOptions) -> _Sample
                 target=False, group=options.group, time_column=options.time_column, dates=options.dates
             ),
         )
-        found.groups = rows.groups
-        found.times = rows.times
-    return found
+        samples.groups = rows.groups
+        samples.times = rows.times
+    return samples
 
 
-def _split(item: Any, options: ReadOptions) -> tuple[Any, Any]:
-    """Return the sample and the label in an item of a stream."""
+def _split_stream_item(item: Any, options: ReadOptions) -> tuple[Any, Any]:
+    """Return `(input, label)` from a stream's tuple or dict. Raise ValueError unless it has one of each."""
     fields = fields_of(item)
-    layout = Layout.of(list(fields), options)
+    layout = FieldLayout.of(list(fields), options)
     if (len(layout.columns), len(layout.target)) != (1, 1):
         raise ValueError(
             f"the items of the stream have the fields {some(fields)}; name one in 'target' and one in "
@@ -319,15 +401,18 @@ def _split(item: Any, options: ReadOptions) -> tuple[Any, Any]:
     return fields[layout.columns[0]], fields[layout.target[0]]
 
 
-def _labels(given: Any, classes: list[str] | None) -> Array:
-    """Return labels as numbers, or as names with None for missing ones."""
+def _as_label_array(values: Any, classes: list[str] | None) -> Array:
+    """Convert labels to an array of numbers, or of strings with None for missing ones.
+
+    With `classes`, class numbers are replaced by these names.
+    """
     try:
-        labels = as_array(given)
+        labels = as_array(values)
         if labels.dtype == object:
-            given = [np.nan if each is None else each for each in labels.tolist()]
-            labels = np.array(given)
+            values = [np.nan if label is None else label for label in labels.tolist()]
+            labels = np.array(values)
     except ValueError:  # lists of different lengths
-        return np.array(list(map(as_cell, given)), object)
+        return np.array(list(map(as_cell, values)), object)
     if labels.dtype.kind not in "fiub":
         if labels.ndim == 1:
             names = map(name_of, labels)
@@ -341,7 +426,11 @@ def _labels(given: Any, classes: list[str] | None) -> Array:
     return labels
 
 
-def _stacked(samples: Any, options: ReadOptions) -> Array:
+def _stack_samples(samples: Any, options: ReadOptions) -> Array:
+    """Stack arrays, tensors, Pillow images or strings into one array of float32, int64 or strings.
+
+    Images with integer pixels are scaled to [0, 1].
+    """
     if isinstance(samples[0], str):
         return np.array(list(map(str, samples)), object)
     if hasattr(samples[0], "getbands"):
@@ -350,16 +439,16 @@ def _stacked(samples: Any, options: ReadOptions) -> Array:
         samples = [as_pixels(image, options) for image in samples]
     if not hasattr(samples, "shape"):
         samples = list(map(as_array, samples))
-        _check_shapes(each.shape for each in samples)
+        _require_equal_shapes(sample.shape for sample in samples)
     x = as_array(samples)
     if x.ndim == 1:
         x = x[:, None]
-    if _has_pixels(x):
+    if _is_integer_image_batch(x):
         if x.dtype == np.uint16:
-            deep = options.pixel_range
+            pixel_range = options.pixel_range
         else:
-            deep = None
-        black, white = np.array(deep or (0, np.iinfo(x.dtype).max), np.float32)
+            pixel_range = None
+        black, white = np.array(pixel_range or (0, np.iinfo(x.dtype).max), np.float32)
         x = ((x - black) / (white - black)).clip(0, 1)
     try:
         return x.astype(np.int64 if x.dtype.kind in "iu" else np.float32, copy=False)
@@ -367,12 +456,15 @@ def _stacked(samples: Any, options: ReadOptions) -> Array:
         raise ValueError(f"x needs numbers ({error}); pass a DataFrame, which may have categories") from None
 
 
-def _has_pixels(x: Any) -> bool:
-    """Tell whether samples are images of whole numbers in one array."""
+def _is_integer_image_batch(x: Any) -> bool:
+    """Return True if `x` is a uint8 or uint16 array with at least three dimensions."""
     return getattr(x, "ndim", 0) > 2 and as_array(x[:1]).dtype in (np.uint8, np.uint16)
 
 
-def _check_shapes(shapes: Iterable[tuple[int, ...]]) -> None:
-    found = set(shapes)
-    if len(found) > 1:
-        raise ValueError(f"the samples have different shapes, {some(sorted(found), 3)}; resize or pad them")
+def _require_equal_shapes(shapes: Iterable[tuple[int, ...]]) -> None:
+    """Raise ValueError if the shapes of samples are not all equal."""
+    distinct = set(shapes)
+    if len(distinct) > 1:
+        raise ValueError(
+            f"the samples have different shapes, {some(sorted(distinct), 3)}; resize or pad them"
+        )

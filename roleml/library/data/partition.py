@@ -36,7 +36,7 @@ SPLIT_ALONE = 10
 
 
 def split_evenly(size: int, parts: int, *, seed: int = 0) -> list[Indices]:
-    """Split at random into independent and identically distributed parts, whose sizes differ by at most 1.
+    """Split the indices `0..size-1` at random into `parts` arrays, whose sizes differ by at most 1.
 
     This is the IID setting of McMahan et al., "Communication-Efficient Learning of Deep Networks from
     Decentralized Data", AISTATS 2017 (arXiv:1602.05629).
@@ -46,12 +46,14 @@ def split_evenly(size: int, parts: int, *, seed: int = 0) -> list[Indices]:
 
 
 def split_by_shards(labels: Any, parts: int, *, shards_per_part: int = 2, seed: int = 0) -> list[Indices]:
-    """Sort by label, cut into shards, and give `shards_per_part` of them to each part.
+    """Sort the samples by label, cut them into shards, and deal `shards_per_part` to each of `parts` clients.
+
+    Return the sample indices of each client.
 
     Most parts then have few labels. This is the pathological non-IID setting of McMahan et al., AISTATS 2017
     (arXiv:1602.05629), in which each client gets 2 shards with one label each.
     """
-    labels = _labels(labels)
+    labels = _require_class_labels(labels)
     shard_count = parts * shards_per_part
     _check_parts(len(labels), parts)
     if shards_per_part < 1 or len(labels) < shard_count:
@@ -69,7 +71,9 @@ def split_by_shards(labels: Any, parts: int, *, shards_per_part: int = 2, seed: 
 
 
 def split_dirichlet(labels: Any, parts: int, *, alpha: float, seed: int = 0) -> list[Indices]:
-    """Distribute the samples of each label in proportions drawn from a symmetric Dirichlet distribution.
+    """Divide each label's samples among `parts` clients, in proportions drawn from Dirichlet(`alpha`).
+
+    Return the sample indices of each client.
 
     A small `alpha` gives parts with few labels and uneven sizes. A large one gives nearly identical parts. If
     a part is empty after the draw, it gets one sample of the largest part.
@@ -77,39 +81,43 @@ def split_dirichlet(labels: Any, parts: int, *, alpha: float, seed: int = 0) -> 
     Yurochkin et al., "Bayesian Nonparametric Federated Learning of Neural Networks", ICML 2019
     (arXiv:1905.12022); compare Hsu, Qi and Brown, arXiv:1909.06335, who draw per client instead of per label.
     """
-    labels = _labels(labels)
+    labels = _require_class_labels(labels)
     _check_parts(len(labels), parts)
     if not 0 < alpha < np.inf:
         raise ValueError(f"alpha must be positive and finite, not {alpha}: for even parts use split_evenly")
     generator = generator_of(seed)
 
-    def draw(_: Any) -> npt.NDArray[np.float64]:
+    def draw_proportions(_: Any) -> npt.NDArray[np.float64]:
+        """Draw the fraction of one label's samples that each client gets, from the Dirichlet distribution."""
         shares = generator.dirichlet(np.full(parts, alpha))
         # with a very small alpha, the shares underflow to NaN; one part then gets everything
         if np.isfinite(shares).all():
             return shares
         return np.asarray(np.eye(parts)[generator.randint(parts)])
 
-    return _split_labels(labels, parts, draw, generator)
+    return _split_labels(labels, parts, draw_proportions, generator)
 
 
 def split_alike(labels: Any, others: Sequence[Any], *, seed: int = 0) -> list[Indices]:
-    """Split a dataset in the same way as another one, such as a test set like the training set.
+    """Divide a dataset among clients with the label proportions of another, such as their training set.
 
-    `others` are the labels of the other dataset's parts. The part with most samples of a label there also
-    gets most samples of that label here.
+    `others` has each client's labels in that other dataset. The client with most samples of a label there
+    also gets most of them here. Return each client's indices into `labels`.
     """
-    labels = _labels(labels)
-    others = [_labels(other) for other in others]
+    labels = _require_class_labels(labels)
+    others = [_require_class_labels(other) for other in others]
     _check_parts(len(labels), len(others))
 
-    def shares(label: Any) -> npt.NDArray[np.float64]:
-        owned = np.array([np.count_nonzero(other == label) for other in others])
-        if owned.any():
-            return np.asarray(owned / owned.sum())
-        return np.full(len(owned), 1 / len(owned))
+    def proportions_of(label: Any) -> npt.NDArray[np.float64]:
+        """Return each client's fraction of a label in the reference dataset, or equal fractions if it is
+        absent.
+        """
+        counts = np.array([np.count_nonzero(other == label) for other in others])
+        if counts.any():
+            return np.asarray(counts / counts.sum())
+        return np.full(len(counts), 1 / len(counts))
 
-    return _split_labels(labels, len(others), shares, generator_of(seed))
+    return _split_labels(labels, len(others), proportions_of, generator_of(seed))
 
 
 def split_for_test(labels: Any, fraction: float) -> tuple[Indices, Indices]:
@@ -134,7 +142,7 @@ def split_for_test(labels: Any, fraction: float) -> tuple[Indices, Indices]:
 def split_for_clients(
     labels: Any, clients: int, *, alpha: float | None = None, seed: int = 0, training: Any = None
 ) -> list[Indices]:
-    """Split evenly, or with labels skewed by a Dirichlet distribution if there is an `alpha`.
+    """Return the sample indices of each client: IID, or with Dirichlet label skew if `alpha` is given.
 
     For a test set, `training` are the labels of its training set. Clients then test with the labels that they
     train with.
@@ -150,17 +158,20 @@ def split_for_clients(
 def _split_labels(
     labels: npt.NDArray[Any],
     parts: int,
-    shares: Callable[[Any], npt.NDArray[np.float64]],
+    proportions_of: Callable[[Any], npt.NDArray[np.float64]],
     generator: np.random.RandomState,
 ) -> list[Indices]:
-    """Distribute the samples of each label in the proportions that `shares` returns for it."""
+    """Divide each label's samples at random among `parts` clients, and return each client's sorted indices.
+
+    `proportions_of(label)` gives the clients' fractions. An empty client gets one sample of the largest.
+    """
     owned: list[list[Indices]] = [[] for _ in range(parts)]
     for label in np.unique(labels):
         members = generator.permutation(np.flatnonzero(labels == label))
-        cuts = np.round(np.cumsum(shares(label))[:-1] * len(members)).astype(np.int64)
-        for own, piece in zip(owned, np.split(members, cuts), strict=True):
-            own.append(piece)
-    split = [np.concatenate(own) for own in owned]
+        cuts = np.round(np.cumsum(proportions_of(label))[:-1] * len(members)).astype(np.int64)
+        for client_pieces, piece in zip(owned, np.split(members, cuts), strict=True):
+            client_pieces.append(piece)
+    split = [np.concatenate(client_pieces) for client_pieces in owned]
     for number, part in enumerate(split):
         if not len(part):
             largest = max(range(parts), key=lambda i: len(split[i]))
@@ -169,7 +180,11 @@ def _split_labels(
 
 
 def check_share(client: Any, clients: Any, alpha: float | None) -> None:
-    """Raise ValueError or TypeError unless a dataset's arguments select one client's share, or no share."""
+    """Validate the dataset arguments that select one client's samples.
+
+    Raise ValueError or TypeError unless `client` and `clients` are integers with `0 <= client < clients`,
+    or all three arguments are None.
+    """
     if (client is None) != (clients is None):
         raise ValueError(f"give both client and clients, or neither; got client={client}, clients={clients}")
     if clients is None:
@@ -184,23 +199,25 @@ def check_share(client: Any, clients: Any, alpha: float | None) -> None:
 
 
 def has_classes(labels: Any, samples: float = 2) -> bool:
-    """Tell whether labels are classes: one for each sample, with at least so many `samples` on average.
+    """Guess whether labels are classes: one integer or string per sample, with values that repeat.
+
+    Each distinct value must occur at least `samples` times on average.
 
     Prices are not classes, even if they are whole numbers: few of them occur more than once.
     """
     labels = np.asarray(labels)
-    return _are_whole(labels) and 0 < len(np.unique(labels)) * samples <= len(labels)
+    return _are_discrete(labels) and 0 < len(np.unique(labels)) * samples <= len(labels)
 
 
 def count_labels(labels: Any) -> dict[Any, int]:
     """Return the number of samples for each label, sorted by label."""
-    values, counts = np.unique(_labels(labels), return_counts=True)
+    values, counts = np.unique(_require_class_labels(labels), return_counts=True)
     return dict(zip(values.tolist(), counts.tolist(), strict=True))
 
 
 def describe_labels(labels: Any) -> str:
     """Return a readable summary, such as `287 samples: 0 x28, 1 x30, 7 x229`. Only classes are listed."""
-    if not _are_whole(np.asarray(labels)):
+    if not _are_discrete(np.asarray(labels)):
         return f"{len(labels)} samples"
     counts = count_labels(labels)
     listed = ", ".join(f"{label} x{count}" for label, count in counts.items())
@@ -220,20 +237,22 @@ def generator_of(seed: int) -> np.random.RandomState:
     return np.random.RandomState(np.random.MT19937(np.random.SeedSequence(seed)))
 
 
-def _labels(labels: Any) -> npt.NDArray[Any]:
+def _require_class_labels(labels: Any) -> npt.NDArray[Any]:
+    """Return labels as an array. Raise ValueError unless it is one-dimensional and has no fractions."""
     array = np.asarray(labels)
     if array.ndim != 1:
         raise ValueError(f"labels must have the shape (n,), one for each sample, not {array.shape}")
-    if not _are_whole(array):
+    if not _are_discrete(array):
         raise ValueError("labels must be classes, and some of these are not whole numbers")
     return array
 
 
-def _are_whole(labels: npt.NDArray[Any]) -> bool:
-    """Tell whether there is one label for each sample, and none is a number such as 0.7."""
+def _are_discrete(labels: npt.NDArray[Any]) -> bool:
+    """Return True if the labels are one-dimensional, and none is a fraction such as 0.7."""
     return labels.ndim == 1 and (labels.dtype.kind != "f" or np.array_equal(labels, np.floor(labels)))
 
 
 def _check_parts(size: int, parts: int) -> None:
+    """Raise ValueError unless `size` samples can be divided into `parts` non-empty subsets."""
     if not 1 <= parts <= size:
         raise ValueError(f"cannot divide {size} samples into {parts} parts: some would be empty")

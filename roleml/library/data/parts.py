@@ -1,4 +1,4 @@
-"""The samples of each part and of each client."""
+"""The assignment of samples to the training, validation and test splits, and to clients."""
 
 from __future__ import annotations
 
@@ -22,11 +22,12 @@ __all__ = ["Parts"]
 
 
 class Parts:
-    """Samples, split into parts and divided among clients.
+    """The sample indices of each split (a *part*: "train", "validation" or "test") and of each client.
 
-    The parts do not depend on the seed or the division. A natural client splits its own samples, as it
-    would on its own machine. With groups or times, a client may have no samples left for training. It is
-    then held out: it is not among the `clients`, and one of these measures the model with its samples.
+    The splits do not depend on the seed or on the division among clients. A *natural* client is one that
+    the data name, in a column or a folder. It splits its own samples, as it would on its own machine. With
+    groups or times, a client may have no samples left for training. It is then held out: it is not among
+    the `clients`, and another client evaluates the model on its samples.
 
     Raises:
         ValueError: the options do not fit the samples.
@@ -44,7 +45,8 @@ class Parts:
         groups: Array | None = None,
         times: Array | None = None,
     ) -> None:
-        """
+        """Assign each sample to the training, validation or test split, and to a client.
+
         Args:
             strata: the labels by which samples are divided: see `Division.split`.
             classes: True if these are classes, which then have the same proportions in all parts.
@@ -61,9 +63,9 @@ class Parts:
             parts = np.zeros(len(strata), np.int8)
         else:
             parts = given.copy()
-        count = options.clients or 0
-        if not count and isinstance(options.sizes, Sized):
-            count = len(options.sizes)
+        client_count = options.clients or 0
+        if not client_count and isinstance(options.sizes, Sized):
+            client_count = len(options.sizes)
         if owners is None or options.by is False:
             names = []
         else:
@@ -72,7 +74,7 @@ class Parts:
         names.sort(key=lambda name: places.get(name, len(places)))
         #: True if the data assign each sample to a client, as a column or a folder for each site does
         self.natural = bool(names) and options.ways in ([], ["by"])
-        if options.ways and not self.natural and not count:
+        if options.ways and not self.natural and not client_count:
             raise option_error(options.ways[0], "divides the samples among clients; add 'clients'")
         numbers = {name: at for at, name in enumerate(names)}
         owner = np.full(len(parts), -1, np.int32)
@@ -86,31 +88,34 @@ class Parts:
             labels = strata if classes else np.zeros_like(strata)
             hold_out(parts, owner, labels, options, groups, times)
             if self.natural:
-                if count == len(names):
-                    count = 0
-                names, owner = self._training_clients(names, owner, parts)
+                if client_count == len(names):
+                    client_count = 0
+                names, owner = self._drop_clients_without_training(names, owner, parts)
         self._indices: dict[str, Array] = {part: np.flatnonzero(parts == at) for at, part in enumerate(PARTS)}
         #: the names of the clients
-        if self.natural and count in (0, len(names)):
+        if self.natural and client_count in (0, len(names)):
             self.clients = names
         else:
-            self.clients = list(map(str, range(count)))
+            self.clients = list(map(str, range(client_count)))
         if self.natural and len(self.clients) != len(names):
-            owner = self._grouped(owner, len(names))
+            owner = self._merge_clients(owner, len(names))
         self._shares: dict[str, list[Array]] = {}
         for part, indices in self._indices.items():
             if not self.natural:
-                shares = self._divide(part, division_of(options))
+                shares = self._divide_among_clients(part, division_of(options))
             elif part == "train" or (owner[indices] >= 0).any():
-                shares = _members(owner[indices], len(self.clients))
+                shares = _indices_by_group(owner[indices], len(self.clients))
             else:
-                shares = self._divide(part, None)
+                shares = self._divide_among_clients(part, None)
             self._shares[part] = [indices[share] for share in shares]
 
     def indices(self, part: str, client: int | str | None = None) -> Array:
-        """Return the samples of a part, or of `all` parts: of one client, by number or name, or of all."""
+        """Return the sample indices of the split "train", "validation" or "test", or of "all" three.
+
+        `client` selects one client's samples, by number or name. Raise ValueError if it is unknown.
+        """
         if part == "all":
-            return np.sort(np.concatenate([self.indices(each, client) for each in PARTS]))
+            return np.sort(np.concatenate([self.indices(split, client) for split in PARTS]))
         check_part(part)
         if client is None:
             return self._indices[part]
@@ -129,7 +134,7 @@ class Parts:
         return self._shares[part][client]
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the samples of each part and of each client, in the types of JSON."""
+        """Serialise the client names and the sample indices of each split and client to JSON types."""
         samples = {
             part: {
                 "all": indices_as_text(self._indices[part]),
@@ -142,7 +147,9 @@ class Parts:
 
     @staticmethod
     def of(stored: Mapping[str, Any], usable: Array) -> Parts:
-        """Return the parts that `to_dict` has described, without dividing anything.
+        """Restore the assignment of samples to splits and clients from a result of `to_dict`.
+
+        `usable` is a mask over all samples of the data as they are now.
 
         Raises:
             ValueError: a stored sample does not exist, or is not `usable`.
@@ -161,21 +168,26 @@ class Parts:
         return parts
 
     def renumbered(self, numbers: Array) -> Parts:
-        """Return these parts for a source in which sample `i` has the position `numbers[i]`."""
+        """Return a copy of this assignment in which each sample index `i` is replaced by `numbers[i]`."""
         parts = copy.copy(self)
         parts._indices = {part: numbers[indices] for part, indices in self._indices.items()}
         parts._shares = {part: [numbers[share] for share in shares] for part, shares in self._shares.items()}
         return parts
 
-    def _hold_out(self, parts: Array, owner: Array, clients: int) -> None:
-        """Take the parts that the data lack from the samples for training."""
+    def _hold_out(self, parts: Array, owner: Array, client_count: int) -> None:
+        """Move random training samples to the test and validation splits, unless the data already define
+        them.
+
+        `parts` has each sample's split number, and is changed in place. `owner` has its client's number,
+        or -1. Each client is split on its own, but those with fewer than 10 samples are pooled.
+        """
         lacking = [part for part in ("test", "validation") if PARTS.index(part) not in parts]
         train = np.flatnonzero(parts == 0)
         group = owner[train] + 1
         group[np.bincount(group)[group] < SPLIT_ALONE] = 0
-        for members in _members(group, clients + 1):
+        for members in _indices_by_group(group, client_count + 1):
             rest = train[members]
-            left = 1.0
+            remaining_fraction = 1.0
             for part in lacking:
                 share = self._options.share(part)
                 if share and len(rest) > 1:
@@ -183,38 +195,56 @@ class Parts:
                         labels = self._strata[rest]
                     else:
                         labels = np.empty((len(rest), 0))
-                    kept, held = split_for_test(labels, share / left)
-                    parts[rest[held]] = PARTS.index(part)
+                    kept, held_out = split_for_test(labels, share / remaining_fraction)
+                    parts[rest[held_out]] = PARTS.index(part)
                     rest = rest[kept]
-                    left = left - share
+                    remaining_fraction = remaining_fraction - share
 
-    def _training_clients(self, names: list[str], owner: Array, parts: Array) -> tuple[list[str], Array]:
-        """Return the clients that have samples for training. They get those of the others in turn."""
+    def _drop_clients_without_training(
+        self, names: list[str], owner: Array, parts: Array
+    ) -> tuple[list[str], Array]:
+        """Remove the clients without training samples, and deal their samples to the remaining clients.
+
+        `owner` and `parts` have each sample's client number and split number. Return the remaining names
+        and the new `owner`. The removed names go to `self.held_out`.
+        """
         trains = np.isin(np.arange(len(names)), owner[parts == 0])
-        self.held_out = [name for name, each in zip(names, trains, strict=True) if not each]
+        self.held_out = [name for name, has_samples in zip(names, trains, strict=True) if not has_samples]
         numbers = np.where(trains, np.cumsum(trains) - 1, (np.cumsum(~trains) - 1) % max(trains.sum(), 1))
-        return [name for name, each in zip(names, trains, strict=True) if each], np.append(numbers, -1)[owner]
+        return [name for name, has_samples in zip(names, trains, strict=True) if has_samples], np.append(
+            numbers, -1
+        )[owner]
 
-    def _grouped(self, owner: Array, owners: int) -> Array:
-        """Give several natural clients to each client."""
-        if len(self.clients) > owners and self.held_out:
+    def _merge_clients(self, owner: Array, owner_count: int) -> Array:
+        """Merge the `owner_count` clients that the data name at random into the fewer clients of the run.
+
+        `owner` has each sample's original client number, or -1. Return each sample's new client number.
+        """
+        if len(self.clients) > owner_count and self.held_out:
             raise option_error(
                 "clients",
-                f"is {len(self.clients)}, but only {owners} of the data's clients train, since the "
+                f"is {len(self.clients)}, but only {owner_count} of the data's clients train, since the "
                 "others are held out; lower 'clients', or remove it",
             )
-        if len(self.clients) > owners:
+        if len(self.clients) > owner_count:
             raise option_error(
                 "clients",
-                f"is {len(self.clients)}, but the data have {owners} clients of their own; remove "
+                f"is {len(self.clients)}, but the data have {owner_count} clients of their own; remove "
                 "'clients', or write 'by: false' to divide all samples anew",
             )
-        client = np.full(owners + 1, -1)
-        for number, members in enumerate(split_evenly(owners, len(self.clients), seed=self._options.seed)):
+        client = np.full(owner_count + 1, -1)
+        for number, members in enumerate(
+            split_evenly(owner_count, len(self.clients), seed=self._options.seed)
+        ):
             client[members] = number
         return np.asarray(client[owner])
 
-    def _divide(self, part: str, division: Division | None) -> list[Array]:
+    def _divide_among_clients(self, part: str, division: Division | None) -> list[Array]:
+        """Divide the split `part` among the clients, and return each client's positions within that split.
+
+        The strategy `division` divides the training split. Validation and test samples follow the label
+        distribution of each client's training samples.
+        """
         labels = self._strata[self._indices[part]]
         count = len(self.clients)
         seed = self._options.seed
@@ -231,23 +261,26 @@ class Parts:
             ):
                 raise option_error("division", f"must give each sample to exactly one of {count} clients")
             return shares
-        trained = [self._strata[share] for share in self._shares["train"]]
+        labels_by_client = [self._strata[share] for share in self._shares["train"]]
         if len(labels) >= count:
             if isinstance(division, Equal) and not self._classes:
                 return division.split(labels, count, seed)
-            return split_alike(labels, trained, seed=seed)
+            return split_alike(labels, labels_by_client, seed=seed)
         # not all clients get a sample: each goes to the owner of a random one with its label
-        known = np.concatenate(trained)
-        owners = np.arange(count).repeat(list(map(len, trained)))
+        train_labels = np.concatenate(labels_by_client)
+        owners = np.arange(count).repeat(list(map(len, labels_by_client)))
         generator = generator_of(seed)
         chosen = np.zeros(len(labels), int)
         for label in np.unique(labels):
-            alike = owners[known == label] if label in known else owners
-            chosen[labels == label] = generator.choice(alike, np.count_nonzero(labels == label))
-        return _members(chosen, count)
+            candidates = owners[train_labels == label] if label in train_labels else owners
+            chosen[labels == label] = generator.choice(candidates, np.count_nonzero(labels == label))
+        return _indices_by_group(chosen, count)
 
 
-def _members(groups: Array, count: int) -> list[Array]:
-    """Return the positions of 0, 1 and so on in an array."""
+def _indices_by_group(groups: Array, count: int) -> list[Array]:
+    """Return, for each group number below `count`, the indices at which it occurs in `groups`.
+
+    For example, `[1, 0, 1]` gives `[[1], [0, 2]]`. Negative numbers are skipped.
+    """
     order = np.argsort(groups, kind="stable")
     return np.split(order, np.searchsorted(groups[order], np.arange(count)))[1:]

@@ -16,11 +16,17 @@ from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, some
 try:
     from PIL import ExifTags, Image, ImageOps
 
-    from roleml.library.data.image_decoding import Deep, Picture, UnreadableError, decode, picture_of
+    from roleml.library.data.image_decoding import (
+        HighDepthImage,
+        Picture,
+        UnreadableError,
+        decode,
+        with_bit_depth,
+    )
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError("Pillow reads the images: install the extra 'images'") from error
 
-__all__ = ["ImageFiles", "as_pixels", "is_image", "new_images"]
+__all__ = ["ImageFiles", "as_pixels", "images_for_prediction", "is_image"]
 
 logger = logging.getLogger("roleml.images")
 
@@ -33,48 +39,52 @@ class ImageFiles:
     """Image files that are read as they are needed."""
 
     def __init__(self, files: Sequence[Path], options: ReadOptions) -> None:
+        """Remember the image files, and the options for their size and colour. No file is read yet."""
         self._files = files
         self._options = options
-        self._kept: dict[int, Array] = {}
+        self._cached: dict[int, Array] = {}
 
     def __call__(self, indices: Array) -> Array:
-        return np.stack([_from_0_to_1(self._pixels(index)) for index in indices.tolist()])
+        """Return the images with these indices as one float32 array `(n, channels, size, size)` in [0, 1]."""
+        return np.stack([_scale_to_unit_range(self._resized_pixels(index)) for index in indices.tolist()])
 
     def check(self, source: Source) -> None:
-        """Read each file once, and leave the damaged ones out of the source.
+        """Decode each image once, mark the unreadable ones as left out in `source`, and add warnings there.
+
+        With the option `keep`, this also caches up to 256 MB of resized images.
 
         Raises:
             ValueError: all files are damaged, or the values of black and white are unknown.
         """
         damaged = []
-        stacks = []
+        multi_page_files = []
         brightest = 0.0
-        room = KEPT_BYTES if self._options.keep else 0
+        free_bytes = KEPT_BYTES if self._options.keep else 0
         for index, file in enumerate(self._files):
             if index and index % 20_000 == 0:
                 logger.info("checked %d of %d images", index, len(self._files))
             try:
-                image, pages = self._open(file)
+                image, has_more_pages = self._decode(file)
             except UnreadableError as error:
                 damaged.append(f"{file} ({error})")
                 logger.info("%s is left out: %s", file, error.__cause__ or error)
                 source.parts[index] = LEFT_OUT
                 continue
-            if pages:
-                stacks.append(file)
-            pixels = _scaled(image, self._options, file)
+            if has_more_pages:
+                multi_page_files.append(file)
+            pixels = _crop_and_resize(image, self._options, file)
             if pixels.dtype != np.uint8:
                 brightest = max(brightest, pixels.max())
-            room = room - pixels.nbytes
-            if room >= 0:
-                self._kept[index] = pixels
+            free_bytes = free_bytes - pixels.nbytes
+            if free_bytes >= 0:
+                self._cached[index] = pixels
         if len(damaged) == len(self._files):
             raise ValueError(f"none of the images can be read: {some(damaged, 3)}")
         if damaged:
             text = f"{len(damaged):,} of {len(self._files):,} images are left out"
             source.warnings.append(Quoting.of(text, some(damaged, 20)))
-        if stacks:
-            warning = Quoting(f"only the first page is read of {some(stacks, 3)}")
+        if multi_page_files:
+            warning = Quoting(f"only the first page is read of {some(multi_page_files, 3)}")
             warning.unquoted = "only the first page is read of some images"
             source.warnings.append(warning)
         if 0 < brightest < 0.07:
@@ -83,17 +93,22 @@ class ImageFiles:
                 "'pixel_range: [0, 4095]'"
             )
 
-    def _pixels(self, index: int) -> Array:
-        if index in self._kept:
-            return self._kept[index]
+    def _resized_pixels(self, index: int) -> Array:
+        """Return one resized image, from the cache or from its file.
+
+        Raise ValueError if it is unreadable.
+        """
+        if index in self._cached:
+            return self._cached[index]
         file = self._files[index]
         try:
-            image, _ = self._open(file)
+            image, _ = self._decode(file)
         except UnreadableError as error:
             raise ValueError(f"the image {file} cannot be read: {error}") from error
-        return _scaled(image, self._options, file)
+        return _crop_and_resize(image, self._options, file)
 
-    def _open(self, file: Path) -> tuple[Picture, bool]:
+    def _decode(self, file: Path) -> tuple[Picture, bool]:
+        """Decode an image file. Return the image, and True if the file has further pages."""
         return decode(file, "L" if self._options.grey else "RGB", self._options.size)
 
 
@@ -103,12 +118,14 @@ def is_image(file: Path) -> bool:
 
 
 def as_pixels(image: Image.Image, options: ReadOptions) -> Array:
-    """Return an image as float32 `(channels, size, size)`."""
-    return _from_0_to_1(_scaled(picture_of(image), options, "an image"))
+    """Crop and resize a Pillow image to a float32 array `(channels, size, size)` with values in [0, 1]."""
+    return _scale_to_unit_range(_crop_and_resize(with_bit_depth(image), options, "an image"))
 
 
-def new_images(given: Any, options: ReadOptions, others: Collection[str]) -> Array | None:
-    """Return one or several files or images of Pillow as a batch, and None for other samples.
+def images_for_prediction(given: Any, options: ReadOptions, others: Collection[str]) -> Array | None:
+    """Convert one or several image paths or Pillow images to a batch `(n, channels, size, size)`.
+
+    Return None if `given` is another kind of data.
 
     `others` are the suffixes of files that are not images.
 
@@ -119,16 +136,16 @@ def new_images(given: Any, options: ReadOptions, others: Collection[str]) -> Arr
         given = [given]
     if not isinstance(given, list | tuple) and getattr(given, "ndim", 0) != 1:
         return None
-    every = list(given)
-    if not every:
+    images = list(given)
+    if not images:
         raise ValueError("the list of images is empty")
-    if all(isinstance(each, Image.Image) for each in every):
-        return np.stack([as_pixels(_upright(each), options) for each in every])
-    if not all(isinstance(each, str | os.PathLike) for each in every):
+    if all(isinstance(entry, Image.Image) for entry in images):
+        return np.stack([as_pixels(_upright(entry), options) for entry in images])
+    if not all(isinstance(entry, str | os.PathLike) for entry in images):
         return None
-    files = list(map(Path, every))
+    files = list(map(Path, images))
     if files[0].is_dir():
-        inner = [each for each in files[0].iterdir() if not each.name.startswith(".")]
+        inner = [entry for entry in files[0].iterdir() if not entry.name.startswith(".")]
         if any(map(is_image, inner)) and not any(f.is_dir() or f.suffix.lower() in others for f in inner):
             raise ValueError(f"{files[0]} is a folder; pass its files, as in sorted(glob('{files[0]}/*'))")
         return None
@@ -138,6 +155,7 @@ def new_images(given: Any, options: ReadOptions, others: Collection[str]) -> Arr
 
 
 def _upright(image: Image.Image) -> Image.Image:
+    """Return the image rotated as its EXIF orientation says, or the image itself if it needs no rotation."""
     is_turned = image.getexif().get(ExifTags.Base.Orientation, 1) != 1
     # a copy loses the tags of a TIFF file
     if is_turned:
@@ -145,22 +163,27 @@ def _upright(image: Image.Image) -> Image.Image:
     return image
 
 
-def _from_0_to_1(pixels: Array) -> Array:
+def _scale_to_unit_range(pixels: Array) -> Array:
+    """Convert uint8 pixels to float32 in [0, 1]. Return floating-point pixels unchanged."""
     if pixels.dtype == np.uint8:
         return np.asarray(pixels / np.float32(255))
     return pixels
 
 
-def _scaled(image: Picture, options: ReadOptions, name: object) -> Array:
-    """Return the central square: as uint8, or from 0 to 1 if the image has more bits."""
+def _crop_and_resize(image: Picture, options: ReadOptions, name: object) -> Array:
+    """Resize the central square of an image to `(channels, size, size)`, with transparent areas white.
+
+    The result is uint8, or floating-point in [0, 1] if the image has more than 8 bits. `name` is for
+    errors.
+    """
     size = (options.size, options.size)
-    if isinstance(image, Deep):
-        black, white = options.pixel_range or _range_of(image, name)
+    if isinstance(image, HighDepthImage):
+        black, white = options.pixel_range or _black_and_white_levels(image, name)
         shades = np.nan_to_num((image.values - black) / (white - black)).clip(0, 1)
         shades = shades * image.opacity + np.float32(1 - image.opacity)
         if options.grey and shades.shape[2] == 3:
             shades = shades @ _LUMA
-        squares = [ImageOps.fit(Image.fromarray(each), size) for each in np.moveaxis(shades, 2, 0)]
+        squares = [ImageOps.fit(Image.fromarray(channel), size) for channel in np.moveaxis(shades, 2, 0)]
         if not options.grey:
             squares *= 3 // len(squares)  # a grey image gets three equal channels
         return np.array(squares).clip(0, 1)
@@ -173,8 +196,11 @@ def _scaled(image: Picture, options: ReadOptions, name: object) -> Array:
     return np.moveaxis(np.atleast_3d(pixels), 2, 0)
 
 
-def _range_of(image: Deep, name: object) -> tuple[float, float]:
-    """Return the values of black and white, as the format defines them."""
+def _black_and_white_levels(image: HighDepthImage, name: object) -> tuple[float, float]:
+    """Return the pixel values that mean black and white in the image's format, such as `(0, 65535)`.
+
+    Raise ValueError, naming the image as `name`, if the format has no usual range or the pixels exceed it.
+    """
     finite = image.values[np.isfinite(image.values)]
     low = finite.min(initial=0)
     high = finite.max(initial=0)

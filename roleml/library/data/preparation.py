@@ -1,4 +1,4 @@
-"""The way from new samples to the inputs of a model, which needs none of the training data."""
+"""Preprocessing for inference, which needs none of the training data."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 
 from roleml.core.logs import warn_once
-from roleml.library.data.loading import Finish
+from roleml.library.data.loading import BatchTransform
 from roleml.library.data.options import DataOptions
 from roleml.library.data.reader_choice import open_source
 from roleml.library.data.schema import Schema
@@ -29,7 +29,10 @@ logger = logging.getLogger("roleml.data")
 
 @dataclass(frozen=True)
 class Preparation:
-    """The columns, scales and transforms of a training. `of_files` is true if it has read image files."""
+    """The columns, scales and transforms with which a model was trained, to apply them to new samples.
+
+    `of_files` is true if the model was trained on image files.
+    """
 
     schema: Schema
     options: DataOptions
@@ -38,13 +41,18 @@ class Preparation:
     styles: Mapping[str, Style] = field(default_factory=dict)
 
     def encoder(self, source: Source) -> Callable[[Array], Array]:
-        """Return a function from indices to the samples of a source, as they are before `Finish`."""
+        """Return a function that reads samples of `source` by their indices, before any transforms.
+
+        For a table, the function also scales numbers and one-hot encodes categories.
+        """
         if isinstance(source, TableSource) and source.noun == "rows":
             return Encoder(source.table, self.schema.inputs, normalize=self.options.normalize is not False)
         return source.take
 
     def encode(self, samples: Any) -> Array:
-        """Return new rows, images, texts or arrays as the model gets them. They need no labels.
+        """Preprocess new rows, images, texts or arrays into one array of model inputs.
+
+        They need no labels.
 
         Raises:
             ValueError: the samples are of another kind than those of the training, or lack a column.
@@ -52,47 +60,52 @@ class Preparation:
         return next(self.blocks(samples, None))
 
     def blocks(self, samples: Any, size: int | None) -> Iterator[Array]:
-        """Yield the result of `encode` in blocks of up to `size` samples, or in one block if it is None."""
+        """Preprocess new samples into model inputs, and yield them in arrays of up to `size` samples.
+
+        If `size` is None, yield a single array.
+        """
         schema = {**self.schema.to_dict(), "styles": self.styles}
         options = replace(
             self.options, schema=schema, target=False, by=None, test=0, validation=0, types=None
         )
         options = replace(options, group=None, time_column=None)
-        finish = Finish(self.schema, "test", options)
+        transform = BatchTransform(self.schema, "test", options)
         if isinstance(samples, Iterator):
             samples = list(samples)
         if self.of_files:
-            from roleml.library.data.pixels import new_images  # needs Pillow
+            from roleml.library.data.pixels import images_for_prediction  # needs Pillow
 
             if isinstance(samples, list | tuple):
-                groups = _groups(samples, size)
+                groups = _slices(samples, size)
             else:
                 groups = iter([samples])
-            images = (new_images(each, options, (*FORMATS, ".gz", ".npz")) for each in groups)
+            images = (images_for_prediction(each, options, (*FORMATS, ".gz", ".npz")) for each in groups)
             first = next(images)
             if first is not None:
-                yield finish(first)
+                yield transform(first)
                 for pixels in images:
                     if pixels is None:
                         raise ValueError("the list has images and other samples; pass only one kind")
-                    yield finish(pixels)
+                    yield transform(pixels)
                 return
         if not self.schema.shape and isinstance(samples, list) and all(type(each) is str for each in samples):
-            yield from (np.array(each, object) for each in _groups(samples, size))
+            yield from (np.array(each, object) for each in _slices(samples, size))
             return
         if self.schema.shape and not self.schema.inputs and _are_texts(samples):
             raise ValueError(
-                f"the model was trained on numbers of the shape {self._shape}, and these samples are texts "
+                f"the model was trained on numbers of the shape {self._shape_text}, and these samples are texts "
                 "that name no file; encode them as for the training. For LEAF's Shakespeare, pass the ASCII "
                 "codes of each line, as in np.array([list(line.encode())])"
             )
         if self.schema.inputs:
-            samples = self._as_rows(samples)
+            samples = self._as_table(samples)
         source = open_source(samples, options)
         if source.noun == "rows" and not self.schema.inputs:
-            raise ValueError(f"the model was not trained on a table; pass samples of the shape {self._shape}")
+            raise ValueError(
+                f"the model was not trained on a table; pass samples of the shape {self._shape_text}"
+            )
         if source.noun != "rows" and self.schema.inputs and self.schema.shape:
-            raise ValueError(f"the model was trained on a table; pass rows with {self._columns}")
+            raise ValueError(f"the model was trained on a table; pass rows with {self._columns_text}")
         take = self.encoder(source)
         if isinstance(source, TableSource):
             grids = source.table.grids
@@ -102,35 +115,44 @@ class Preparation:
         for warning in (*guesses, *getattr(take, "warnings", [])):
             warn_once(logger, warning)
         channels = 1 if options.grey else 3
-        for x in map(take, _groups(np.arange(len(source.parts)), size)):
+        for x in map(take, _slices(np.arange(len(source.parts)), size)):
             if self.of_files and (x.ndim != 4 or x.shape[1] != channels):
                 raise ValueError(
                     f"the array has the shape {x.shape}, which is not (images, channels, height, width); "
                     "pass files or images of Pillow, which are scaled as in training"
                 )
-            yield finish(x)
+            yield transform(x)
 
-    def _as_rows(self, samples: Any) -> Any:
-        """Give an array the names of the columns, so that its numbers are scaled too."""
+    def _as_table(self, samples: Any) -> Any:
+        """Convert new samples to a form that the table reader accepts, so that they are scaled as in
+        training.
+
+        A 2-D array or list gets the names of the training columns. A single dict becomes a list of one
+        row.
+        """
         inputs = self.schema.inputs
         is_list = isinstance(samples, list) and samples and isinstance(samples[0], list)
         if not (is_list or isinstance(samples, np.ndarray)) or not self.schema.shape:
             return as_rows(samples)
         rows = np.array(samples, object)
         if rows.shape[1:] != (len(inputs),):
-            raise ValueError(f"the rows have the shape {rows.shape}, and the model needs {self._columns}")
-        return {each.name: column.tolist() for each, column in zip(inputs, rows.T, strict=True)}
+            raise ValueError(
+                f"the rows have the shape {rows.shape}, and the model needs {self._columns_text}"
+            )
+        return {feature.name: column.tolist() for feature, column in zip(inputs, rows.T, strict=True)}
 
     @property
-    def _columns(self) -> str:
-        return f"the columns {some(each.name for each in self.schema.inputs)}"
+    def _columns_text(self) -> str:
+        """The model's input columns as a phrase for error messages, such as "the columns age, sex"."""
+        return f"the columns {some(column.name for column in self.schema.inputs)}"
 
     @property
-    def _shape(self) -> str:
+    def _shape_text(self) -> str:
+        """The expected input shape for error messages, such as "(samples, 3, 32, 32)"."""
         return f"({', '.join(['samples', *map(str, self.schema.shape)])})"
 
 
-def _groups(samples: Any, size: int | None) -> Iterator[Any]:
+def _slices(samples: Any, size: int | None) -> Iterator[Any]:
     """Yield slices of up to `size` samples. Without samples, there is one empty slice."""
     step = size or len(samples) or 1
     return (samples[start : start + step] for start in range(0, len(samples) or 1, step))

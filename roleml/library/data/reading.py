@@ -30,29 +30,34 @@ def read_once(read: Callable[P, T]) -> Callable[P, T]:
     It runs once for the same arguments, which must be hashable. The workers of a simulation share the memory
     of NumPy arrays in the result, unless the function is local or a lambda. Nobody may change the result.
     """
-    reading = threading.Lock()
+    lock = threading.Lock()
 
     def read_or_share(*args: P.args, **kwargs: P.kwargs) -> T:
+        """Call the decorated function, or memory-map the result that another worker process has stored."""
         folder = os.environ.get(SHARED_DATA)
         if folder is None or "<" in read.__qualname__:  # lambdas and local functions have no unique name
             return read(*args, **kwargs)
         name = pickle.dumps((read.__module__, read.__qualname__, args, sorted(kwargs.items())))
         file = Path(folder) / hashlib.sha256(name).hexdigest()
-        shared: T = _shared(file, lambda: read(*args, **kwargs))
+        shared: T = _load_or_create_shared(file, lambda: read(*args, **kwargs))
         return shared
 
-    kept = functools.lru_cache(MOST_KEPT)(read_or_share)
+    cached = functools.lru_cache(MOST_KEPT)(read_or_share)
 
     @functools.wraps(read)
     def wrapper(*args: P.args, **kwargs: P.kwargs) -> T:
-        with reading:  # so that the clients of a process do not all read at the same time
-            return kept(*args, **kwargs)  # type: ignore[arg-type]  # they must be hashable, says the docstring
+        """Return the decorated function's cached result. One thread computes it, while the others wait."""
+        with lock:  # so that the clients of a process do not all read at the same time
+            return cached(*args, **kwargs)  # type: ignore[arg-type]  # they must be hashable, says the docstring
 
     return wrapper
 
 
-def _shared(file: Path, read: Callable[[], Any]) -> Any:
-    """Return the object in a file, which the first process writes."""
+def _load_or_create_shared(file: Path, read: Callable[[], Any]) -> Any:
+    """Return the result of `read`, shared between processes through the memory-mapped `file`.
+
+    The first process calls `read` and writes the file, while the others wait for its lock.
+    """
     import fcntl  # not on Windows, where simulations have no workers
 
     with file.with_suffix(".lock").open("wb") as lock:
@@ -62,29 +67,32 @@ def _shared(file: Path, read: Callable[[], Any]) -> Any:
             return read()
         if not file.exists():
             new = file.with_suffix(".new")
-            _write(new, read())
+            _write_mappable(new, read())
             new.rename(file)
-    return _mapped(file)
+    return _load_mapped(file)
 
 
-def _write(file: Path, value: Any) -> None:
-    """Write the arrays of an object, then the object without them, and the size of that."""
+def _write_mappable(file: Path, value: Any) -> None:
+    """Pickle `value` into a file so that its arrays can be memory-mapped later.
+
+    The file has the aligned array buffers, then the pickle without them, and then that pickle's size.
+    """
     buffers: list[pickle.PickleBuffer] = []
     pickled = pickle.dumps(value, protocol=5, buffer_callback=buffers.append)
-    places = []
+    spans = []
     with file.open("wb") as out:
         for buffer in buffers:
             out.write(bytes(-out.tell() % _ALIGNMENT))
-            places.append((out.tell(), buffer.raw().nbytes))
+            spans.append((out.tell(), buffer.raw().nbytes))
             out.write(buffer.raw())
-        size = out.write(pickle.dumps((pickled, places)))
+        size = out.write(pickle.dumps((pickled, spans)))
         out.write(size.to_bytes(8, "little"))
 
 
-def _mapped(file: Path) -> Any:
-    """Return the object in a file. Its arrays are the memory of the file, which all processes share."""
-    with file.open("rb") as opened:
-        memory = memoryview(mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_COPY))
+def _load_mapped(file: Path) -> Any:
+    """Unpickle a file of `_write_mappable`. The arrays are memory-mapped, so all processes share them."""
+    with file.open("rb") as stream:
+        memory = memoryview(mmap.mmap(stream.fileno(), 0, access=mmap.ACCESS_COPY))
     size = int.from_bytes(memory[-8:], "little")
-    pickled, places = pickle.loads(memory[-8 - size : -8])
-    return pickle.loads(pickled, buffers=[memory[begin : begin + length] for begin, length in places])
+    pickled, spans = pickle.loads(memory[-8 - size : -8])
+    return pickle.loads(pickled, buffers=[memory[begin : begin + length] for begin, length in spans])

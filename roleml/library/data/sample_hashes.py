@@ -1,4 +1,7 @@
-"""Hashes of samples. They find copies in two parts, and tell whether a later run has the same test part."""
+"""Hashes of samples.
+
+They find duplicates across splits, and tell whether a later run has the same test set.
+"""
 
 from __future__ import annotations
 
@@ -14,66 +17,86 @@ from roleml.library.data.partition import generator_of
 from roleml.library.data.sources import Array, Source, blocks, key_of, name_of
 from roleml.library.data.tables.source import TableSource
 
-__all__ = ["checksum", "copied_share"]
+__all__ = ["checksum", "duplicate_fraction"]
 
 #: fewer copies, as a number and as a share of the tested samples, hardly change a score
-_LEAST = 3
-_LEAST_SHARE = 0.02
+_MIN_DUPLICATES = 3
+_MIN_DUPLICATE_FRACTION = 0.02
 #: Copies count if they are this many times as frequent as with shuffled columns.
 _ABOVE_CHANCE = 10
 #: the number of cells that are hashed at once
 _BLOCK_CELLS = 200_000
 #: An array with more cells is not searched for duplicates.
-_MOST_CELLS = 200_000_000
+_MAX_CELLS = 200_000_000
 #: the columns that are compared first
-_FEW = 3
+_FIRST_COMPARED_COLUMNS = 3
 #: the samples whose content is in a checksum
-_CHECKED = 500
+_CHECKSUM_SAMPLES = 500
 
 
-def copied_share(source: Source, y: Array, train: Array, held: Array) -> float:
-    """Return the share of `held` that equals a sample in `train`, or 0 if it is small or may be chance."""
-    rows = np.concatenate([train, held])
-    least = max(_LEAST, _LEAST_SHARE * len(held))
+def duplicate_fraction(source: Source, y: Array, train: Array, held_out: Array) -> float:
+    """Return the fraction of the validation and test samples that duplicate a training sample.
 
-    def count(keys: Array) -> int:
-        known = np.sort(keys[: len(train)])
-        tested = np.sort(keys[len(train) :])
-        return int((known[np.searchsorted(known, tested) % len(known)] == tested).sum())
+    `train` and `held_out` are sample indices, and `y` has all labels. Return 0 if the duplicates are too
+    few to change a score, or may be chance.
+    """
+    rows = np.concatenate([train, held_out])
+    min_duplicates = max(_MIN_DUPLICATES, _MIN_DUPLICATE_FRACTION * len(held_out))
+
+    def count_duplicates(keys: Array) -> int:
+        """Count the held-out samples whose hash equals that of a training sample.
+
+        `keys` has the hashes of the training samples, followed by those of the held-out samples.
+        """
+        train_keys = np.sort(keys[: len(train)])
+        held_out_keys = np.sort(keys[len(train) :])
+        return int(
+            (train_keys[np.searchsorted(train_keys, held_out_keys) % len(train_keys)] == held_out_keys).sum()
+        )
 
     by_chance: float
     if source.files:
-        found = count(_of_files([source.files[at] for at in rows], len(train)))
+        duplicates = count_duplicates(_file_content_keys([source.files[at] for at in rows], len(train)))
         by_chance = 0
     elif source.noun == "texts":
-        found = count(np.concatenate([group_keys(source.take(each)) for each in blocks(rows)]))
+        duplicates = count_duplicates(
+            np.concatenate([group_keys(source.take(block)) for block in blocks(rows)])
+        )
         by_chance = 0
     else:
-        width = _cells(source, rows[:1]).size
-        if not width or (width * len(rows) > _MOST_CELLS and not isinstance(source, TableSource)):
+        width = _flat_features(source, rows[:1]).size
+        if not width or (width * len(rows) > _MAX_CELLS and not isinstance(source, TableSource)):
             return 0
         if isinstance(source, TableSource):  # a few columns tell most tables' rows apart
-            few = source.places_of_inputs[:: max(1, width // _FEW)]
-            if count(_mixed(source.table.rows[:, few]).sum(axis=1)[rows]) < least:
+            few_columns = source.places_of_inputs[:: max(1, width // _FIRST_COMPARED_COLUMNS)]
+            if (
+                count_duplicates(_hash_cells(source.table.rows[:, few_columns]).sum(axis=1)[rows])
+                < min_duplicates
+            ):
                 return 0
-        pieces = blocks(rows, max(1, _BLOCK_CELLS // width))
-        keys = np.concatenate([_mixed(_cells(source, each)).sum(axis=1) for each in pieces])
+        row_blocks = blocks(rows, max(1, _BLOCK_CELLS // width))
+        keys = np.concatenate(
+            [_hash_cells(_flat_features(source, block)).sum(axis=1) for block in row_blocks]
+        )
         if y.ndim <= 2:
-            labels = _mixed(y[rows].reshape(len(rows), -1), 1).sum(axis=1)
+            labels = _hash_cells(y[rows].reshape(len(rows), -1), 1).sum(axis=1)
         else:
             labels = np.uint64(0)
-        found = count(keys + labels)
-        if found >= least:
-            by_chance = count(_shuffled(source, rows, width) + labels) + 0.2
+        duplicates = count_duplicates(keys + labels)
+        if duplicates >= min_duplicates:
+            by_chance = count_duplicates(_shuffled_row_hashes(source, rows, width) + labels) + 0.2
         else:
             by_chance = 0
-    is_many = found >= max(least, _ABOVE_CHANCE * by_chance)
-    return found / len(held) * is_many
+    is_many = duplicates >= max(min_duplicates, _ABOVE_CHANCE * by_chance)
+    return duplicates / len(held_out) * is_many
 
 
 def checksum(source: Source, rows: Array) -> str:
-    """Return a short text for some samples, which does not depend on the order of a table's columns."""
-    chosen = rows[:: max(1, len(rows) // _CHECKED)]
+    """Return a hash of 16 hex digits for the samples with the indices `rows`.
+
+    It covers their number and about 500 of them, and does not depend on the order of a table's columns.
+    """
+    chosen = rows[:: max(1, len(rows) // _CHECKSUM_SAMPLES)]
     digest = hashlib.sha256(str(len(rows)).encode())
     if source.labels is not None:
         labels = source.labels[chosen]
@@ -86,12 +109,12 @@ def checksum(source: Source, rows: Array) -> str:
             repr([(source.files[at].name, os.path.getsize(source.files[at])) for at in chosen]).encode()
         )
     elif isinstance(source, TableSource):
-        for name in sorted(source.inputs, key=key_of)[:_CHECKED]:
+        for name in sorted(source.inputs, key=key_of)[:_CHECKSUM_SAMPLES]:
             values = source.table.values(name, chosen)
             if values.dtype == object:
                 digest.update(group_keys(values).tobytes())
             else:
-                digest.update(_mixed(values[None]).tobytes())
+                digest.update(_hash_cells(values[None]).tobytes())
     elif source.datasets is not None:  # their items may be random
         digest.update(rows.astype(np.int64).tobytes())
     else:
@@ -102,15 +125,15 @@ def checksum(source: Source, rows: Array) -> str:
     return digest.hexdigest()[:16]
 
 
-def _cells(source: Source, rows: Array) -> Array:
-    """Return the inputs of some samples, with a row for each."""
+def _flat_features(source: Source, rows: Array) -> Array:
+    """Return the features of the samples with the indices `rows`, as a matrix with one row per sample."""
     if not isinstance(source, TableSource):
         return source.take(rows).reshape(len(rows), -1)
     return np.asarray(source.table.rows[rows][:, source.places_of_inputs])
 
 
-def _mixed(cells: Array, seed: int = 0) -> Array:
-    """Return a hash of each number and its column."""
+def _hash_cells(cells: Array, seed: int = 0) -> Array:
+    """Return a 64-bit hash for each number in a matrix, computed from its value and its column index."""
     bits = np.where(np.isnan(cells), np.inf, cells + 0.0).astype(np.float64, copy=False).view(np.uint64)
     bits += np.arange(1 + seed, 2 * bits.shape[-1] + 1, 2, dtype=np.uint64) * np.uint64(0x9E3779B97F4A7C15)
     for factor in (0xBF58476D1CE4E5B9, 0x94D049BB133111EB):  # as in SplitMix64
@@ -119,22 +142,32 @@ def _mixed(cells: Array, seed: int = 0) -> Array:
     return np.asarray(bits ^ bits >> np.uint64(31))
 
 
-def _shuffled(source: Source, rows: Array, width: int) -> Array:
-    """Return the hashes of rows whose columns are shuffled, each in its own way."""
+def _shuffled_row_hashes(source: Source, rows: Array, width: int) -> Array:
+    """Shuffle each of the `width` feature columns independently, and return a hash for each of the `rows`.
+
+    Equal hashes then show how many duplicate rows chance alone produces.
+    """
     generator = np.random.default_rng(0)
-    pieces = blocks(generator_of(0).permutation(rows), max(16, _BLOCK_CELLS // width))
+    row_blocks = blocks(generator_of(0).permutation(rows), max(16, _BLOCK_CELLS // width))
     return np.concatenate(
-        [generator.permuted(_mixed(_cells(source, each)), axis=0).sum(axis=1) for each in pieces]
+        [
+            generator.permuted(_hash_cells(_flat_features(source, block)), axis=0).sum(axis=1)
+            for block in row_blocks
+        ]
     )
 
 
-def _of_files(files: Sequence[Path], training: int) -> Array:
-    """Return a key for each file. Only those are read whose size occurs both for training and after it."""
+def _file_content_keys(files: Sequence[Path], train_count: int) -> Array:
+    """Return an integer per file that is equal for a training file and a held-out file with the same bytes.
+
+    The first `train_count` files are for training. A file is only read if its size occurs among both the
+    training and the held-out files.
+    """
     sizes = list(map(os.path.getsize, files))
-    common = set(sizes[:training]) & set(sizes[training:])
+    shared_sizes = set(sizes[:train_count]) & set(sizes[train_count:])
     keys = []
     for file, size in zip(files, sizes, strict=True):
-        if size in common:
+        if size in shared_sizes:
             keys.append(hashlib.sha256(file.read_bytes()).hexdigest())
         else:
             keys.append(str(size))

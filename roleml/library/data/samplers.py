@@ -26,6 +26,7 @@ class SequentialOneOffIndexSampler(IndexSampler):
     """A sampler that reads every sample once, in the order of the dataset."""
 
     def __iter__(self) -> Iterator[int]:
+        """Yield each index of the dataset once, in ascending order."""
         return iter(range(len(self.source)))
 
 
@@ -33,12 +34,20 @@ class SequentialCycleIndexSampler(IndexSampler):
     """A sampler that endlessly repeats all samples, in the order of the dataset, unless it is empty."""
 
     def __iter__(self) -> Iterator[int]:
+        """Yield the indices of the dataset in ascending order, again and again, unless it is empty."""
         while size := len(self.source):
             yield from range(size)
 
 
 class _RandomIndexSampler(IndexSampler):
+    """The base of the random samplers, whose generator can be saved in a checkpoint."""
+
     def __init__(self, source: Dataset, limit: int = -1, *, seed: int | None = None) -> None:
+        """Prepare to draw `limit` indices in each epoch, or as many as `source` has if `limit` is not
+        positive.
+
+        Without `seed`, derive one from the actor's seed, or else use the global `random` module.
+        """
         super().__init__(source)
         if not isinstance(limit, SupportsIndex):
             raise TypeError(f"limit must be a whole number of samples, not {limit!r}")
@@ -49,12 +58,15 @@ class _RandomIndexSampler(IndexSampler):
         self._generator = random if seed is None else random.Random(seed)
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the state of the sampler's own generator. The shared generator belongs to the process."""
+        """Return the state of the sampler's random generator, or `{}` if it uses the global
+        `random` module.
+        """
         if self._generator is random:
             return {}
         return {"generator": self._generator.getstate()}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        """Restore the sampler's random generator, unless the sampler uses the global `random` module."""
         if self._generator is not random and "generator" in state_dict:
             self._generator.setstate(state_dict["generator"])
 
@@ -66,6 +78,7 @@ class RandomOneOffIndexSampler(_RandomIndexSampler):
     """
 
     def __iter__(self) -> Iterator[int]:
+        """Yield one epoch of random indices without replacement: `limit` of them, or all."""
         size = len(self.source)
         count = self.limit if 0 < self.limit < size else size
         return iter(self._generator.sample(range(size), count))
@@ -75,6 +88,9 @@ class RandomReplaceIndexSampler(_RandomIndexSampler):
     """A sampler that reads `limit` samples, drawn with replacement; by default as many as the dataset has."""
 
     def __iter__(self) -> Iterator[int]:
+        """Yield one epoch of random indices with replacement: `limit` of them, or as many as
+        the dataset has.
+        """
         size = len(self.source)
         if size:
             for _ in range(self.limit if self.limit > 0 else size):

@@ -32,7 +32,9 @@ class Input:
 
     @property
     def width(self) -> int:
-        """The number of the model's inputs for this column."""
+        """The number of features that this column is encoded as: one per category or vector
+        entry, or else 1.
+        """
         if self.kind == "category":
             return len(self.categories)
         return self.length
@@ -40,7 +42,7 @@ class Input:
 
 @dataclass(frozen=True)
 class Schema:
-    """The way from samples and labels to numbers. Clients with the same schema can train one model."""
+    """The encoding of samples and labels as numbers. Clients with the same schema can train one model."""
 
     task: str
     #: a label is a position in this list
@@ -66,25 +68,35 @@ class Schema:
 
     @cached_property
     def digest(self) -> str:
-        """A short string that is equal for clients whose numbers mean the same."""
-        names = [(key_of(each.name), each.categories) for each in self.inputs]
-        scales = [*self.mean, *self.std, *(value for each in self.inputs for value in (each.mean, each.std))]
+        """A short hash of the classes, columns and scales.
+
+        It is equal for clients that encode data alike.
+        """
+        names = [(key_of(column.name), column.categories) for column in self.inputs]
+        scales = [
+            *self.mean,
+            *self.std,
+            *(value for column in self.inputs for value in (column.mean, column.std)),
+        ]
         text = repr((self.classes, names, [f"{round(value, 9) + 0:.4g}" for value in scales]))
         return hashlib.sha256(text.encode()).hexdigest()[:8]
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the value for the option `schema`, in JSON types."""
+        """Serialise the schema to JSON types, as the data option `schema` takes it."""
         return {**asdict(self), "shape": list(self.shape)}
 
     @staticmethod
     def of(given: Mapping[str, Any]) -> Schema:
-        """Return the schema that `to_dict` described."""
-        inputs = [Input(**each) for each in given.get("inputs", ())]
+        """Restore a schema from a result of `to_dict`."""
+        inputs = [Input(**column) for column in given.get("inputs", ())]
         return Schema(**{**given, "shape": tuple(given.get("shape", ())), "inputs": inputs})
 
     @staticmethod
     def merged(given: Iterable[Mapping[str, Any]]) -> Schema:
-        """Return the schema of all data, from those of the clients. It has the columns of any of them.
+        """Merge the clients' serialised schemas into one for all of them.
+
+        It has the union of their classes, columns and categories, and their pooled means and standard
+        deviations.
 
         Raises:
             ValueError: the clients disagree about the task, the target, or the kind of a column.
@@ -92,24 +104,29 @@ class Schema:
         schemas = list(map(Schema.of, given))
         first = schemas[0]
         sizes = [[each.samples] for each in schemas]
-        _agree("the task", "task", {each.task for each in schemas})
-        _agree("the target", "target", {key_of(some(each.target)) for each in schemas})
+        _require_agreement("the task", "task", {each.task for each in schemas})
+        _require_agreement("the target", "target", {key_of(some(each.target)) for each in schemas})
         columns: dict[str, list[Input]] = {}
         for column in (column for each in schemas for column in each.inputs):
             columns.setdefault(key_of(column.name), []).append(column)
-        inputs = list(map(_merged_input, columns.values()))
-        target = _pooled(sizes, [each.target_mean for each in schemas], [each.target_std for each in schemas])
-        mean, std = _pooled(sizes, [each.mean for each in schemas], [each.std for each in schemas])
+        inputs = list(map(_merge_column, columns.values()))
+        target = _pool_mean_and_std(
+            sizes, [each.target_mean for each in schemas], [each.target_std for each in schemas]
+        )
+        mean, std = _pool_mean_and_std(sizes, [each.mean for each in schemas], [each.std for each in schemas])
         shape = first.shape
         if inputs and first.shape:
             shape = (sum(each.width for each in inputs),)
-        classes = _union([each.classes for each in schemas])
+        classes = _merge_names([each.classes for each in schemas])
         samples = int(np.sum(sizes))
         return Schema(first.task, classes, shape, first.target, inputs, samples, *target, mean, std)
 
 
 def moments(blocks: Iterable[Array]) -> tuple[list[int], list[float], list[float]]:
-    """Return the count, mean and deviation of each column of some blocks of rows, without NaN."""
+    """Return the count, mean and standard deviation of each column, over all blocks of rows.
+
+    NaN is skipped.
+    """
     count = np.zeros(1, int)
     mean = [0.0]
     std = [0.0]
@@ -118,21 +135,28 @@ def moments(blocks: Iterable[Array]) -> tuple[list[int], list[float], list[float
         add: Any
         if np.isfinite(total).all():  # `sum` is much faster than `nansum`
             add = np.sum
-            own = np.full(block.shape[1:], len(block))
+            block_count = np.full(block.shape[1:], len(block))
         else:
             add = np.nansum
-            own = np.isfinite(block).sum(axis=0)
+            block_count = np.isfinite(block).sum(axis=0)
             total = np.nansum(block, axis=0, dtype=float)
-        centre = total / np.maximum(own, 1)
-        spread = np.sqrt(add((block - centre) ** 2, axis=0) / np.maximum(own, 1))
-        mean, std = _pooled(
-            *(np.broadcast_arrays(a, b) for a, b in ((count, own), (mean, centre), (std, spread)))
+        block_mean = total / np.maximum(block_count, 1)
+        block_std = np.sqrt(add((block - block_mean) ** 2, axis=0) / np.maximum(block_count, 1))
+        mean, std = _pool_mean_and_std(
+            *(
+                np.broadcast_arrays(a, b)
+                for a, b in ((count, block_count), (mean, block_mean), (std, block_std))
+            )
         )
-        count = count + own
+        count = count + block_count
     return count.tolist(), mean, std
 
 
-def _pooled(counts: Any, means: Any, deviations: Any) -> tuple[Any, Any]:
+def _pool_mean_and_std(counts: Any, means: Any, deviations: Any) -> tuple[Any, Any]:
+    """Return the overall mean and standard deviation of several groups, from those of each group.
+
+    The first axis of each argument runs over the groups.
+    """
     weights = np.array(counts) / np.maximum(np.sum(counts, axis=0), 1)
     means = np.array(means)
     mean = (weights * means).sum(axis=0)
@@ -140,16 +164,27 @@ def _pooled(counts: Any, means: Any, deviations: Any) -> tuple[Any, Any]:
     return mean.tolist(), np.where(std > 1e-12 * abs(mean), std, 0).tolist()  # less is a rounding error
 
 
-def _merged_input(own: Sequence[Input]) -> Input:
-    _agree(f"the column {own[0].name!r}", "types", {each.kind for each in own})
-    if own[0].kind not in ("number", "date"):
-        return replace(own[0], categories=_union([each.categories for each in own]))
-    counts = [each.count for each in own]
-    mean, std = _pooled(counts, [each.mean for each in own], [each.std for each in own])
-    return replace(own[0], count=sum(counts), mean=mean, std=std)
+def _merge_column(per_client: Sequence[Input]) -> Input:
+    """Merge the clients' descriptions of one column: unite its categories, or pool its mean and deviation.
+
+    Raise ValueError if the clients disagree about its type.
+    """
+    _require_agreement(f"the column {per_client[0].name!r}", "types", {column.kind for column in per_client})
+    if per_client[0].kind not in ("number", "date"):
+        return replace(per_client[0], categories=_merge_names([column.categories for column in per_client]))
+    counts = [column.count for column in per_client]
+    mean, std = _pool_mean_and_std(
+        counts, [column.mean for column in per_client], [column.std for column in per_client]
+    )
+    return replace(per_client[0], count=sum(counts), mean=mean, std=std)
 
 
-def _union(lists: Sequence[list[str]]) -> list[str]:
+def _merge_names(lists: Sequence[list[str]]) -> list[str]:
+    """Return the union of the clients' lists of class or category names, in natural order.
+
+    Equal lists keep their order. Case is ignored between clients, except in short codes such as `a` and
+    `A`.
+    """
     if all(each == lists[0] for each in lists):
         return lists[0]
     known: dict[str, list[str]] = {}
@@ -159,6 +194,10 @@ def _union(lists: Sequence[list[str]]) -> list[str]:
     return in_natural_order({name for names in known.values() for name in names})
 
 
-def _agree(subject: str, option: str, found: set[str]) -> None:
-    if len(found) > 1:
-        raise ValueError(f"the clients disagree about {subject}: {some(sorted(found))}; set {option!r}")
+def _require_agreement(subject: str, option: str, values: set[str]) -> None:
+    """Raise ValueError if the clients report different `values` for a `subject`, such as "the task".
+
+    The message advises to set `option`.
+    """
+    if len(values) > 1:
+        raise ValueError(f"the clients disagree about {subject}: {some(sorted(values))}; set {option!r}")

@@ -10,28 +10,38 @@ __all__ = ["not_warning", "told_warnings"]
 
 logger = logging.getLogger("roleml.data")
 
-_told: list[Collection[str]] = []
+_shown: list[Collection[str]] = []
 
 
 @contextmanager
 def not_warning(texts: Collection[str]) -> Iterator[None]:
-    """Log these warnings of data as information, since the caller shows them in its own way."""
+    """Within this context, log the data warnings with these exact texts at the level INFO.
 
-    def lowered(record: logging.LogRecord) -> bool:
+    Use it for warnings that the caller has already shown to the user.
+    """
+
+    def lower_to_info(record: logging.LogRecord) -> bool:
+        """Lower a log record to INFO if the user has already seen its message.
+
+        Always let the record pass.
+        """
         if record.getMessage() in texts:
             record.levelno = logging.INFO
             record.levelname = "INFO"
         return True
 
-    logger.addFilter(lowered)
-    _told.append(texts)
+    logger.addFilter(lower_to_info)
+    _shown.append(texts)
     try:
         yield
     finally:
-        logger.removeFilter(lowered)
-        _told.remove(texts)
+        logger.removeFilter(lower_to_info)
+        _shown.remove(texts)
 
 
 def told_warnings() -> list[str]:
-    """Return the texts of all open blocks of `not_warning`, for another process."""
-    return [text for texts in _told for text in texts]
+    """Return the data warnings that the user has already seen, so that a worker process can silence them.
+
+    They are the texts of all active `not_warning` contexts.
+    """
+    return [text for texts in _shown for text in texts]

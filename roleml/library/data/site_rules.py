@@ -1,4 +1,4 @@
-"""The floors of a site, applied to its data: rare classes, small parts, and data without columns."""
+"""A site's privacy rules `min_count` and `columns`, applied to its data."""
 
 from __future__ import annotations
 
@@ -13,19 +13,25 @@ from roleml.library.data.parts import Parts
 from roleml.library.data.sources import Array
 from roleml.library.floors import floors
 
-__all__ = ["enough_rows", "require_client", "require_no_columns"]
+__all__ = ["apply_min_count", "refuse_column_rule", "require_client"]
 
 logger = logging.getLogger("roleml.data")
 
 
-def require_no_columns(content: Any) -> None:
-    """Raise ValueError if the site has a rule for the columns of data that are not read as a table."""
+def refuse_column_rule(content: Any) -> None:
+    """Raise ValueError if `content` is a path for which the site restricts the readable columns.
+
+    Call this for data that are not read as a table, since the rule cannot be enforced there.
+    """
     if isinstance(content, Path) and floors().columns_of(content):
         raise ValueError("its rule 'columns' needs data that are read as a table")
 
 
 def require_client(parts: Parts, client: int | str) -> None:
-    """Raise the same ValueError for a rare client as for an unknown one, so that nobody can test a guess."""
+    """Raise ValueError if a client that the data name has fewer rows than the site's rule `min_count`.
+
+    An unknown client raises the same error, so that nobody can probe whether a name is in the data.
+    """
     if floors().min_count == 1 or not parts.natural:
         return
     if isinstance(client, str):
@@ -36,19 +42,20 @@ def require_client(parts: Parts, client: int | str) -> None:
     floors().require_client_rows(rows)
 
 
-def enough_rows(indices: Array, part: str, classes: Array | None, train: Array) -> Array:
-    """Return those samples of a part that the site's `min_count` lets a run use.
+def apply_min_count(indices: Array, part: str, labels: Array | None, train: Array) -> Array:
+    """Filter the sample `indices` of the split `part` by the site's privacy rule `min_count`.
 
-    A class with too few rows in `train` is left out, since its gradient is the mean of these rows. A part
-    for measuring that is too small becomes empty.
+    `labels` has the class of every sample, or is None if there are no classes. A class with too few rows
+    among the training indices `train` is left out, since its gradient is the mean of these rows. A
+    validation or test split that is too small becomes empty.
 
     Raises:
         ValueError: too few rows are left for training.
     """
     site = floors()
-    if classes is not None:
-        known, counts = np.unique(classes[train], return_counts=True)
-        kept = indices[np.isin(classes[indices], known[counts >= site.least_rows])]
+    if labels is not None:
+        train_classes, counts = np.unique(labels[train], return_counts=True)
+        kept = indices[np.isin(labels[indices], train_classes[counts >= site.least_rows])]
         if len(kept) < len(indices):
             warn_once(logger, "its rule 'min_count' leaves out the rows of rare classes")
         indices = kept

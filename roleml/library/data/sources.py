@@ -23,15 +23,15 @@ __all__ = [
     "Piece",
     "Quoting",
     "Source",
-    "Store",
-    "as_typed",
+    "SpooledArray",
     "blocks",
     "extra",
     "is_code",
     "key_of",
     "name_of",
+    "normalise_typography",
+    "normalise_whitespace",
     "some",
-    "tidy",
 ]
 
 Array = npt.NDArray[Any]
@@ -40,11 +40,11 @@ Array = npt.NDArray[Any]
 LEFT_OUT = -1
 #: larger arrays stay in a temporary file
 IN_MEMORY_BYTES = 16 << 20
-_TYPED = str.maketrans("‘’“”–—", "''\"\"--")
+_PLAIN_PUNCTUATION = str.maketrans("‘’“”–—", "''\"\"--")
 
 
 class Piece(NamedTuple):
-    """A file, folder or object with samples, and the client and the part that they belong to."""
+    """A file, folder or object with samples, and their client and split (`part`), where these are known."""
 
     content: Any
     client: str | None = None
@@ -52,12 +52,16 @@ class Piece(NamedTuple):
 
 
 class Quoting(str):
-    """A warning that ends with cells or names of files. The log of a device only gets it `unquoted`."""
+    """A warning that quotes private cells or file names. A device logs only its `unquoted` variant."""
 
     unquoted: str
 
     @staticmethod
     def of(text: str, quoted: str) -> Quoting:
+        """Build the warning "text: quoted", where `quoted` has private cell values or file names.
+
+        Its attribute `unquoted` is a variant without them, for logs that leave the machine.
+        """
         warning = Quoting(f"{text}: {quoted}")
         warning.unquoted = f"{text}; 'roleml data' names them on that machine"
         return warning
@@ -65,7 +69,7 @@ class Quoting(str):
 
 @dataclass
 class Source:
-    """All samples of some data, before they are divided."""
+    """All samples that a reader has loaded, before they are split and divided among clients."""
 
     #: the word for the samples, such as `images`
     noun: str
@@ -104,29 +108,37 @@ class Source:
 
     @property
     def raw(self) -> bool:
-        """True if the batches stay as the user's `collate_fn` makes them."""
+        """True if the batches bypass RoleML's preprocessing, and stay as the user's
+        `collate_fn` makes them.
+        """
         return self.datasets is not None and bool(self.datasets.raw)
 
     @staticmethod
     def places(pieces: Sequence[Piece], sizes: Sequence[int] | int = 1) -> tuple[Array, Array]:
-        """Return `parts` and `owners` for pieces with so many samples."""
+        """Return two arrays with each sample's split number (0 training, 1 validation, 2 test) and client
+        name.
+
+        Each piece is a file or object with a split and a client, and `sizes` has its number of samples.
+        """
         parts = np.array([PARTS.index(piece.part or "train") for piece in pieces], np.int8)
         return parts.repeat(sizes), np.array([piece.client for piece in pieces], object).repeat(sizes)
 
 
-class Store:
+class SpooledArray:
     """An array that is written once, block by block. A large one is read from disk as it is needed."""
 
-    def __enter__(self) -> Store:
+    def __enter__(self) -> SpooledArray:
+        """Open the buffer, which moves from memory to a temporary file when it exceeds 16 MB."""
         self._file = tempfile.SpooledTemporaryFile(IN_MEMORY_BYTES)
         return self
 
     def __exit__(self, *_: object) -> None:
+        """Close the buffer. The arrays that were read from it stay valid."""
         with suppress(OSError):  # after a failed write, the buffer fails again; its content is not needed
             self._file.close()
 
     def add(self, block: bytes) -> tuple[int, int]:
-        """Append bytes, and return where they begin and end."""
+        """Append bytes to the buffer, and return their start and end offsets."""
         begin = self._file.tell()
         try:
             size = self._file.write(block)
@@ -137,7 +149,10 @@ class Store:
         return begin, begin + size
 
     def array(self, dtype: npt.DTypeLike) -> Array:
-        """Return all values. The array stays valid after the store is closed."""
+        """Return all appended bytes as a flat array of `dtype`, which is memory-mapped if it is large.
+
+        The array stays valid after the buffer is closed.
+        """
         size = self._file.tell()
         self._file.seek(0)
         if size > IN_MEMORY_BYTES:
@@ -146,12 +161,16 @@ class Store:
 
 
 def blocks(indices: Array, size: int = 1024) -> Iterator[Array]:
-    """Yield the indices in blocks whose samples fit in memory."""
+    """Yield consecutive slices of up to `size` indices, so that the samples of each slice fit in memory."""
     return (indices[begin : begin + size] for begin in range(0, len(indices), size))
 
 
 def extra(module: str, name: str, file: object) -> Any:
-    """Import a module of the extra `name`, which is needed to read a file."""
+    """Import and return a module of an optional dependency.
+
+    If it is missing, raise ModuleNotFoundError, saying that `file` (a path or a feature) needs RoleML's
+    pip extra `name`.
+    """
     try:
         return importlib.import_module(module)
     except ModuleNotFoundError as error:
@@ -161,7 +180,7 @@ def extra(module: str, name: str, file: object) -> Any:
 
 
 def name_of(value: Any) -> str:
-    """Return a class, category or client as a string, so that 1, 1.0 and '1' are the same."""
+    """Convert a class, category or client to its canonical string: 1, 1.0 and "1" all give "1"."""
     if isinstance(value, bool | np.bool_):
         return str(value).lower()
     if isinstance(value, float | np.floating) and float(value).is_integer():
@@ -171,14 +190,14 @@ def name_of(value: Any) -> str:
     return unicodedata.normalize("NFC", str(value))
 
 
-def tidy(cell: str) -> str:
-    """Return a cell without the differences that a reader cannot see."""
+def normalise_whitespace(cell: str) -> str:
+    """Strip a string, collapse its runs of whitespace to one space, and normalise it to Unicode NFC."""
     return " ".join(unicodedata.normalize("NFC", cell).split())
 
 
-def as_typed(text: str) -> str:
-    """Return a text without the quotes, dashes and wide letters that programs put in for the typed ones."""
-    return unicodedata.normalize("NFKC", text).translate(_TYPED)
+def normalise_typography(text: str) -> str:
+    """Replace curly quotes, long dashes and full-width letters by their plain keyboard equivalents."""
+    return unicodedata.normalize("NFKC", text).translate(_PLAIN_PUNCTUATION)
 
 
 def is_code(word: str) -> bool:
@@ -187,17 +206,19 @@ def is_code(word: str) -> bool:
 
 
 def key_of(name: object) -> str:
-    """Return the form in which the names of columns are compared: `Sale Price` is `sale_price`."""
+    """Normalise a column name for comparison: `Sale Price` and `sale_price` both give `sale price`."""
     text = str(name)
     if text.isascii() and text.isalnum():  # a shortcut, since a table may have 100,000 such names
         return text.lower()
-    return re.sub(r"(?<=\w)[ _-]+(?=\w)", " ", tidy(as_typed(str(name))).casefold())
+    return re.sub(
+        r"(?<=\w)[ _-]+(?=\w)", " ", normalise_whitespace(normalise_typography(str(name))).casefold()
+    )
 
 
 def some(names: Iterable[object], most: int = 8) -> str:
-    """Return the first names of a list, for a message."""
-    every = [str(name) for name in names]
-    text = ", ".join(every[:most])
-    if len(every) > most:
-        text += f" and {len(every) - most:,} more"
+    """Join up to `most` names for a message, and count the rest, as in "a, b and 3 more"."""
+    texts = [str(name) for name in names]
+    text = ", ".join(texts[:most])
+    if len(texts) > most:
+        text += f" and {len(texts) - most:,} more"
     return text

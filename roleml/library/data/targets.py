@@ -1,4 +1,4 @@
-"""The task that labels define, and the labels as the numbers that a model gets."""
+"""Inference of the task from the labels, and encoding of the labels as numbers."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from roleml.library.data.options import PARTS, ReadOptions, listed
-from roleml.library.data.sources import LEFT_OUT, Array, Source, as_typed, name_of, some
+from roleml.library.data.sources import LEFT_OUT, Array, Source, name_of, normalise_typography, some
 from roleml.library.models.fields import IGNORED
 from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
@@ -17,34 +17,42 @@ from roleml.shared.limits import check_limit
 __all__ = ["Targets", "positions"]
 
 #: YAML reads the names yes and no as true and false
-_SAME = {"yes": "true", "no": "false", "on": "true", "off": "false"}
+_BOOLEAN_WORDS = {"yes": "true", "no": "false", "on": "true", "off": "false"}
 #: larger whole numbers in raw batches are not taken for classes
-_MOST_CLASSES = 10_000
+_MAX_RAW_CLASSES = 10_000
 #: a list of names or whole numbers, as Python and JSON write it
 _LIST = re.compile(r"""\[(['"].*['"]|\d+(, \d+)*)?\]""")
 
 
 def positions(names: Sequence[str], known: Sequence[str]) -> Array:
-    """Return the position of each name in `known`, or -1. `Cat` is `cat` and `01` is 1, unless both occur."""
+    """Return the index of each name in `known`, or -1 if it is absent.
 
-    def plain(name: str) -> str:
+    Without an exact match, other spellings count: `Cat` matches `cat`, and `01` matches `1`.
+    """
+
+    def normalise(name: str) -> str:
+        """Normalise a name for loose matching: `Cat` gives `cat`, `01` gives `1`, and `yes` gives `true`."""
         if re.fullmatch(r"\d+(\.0+)?", name):
             return str(int(name.partition(".")[0]))
-        return _SAME.get(name.casefold(), as_typed(name).casefold())
+        return _BOOLEAN_WORDS.get(name.casefold(), normalise_typography(name).casefold())
 
     exact = {name: at for at, name in enumerate(known)}
-    similar = {plain(name): at for at, name in enumerate(known)}
-    return np.array([exact.get(name, similar.get(plain(name), -1)) for name in names], np.int64)
+    similar = {normalise(name): at for at, name in enumerate(known)}
+    return np.array([exact.get(name, similar.get(normalise(name), -1)) for name in names], np.int64)
 
 
 class Targets:
-    """The labels of a source.
+    """The task, the class names, and the encoded labels `y` of all samples.
 
     Raises:
         ValueError: the labels do not fit the task or the classes.
     """
 
     def __init__(self, name: str, source: Source, options: ReadOptions) -> None:
+        """Infer the task unless the options set it, and encode the labels of `source` as numbers in `self.y`.
+
+        Samples without a label are marked as unusable. `name` stands for the data in messages.
+        """
         schema = options.schema or {}
         size = len(source.parts)
         if source.target:
@@ -52,10 +60,10 @@ class Targets:
         else:
             self._where = name
         self._noun = source.noun
-        self._given = list(map(name_of, schema.get("classes") or listed(options.classes)))
-        if len(set(self._given)) < len(self._given):
-            raise option_error("classes", f"has {Counter(self._given).most_common(1)[0][0]!r} twice")
-        self.classes = self._given or source.classes or []
+        self._listed_classes = list(map(name_of, schema.get("classes") or listed(options.classes)))
+        if len(set(self._listed_classes)) < len(self._listed_classes):
+            raise option_error("classes", f"has {Counter(self._listed_classes).most_common(1)[0][0]!r} twice")
+        self.classes = self._listed_classes or source.classes or []
         self.notes: list[str] = []
         self.warnings: list[str] = []
         #: True for each sample that can be used
@@ -68,7 +76,7 @@ class Targets:
         self._source = source
         task = schema.get("task") or options.task or source.task
         if source.raw:
-            self._take_raw(source.labels, task)
+            self._adopt_raw_labels(source.labels, task)
             return
         if source.labels is None:
             if options.task not in (None, "text") and options.target is not False:
@@ -90,24 +98,29 @@ class Targets:
                     "ignore_index", f"needs the numbers of classes in {self._where}; remove it"
                 )
             task = "classification"
-        self.task = task or self._guess(labels[self.usable & _present(labels)])
+        self.task = task or self._guess_task(labels[self.usable & _has_label(labels)])
         if self.task != "multilabel" or labels.ndim > 1:  # else an empty cell is an empty list
-            self._leave_out(self.usable & ~_present(labels))
-        read = {"regression": self._numbers, "multilabel": self._several}.get(self.task, self._classes)
+            self._drop_unlabelled(self.usable & ~_has_label(labels))
+        encode = {"regression": self._encode_regression, "multilabel": self._encode_multilabel}.get(
+            self.task, self._encode_classes
+        )
         if len(source.target) > 1 and self.task == "multilabel":
             self.classes = source.target
         elif len(source.target) > 1 and self.task == "classification" and _is_one_hot(labels[self.usable]):
             self.classes = self.classes or source.target
             labels = np.array(source.target, object)[labels.argmax(axis=1)]
-        y, self.strata[self.usable] = read(labels[self.usable])
+        y, self.strata[self.usable] = encode(labels[self.usable])
         self.y = np.zeros((size, *y.shape[1:]), y.dtype)
         self.y[self.usable] = y
         if self.task == "classification" and y.ndim == 1:
-            counted = y != self.ignored
-            self._compare_parts(name, source.parts[self.usable][counted], y[counted])
+            is_class = y != self.ignored
+            self._check_unseen_classes(name, source.parts[self.usable][is_class], y[is_class])
 
-    def again(self, indices: Array, labels: Array) -> Array:
-        """Return the labels that a dataset has just given for these samples, as the model gets them.
+    def encode_again(self, indices: Array, labels: Array) -> Array:
+        """Encode the `labels` that a dataset has just returned for the samples `indices`, as numbers for the
+        model.
+
+        They may differ from the labels of the first scan, for example after random augmentation.
 
         Raises:
             ValueError: a label is not one of the classes.
@@ -120,19 +133,24 @@ class Targets:
         if self.task != "classification":
             if labels.dtype != object:
                 return labels.astype(np.float32)
-            return self._as_columns(labels)
+            return self._multi_hot(labels)
         if labels.ndim > self.y.ndim:
             labels = labels.argmax(axis=1)
         values, codes = _unique(labels)
-        numbers = positions(self._names(values), self.classes)
+        numbers = positions(self._class_names(values), self.classes)
         for value in values[(numbers < 0) & (values != self.ignored)]:
             raise ValueError(f"the dataset gives the new label {value!r}; list all labels as 'classes'")
         if self.ignored is not None:
             numbers[values == self.ignored] = self.ignored
         return np.asarray(numbers[codes])
 
-    def _take_raw(self, labels: Array | None, task: str | None) -> None:
-        """Find the task of labels that stay as they are. `custom` has no scores."""
+    def _adopt_raw_labels(self, labels: Array | None, task: str | None) -> None:
+        """Record the labels of batches that bypass preprocessing, and infer the task from them if `task` is
+        None.
+
+        Classes are not renumbered. Labels that fit no known task give the task "custom", which has no
+        scores.
+        """
         self.task = "custom"
         if labels is None:
             if task not in (None, "custom"):
@@ -145,7 +163,9 @@ class Targets:
             self.ignored = IGNORED
         values = np.unique(labels[(labels != self.ignored) & (labels != IGNORED)])
         is_binary = bool(np.isin(values, (0, 1)).all())
-        are_classes = len(values) and values[0] >= 0 and values[-1] < _MOST_CLASSES and not (values % 1).any()
+        are_classes = (
+            len(values) and values[0] >= 0 and values[-1] < _MAX_RAW_CLASSES and not (values % 1).any()
+        )
         if task:
             self.task = task
         elif labels.dtype.kind != "f":
@@ -157,9 +177,9 @@ class Targets:
         else:
             self.task = "multilabel"
         if self.task == "regression":
-            self.y, self.strata = self._numbers(labels)
+            self.y, self.strata = self._encode_regression(labels)
         elif self.task == "multilabel":
-            self.y, self.strata = self._several(labels)
+            self.y, self.strata = self._encode_multilabel(labels)
         elif self.task == "classification":
             if not are_classes:
                 raise ValueError("with 'raw', the labels stay as they are, so classes have to count from 0")
@@ -167,32 +187,40 @@ class Targets:
             counted = np.where((labels == self.ignored) | (labels == IGNORED), 0, labels)
             self.strata = counted.reshape(len(labels), -1).max(axis=1).astype(np.int32)
 
-    def _compare_parts(self, name: str, parts: Array, y: Array) -> None:
-        """Report the classes of a given test or validation part that no model can learn."""
+    def _check_unseen_classes(self, name: str, parts: Array, y: Array) -> None:
+        """Add a warning if the validation or test split has classes that the training split lacks.
+
+        `parts` and `y` have each sample's split number and class, and `name` names the data. Raise
+        ValueError instead if the splits share no class, which suggests different spellings.
+        """
         trained = np.unique(y[parts == 0])
         for at, part in enumerate(PARTS):
-            own = np.unique(y[parts == at])
-            new = np.setdiff1d(own, trained)
-            if not len(trained) or not len(new):
+            present = np.unique(y[parts == at])
+            unseen = np.setdiff1d(present, trained)
+            if not len(trained) or not len(unseen):
                 continue
-            found = f"the part {part!r} of {name} has the classes {some(self.classes[at] for at in new)}"
-            if len(new) == len(own) and len(trained) > 1 and not self._given:
+            message = f"the part {part!r} of {name} has the classes {some(self.classes[at] for at in unseen)}"
+            if len(unseen) == len(present) and len(trained) > 1 and not self._listed_classes:
                 raise ValueError(
-                    f"{found}, and the part 'train' only {some(self.classes[at] for at in trained)}; use the "
+                    f"{message}, and the part 'train' only {some(self.classes[at] for at in trained)}; use the "
                     "same names in both, or name only the data for training"
                 )
-            self.warnings.append(f"{found}, which the part 'train' lacks")
+            self.warnings.append(f"{message}, which the part 'train' lacks")
 
-    def _leave_out(self, lacking: Array) -> None:
-        self.usable &= ~lacking
+    def _drop_unlabelled(self, is_unlabelled: Array) -> None:
+        """Mark the samples in this mask as unusable, and add a warning. Raise ValueError if none remain."""
+        self.usable &= ~is_unlabelled
         if not self.usable.any():
             raise ValueError(f"{self._where} has no labels; choose another 'target'")
-        if lacking.any():
+        if is_unlabelled.any():
             self.warnings.append(
-                f"{lacking.sum():,} {self._noun} are left out: {self._where} has no label for them"
+                f"{is_unlabelled.sum():,} {self._noun} are left out: {self._where} has no label for them"
             )
 
-    def _guess(self, labels: Array) -> str:
+    def _guess_task(self, labels: Array) -> str:
+        """Guess "classification", "regression" or "multilabel" from the labels, and add a note
+        if in doubt.
+        """
         if labels.ndim > 1:
             if labels.ndim == 2 and np.isin(labels, (0, 1)).all():
                 return "multilabel"
@@ -212,7 +240,7 @@ class Targets:
         if labels.dtype == object:
             names = set(labels)
             lists = [re.split(" ?[|;] ?", name) for name in names - set(self.classes)]
-            if any(count > 1 for count in Counter(each for own in lists for each in own).values()):
+            if any(count > 1 for count in Counter(entry for entries in lists for entry in entries).values()):
                 return "multilabel"
             if not self.classes and _are_lists(names):
                 return "multilabel"
@@ -230,20 +258,24 @@ class Targets:
             return "classification"
         if (values % 1).any():
             return "regression"
-        counting = values[0] in (0, 1) and values[-1] - values[0] < len(values)
-        few = (len(values) <= 20 and values[-1] - values[0] <= 20) or counting
-        classes = len(values) <= 2 or (few and 2 * len(values) <= len(labels))
-        if classes:
+        are_consecutive = values[0] in (0, 1) and values[-1] - values[0] < len(values)
+        are_few = (len(values) <= 20 and values[-1] - values[0] <= 20) or are_consecutive
+        are_classes = len(values) <= 2 or (are_few and 2 * len(values) <= len(labels))
+        if are_classes:
             task = "classification"
             other = "regression"
         else:
             task = "regression"
             other = "classification"
-        if 2 < len(values) <= len(labels) / 2 and not (classes and counting and values[0] == 0):
+        if 2 < len(values) <= len(labels) / 2 and not (are_classes and are_consecutive and values[0] == 0):
             self.notes.append(f"the labels are whole numbers, read for {task}; else write 'task: {other}'")
         return task
 
-    def _classes(self, labels: Array) -> tuple[Array, Array]:
+    def _encode_classes(self, labels: Array) -> tuple[Array, Array]:
+        """Encode labels as class numbers from 0, and record the class names.
+
+        Return the encoded labels, and one class code per sample for stratified splitting.
+        """
         if _is_one_hot(labels):
             labels = labels.argmax(axis=1)
         values, codes = _unique(labels)
@@ -252,8 +284,8 @@ class Targets:
                 f"{self._where} has {len(values):,} numbers, such as {values[values % 1 > 0][0]:g}, "
                 "which are too many classes; write 'task: regression'"
             )
-        counted = values != self.ignored
-        names = self._names(values[counted])
+        is_class = values != self.ignored
+        names = self._class_names(values[is_class])
         if self.ignored is not None:
             self.notes.append(
                 f"the label {self.ignored} is not a class, and has no scores; see 'ignore_index'"
@@ -261,16 +293,16 @@ class Targets:
             if not self.classes and 0 <= self.ignored < len(names):  # no class may get its number
                 self.classes = [*names[: self.ignored], str(self.ignored), *names[self.ignored :]]
         numbers = np.full(len(values), self.ignored or 0)
-        numbers[counted] = self._numbers_of(names)
+        numbers[is_class] = self._class_numbers(names)
         y = numbers[codes]
-        codes = np.where(counted[codes], codes, 0)
-        if "NA" in names and not self._given:
+        codes = np.where(is_class[codes], codes, 0)
+        if "NA" in names and not self._listed_classes:
             self.warnings.append(
                 f"{self._where} has the class 'NA'; if it marks a gap, write 'missing: [NA]'"
             )
         if len(self.classes) == 1:
             self.warnings.append(f"{self._where} has only the class {names[0]!r}, so every model is right")
-        elif labels.dtype != object and not self._given and not np.array_equal(y, labels):
+        elif labels.dtype != object and not self._listed_classes and not np.array_equal(y, labels):
             if self._source.target or self._source.files:
                 hint = ""
             else:
@@ -278,30 +310,44 @@ class Targets:
             self.notes.append(f"the model gets the labels {some(names)} as 0 to {len(names) - 1}{hint}")
         return y, codes.reshape(len(codes), -1).max(axis=1)
 
-    def _names(self, values: Array) -> list[str]:
-        """Return the names of the classes that some labels stand for."""
+    def _class_names(self, values: Array) -> list[str]:
+        """Return the class name for each label value.
+
+        A number is an index into the known class names if these are words. Any other value is its own
+        name.
+        """
         names = list(map(name_of, values))
-        if values.dtype != object and self.classes and not any(each[-1].isdigit() for each in self.classes):
-            by_number = {str(at): each for at, each in enumerate(self.classes)}
+        if (
+            values.dtype != object
+            and self.classes
+            and not any(class_name[-1].isdigit() for class_name in self.classes)
+        ):
+            by_number = {str(at): class_name for at, class_name in enumerate(self.classes)}
             names = [by_number.get(name, name) for name in names]
         return names
 
-    def _numbers_of(self, names: list[str]) -> Array:
+    def _class_numbers(self, names: list[str]) -> Array:
+        """Return the class number of each name.
+
+        If no classes are known yet, `names` become the classes. Raise ValueError for an unknown name, and
+        add a warning for a listed class that does not occur.
+        """
         self.classes = self.classes or names
-        found_text = f"{self._where} has {len(self.classes):,} classes"
-        check_limit("categories", len(self.classes), found_text, "choose another 'target' or 'task'")
-        found = positions(names, self.classes)
-        if (found < 0).any():
+        message = f"{self._where} has {len(self.classes):,} classes"
+        check_limit("categories", len(self.classes), message, "choose another 'target' or 'task'")
+        numbers = positions(names, self.classes)
+        if (numbers < 0).any():
             raise ValueError(
-                f"{self._where} has {self._noun} of {names[found.argmin()]!r}, which is not in 'classes' "
+                f"{self._where} has {self._noun} of {names[numbers.argmin()]!r}, which is not in 'classes' "
                 f"({some(self.classes)})"
             )
-        lacking = [name for at, name in enumerate(self._given) if at not in found]
+        lacking = [name for at, name in enumerate(self._listed_classes) if at not in numbers]
         if lacking:
             self.warnings.append(f"{self._where} has no {self._noun} of the classes {some(lacking)}")
-        return found
+        return numbers
 
-    def _numbers(self, labels: Array) -> tuple[Array, Array]:
+    def _encode_regression(self, labels: Array) -> tuple[Array, Array]:
+        """Return regression targets as float32, and each sample's decile (0 to 9) for stratified division."""
         try:
             y = labels.astype(np.float32)
         except ValueError as error:
@@ -312,7 +358,12 @@ class Targets:
         first = y.reshape(len(y), -1)[:, 0]
         return y, np.searchsorted(np.quantile(first, np.arange(1, 10) / 10), first)
 
-    def _several(self, labels: Array) -> tuple[Array, Array]:
+    def _encode_multilabel(self, labels: Array) -> tuple[Array, Array]:
+        """Encode multilabel targets as a float32 array of 0 and 1, and record the class names.
+
+        Also return a number per sample for stratified division: its rarest label, or 1 for a non-empty
+        mask.
+        """
         if labels.ndim > 2 and labels.dtype != object:  # masks, with a channel for each label
             channels = labels.shape[1] if labels.ndim > 3 else 1
             default_names = list(map(str, range(channels))) if channels > 1 else ["1"]
@@ -325,18 +376,23 @@ class Targets:
             raise ValueError(f"'task: multilabel' needs names, or columns of 0 and 1, in {self._where}")
         else:
             cells = set(labels) - {None}
-            sign = next((sign for sign in "|;," if any(sign in cell for cell in cells)), None)
-            self._sign = "," if all(map(_LIST.fullmatch, cells)) else sign
-            self._numbers_of(sorted(set().union(*map(self._listed, cells))))
-            y = self._as_columns(labels)
+            separator = next(
+                (separator for separator in "|;," if any(separator in cell for cell in cells)), None
+            )
+            self._separator = "," if all(map(_LIST.fullmatch, cells)) else separator
+            self._class_numbers(sorted(set().union(*map(self._parse_label_list, cells))))
+            y = self._multi_hot(labels)
         return y, (y / (y.sum(axis=0) + 1)).argmax(axis=1)  # the rarest label of each sample
 
-    def _listed(self, cell: str) -> set[str]:
-        return {each.strip(" []'\"") for each in cell.split(self._sign)} - {""}
+    def _parse_label_list(self, cell: str) -> set[str]:
+        """Return the class names in a multilabel cell, such as `sea|sun` or `['sea', 'sun']`."""
+        return {name.strip(" []'\"") for name in cell.split(self._separator)} - {""}
 
-    def _as_columns(self, labels: Array) -> Array:
-        """Return lists of names as a column of 0 and 1 for each class."""
-        lists = {cell: self._listed(cell) for cell in set(labels) - {None}}
+    def _multi_hot(self, labels: Array) -> Array:
+        """Encode cells that list class names, such as `sea|sun`, as a matrix with a 0/1 column for each
+        class.
+        """
+        lists = {cell: self._parse_label_list(cell) for cell in set(labels) - {None}}
         names = sorted(set().union(*lists.values()))
         numbers = dict(zip(names, positions(names, self.classes), strict=True))
         y = np.zeros((len(labels), len(self.classes)), np.float32)
@@ -357,26 +413,35 @@ def _unique(labels: Array) -> tuple[Array, Array]:
 
 
 def _has_negative(labels: Array) -> bool:
+    """Return True if any label is negative, apart from the padding label -100."""
     return bool(((labels < 0) & (labels != IGNORED)).any())
 
 
 def _are_lists(names: set[str]) -> bool:
-    """Tell whether names are lists, as `['sea', 'sun']` and `sea, sun` are. `car, used` is a class."""
+    """Guess whether label strings list several classes, as `['sea', 'sun']` and `sea, sun` do.
+
+    A comma alone is not enough: `car, used` is one class, unless its words also occur alone or in other
+    positions.
+    """
     if all(map(_LIST.fullmatch, names)):
         return True
     lists = [re.split(", ?", name) for name in names if "," in name]
-    first = {own[0] for own in lists}
-    later = {each for own in lists for each in own[1:]}
-    return any(set(own) <= names for own in lists) or any(not each.isdecimal() for each in first & later)
+    first = {entries[0] for entries in lists}
+    later = {entry for entries in lists for entry in entries[1:]}
+    return any(set(entries) <= names for entries in lists) or any(
+        not entry.isdecimal() for entry in first & later
+    )
 
 
 def _is_one_hot(labels: Array) -> bool:
+    """Return True if the labels are a matrix of 0 and 1 with exactly one 1 in each row."""
     return bool(labels.ndim == 2 and np.isin(labels, (0, 1)).all() and (labels.sum(axis=1) == 1).all())
 
 
-def _present(labels: Array) -> Array:
+def _has_label(labels: Array) -> Array:
+    """Return a mask of the samples whose labels are complete: not None, empty, NaN or infinite."""
     if labels.dtype == object:
-        found = labels.astype(bool)
+        is_present = labels.astype(bool)
     else:
-        found = np.isfinite(labels)
-    return np.asarray(found.reshape(len(labels), -1).all(axis=1))
+        is_present = np.isfinite(labels)
+    return np.asarray(is_present.reshape(len(labels), -1).all(axis=1))

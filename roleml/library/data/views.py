@@ -58,9 +58,11 @@ class DatasetView(ABC):
         index_sampler: Any,
         index_sampler_options: Mapping[str, Any] | None = None,
     ) -> None:
-        """
-        `index_sampler` is a name in `BUILTIN_SAMPLERS`, a class, the dotted name of a class, or
-        `{"type": ..., "options": ...}`. Its first argument is `dataset`.
+        """Create a view that reads `dataset` in the order of a sampler, and applies `modifier` to each
+        sample.
+
+        `index_sampler` is a name in `BUILTIN_SAMPLERS`, a class, the dotted name of a class, or `{"type":
+        ..., "options": ...}`. Its first argument is `dataset`.
         """
         self.dataset = dataset
         self.modifier = modifier
@@ -68,7 +70,10 @@ class DatasetView(ABC):
         self.set_index_sampler(index_sampler, **(index_sampler_options or {}))
 
     def set_index_sampler(self, cls: Any, **options: Any) -> None:
-        """Change the order, from the next pass on."""
+        """Replace the sampler that orders the samples, from the next pass on.
+
+        `cls` is a sampler class or its name, such as "sequential". `options` go to its constructor.
+        """
         self.index_sampler = load(
             cls, IndexSampler, args=(self.dataset,), kwargs=options, builtin_sources=BUILTIN_SAMPLERS
         )
@@ -81,6 +86,9 @@ class DatasetView(ABC):
         return {}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        """Restore the sampler's state from a checkpoint, so that further passes have the same order as
+        before.
+        """
         sampler = self.index_sampler
         if isinstance(sampler, Stateful) and "index_sampler" in state_dict:
             sampler.load_state_dict(state_dict["index_sampler"])
@@ -90,9 +98,11 @@ class DatasetView(ABC):
         return self.dataset[index]
 
     def __getitem__(self, index: Any) -> Any:
+        """Return one sample of the dataset, after applying the view's `modifier` to it."""
         return self.modifier(self.dataset[index])
 
     def __len__(self) -> int:
+        """Return the number of samples in the dataset, and not the number of batches."""
         return len(self.dataset)
 
     @abstractmethod
@@ -103,12 +113,14 @@ class _Pass:
     """A pass over a dataset. Unlike a generator, it survives the cancellation of a task that reads it."""
 
     def __init__(self, items: Iterator[Any]) -> None:
+        """Wrap an iterator of samples or batches, so that each step first checks for a cancelled task."""
         self._items = items
 
     def __iter__(self) -> Iterator[Any]:
         return self
 
     def __next__(self) -> Any:
+        """Return the next sample or batch. Raise `TaskCancelledError` if the current task was cancelled."""
         check_cancelled()
         return next(self._items)
 
@@ -117,18 +129,23 @@ class DatasetPointView(DatasetView):
     """A view that yields single samples."""
 
     def __iter__(self) -> Iterator[Any]:
+        """Start a pass that yields single samples in the sampler's order."""
         return _Pass(self[index] for index in self.index_sampler)
 
 
-class _Reader:
-    """The way in which one pass reads whole batches: see `Samples.arrays`."""
+class _BatchReader:
+    """A reader that indexes a whole batch at once, where the dataset allows it. It serves one pass."""
 
     def __init__(self, view: DatasetView) -> None:
+        """Prepare to read whole batches of `view`. Its dataset is examined on the first read."""
         self._view = view
         self._dataset: Any = None
         self._take: Callable[[list[int]], tuple[Any, Any] | None] | None = None
 
     def arrays(self, indices: list[int]) -> tuple[Any, Any] | None:
+        """Return the samples and labels at `indices` as two arrays, or None if they must be
+        read one by one.
+        """
         view = self._view
         if view.modifier is not identity:
             return None
@@ -145,15 +162,21 @@ class _Reader:
 class Samples(Iterator[Any]):
     """The modified samples of one batch, which are read one by one as a combiner asks for them."""
 
-    def __init__(self, view: DatasetView, indices: list[int], reader: _Reader | None = None) -> None:
-        self._reader = reader or _Reader(view)
+    def __init__(self, view: DatasetView, indices: list[int], reader: _BatchReader | None = None) -> None:
+        """Create a lazy iterator over `view[i]` for the `indices` of one batch.
+
+        The batches of a pass may share a `reader`, which reads whole batches as arrays.
+        """
+        self._reader = reader or _BatchReader(view)
         self._indices = indices
         self._each = (view[index] for index in indices)
 
     def __iter__(self) -> Iterator[Any]:
+        """Iterate over the samples of the batch that have not been read yet."""
         return self._each
 
     def __next__(self) -> Any:
+        """Read and return the next sample of the batch."""
         return next(self._each)
 
     def arrays(self) -> tuple[Any, Any] | None:
@@ -182,6 +205,11 @@ class DatasetBatchView(DatasetView):
         index_sampler: Any,
         index_sampler_options: Mapping[str, Any] | None = None,
     ) -> None:
+        """Create a view that reads `dataset` in batches, in the order of `index_sampler`.
+
+        `modifier` transforms each sample, and `combiner` collates samples into a batch. `drop_last`
+        discards an incomplete last batch.
+        """
         if batch_size < 1:
             raise ValueError(f"batch_size must be at least 1, not {batch_size}")
         super().__init__(
@@ -206,13 +234,16 @@ class DatasetBatchView(DatasetView):
         return whole + 1
 
     def __iter__(self) -> Iterator[Any]:
+        """Start a new pass over the batches."""
         return _Pass(self._batches())
 
     def _batches(self) -> Iterator[Any]:
-        reader = _Reader(self)
+        """Return an iterator that reads and collates the batches of one pass."""
+        reader = _BatchReader(self)
         return (self.combiner(Samples(self, batch, reader)) for batch in self._index_batches())
 
     def _index_batches(self) -> Iterator[list[int]]:
+        """Yield the sample indices of each batch of one pass, in the sampler's order."""
         indices = iter(self.index_sampler)
         # all indices of a batch are drawn at once, so a combiner that skips samples does not shift the next
         # batch

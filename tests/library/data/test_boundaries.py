@@ -16,7 +16,7 @@ from roleml.core.logs import logged_warnings
 from roleml.library.data.cache import Cache
 from roleml.library.data.data import read
 from roleml.library.data.divisions import ClassesPerClient, Sizes
-from roleml.library.data.folder_layout import Placed, files_in, placed
+from roleml.library.data.folder_layout import PlacedFile, detect_splits, files_in
 from roleml.library.data.mnist import MNISTDataset, read_idx
 from roleml.library.data.options import DataOptions
 from roleml.library.data.partition import (
@@ -31,7 +31,7 @@ from roleml.library.data.schema import Input, Schema, moments
 from roleml.library.data.sources import blocks, is_code, name_of, some
 from roleml.library.data.tables.grid import Grid
 from roleml.library.data.tables.renaming import rename
-from roleml.library.data.tables.values import date_of, number_of
+from roleml.library.data.tables.values import parse_date, parse_number
 from roleml.library.data.targets import positions
 from roleml.library.data.views import DatasetBatchView
 
@@ -240,8 +240,8 @@ def test_a_result_is_made_again_if_one_of_its_files_has_changed_or_gone(source: 
     ],
 )
 def test_the_names_of_folders_are_parts_wrappers_or_classes(paths: str, classes: str, found: str) -> None:
-    files = [Placed(Path(path, "1.png"), tuple(path.split("/"))) for path in paths.split()]
-    told = [f"{each.part or ''}:{'/'.join(each.names)}" for each in placed(files, classes.split())]
+    files = [PlacedFile(Path(path, "1.png"), tuple(path.split("/"))) for path in paths.split()]
+    told = [f"{each.part or ''}:{'/'.join(each.names)}" for each in detect_splits(files, classes.split())]
     assert sorted(told) == found.split()
 
 
@@ -359,7 +359,7 @@ def test_more_than_twenty_names_must_repeat_to_be_classes(names: int, times: int
     ],
 )
 def test_a_number_has_its_sign_and_its_unit(cell: str, values: Any, unit: str) -> None:
-    assert number_of(cell) == (values, unit)
+    assert parse_number(cell) == (values, unit)
 
 
 @pytest.mark.parametrize(
@@ -379,7 +379,7 @@ def test_a_number_has_its_sign_and_its_unit(cell: str, values: Any, unit: str) -
     ],
 )
 def test_a_date_is_its_days_since_1970_in_each_order(cell: str, days: list[float]) -> None:
-    assert list(date_of(cell).values()) == pytest.approx(days, rel=1e-12)
+    assert list(parse_date(cell).values()) == pytest.approx(days, rel=1e-12)
 
 
 @pytest.mark.parametrize(

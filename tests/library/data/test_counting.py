@@ -20,7 +20,7 @@ from torch.utils.data import (
 )
 
 from roleml.library.data.batches import in_batches
-from roleml.library.data.counting import count_samples, counted
+from roleml.library.data.counting import count_samples, with_sample_counter
 from roleml.library.data.templates import SimpleDataset, XYDataset
 from roleml.library.data.views import DatasetViewFactory
 
@@ -135,7 +135,7 @@ SHARE = SubsetRandomSampler(range(40))
 )
 def test_samples_are_counted_beforehand(data: Any, size: int) -> None:
     assert count_samples(data) == size
-    assert counted(data) is data
+    assert with_sample_counter(data) is data
 
 
 @pytest.mark.parametrize(
@@ -154,7 +154,7 @@ def test_samples_are_counted_beforehand(data: Any, size: int) -> None:
 )
 def test_other_samples_are_counted_while_they_are_read(data: Any, size: int) -> None:
     assert count_samples(data) is None
-    data = counted(data)
+    data = with_sample_counter(data)
     assert count_samples(data) is None
     for _ in range(2):  # epochs
         assert sum(1 for _ in data) <= size
@@ -162,30 +162,30 @@ def test_other_samples_are_counted_while_they_are_read(data: Any, size: int) -> 
 
 
 def test_counted_data_are_otherwise_unchanged() -> None:
-    data = counted(Loader())
+    data = with_sample_counter(Loader())
     assert (len(data), data.workers, bool(data), isinstance(data, Loader)) == (2, 2, True, True)
     data.workers = 3
     assert copy.deepcopy(data).workers == 3
     with pytest.raises(TypeError, match="has no len"):
-        len(counted(iter([])))
+        len(with_sample_counter(iter([])))
 
 
 @pytest.mark.parametrize("workers", [0, 1])
 def test_a_model_can_load_a_stream_in_batches(workers: int) -> None:
-    data = counted(Stream())
+    data = with_sample_counter(Stream())
     loader = DataLoader(data, batch_size=10, num_workers=workers)
     assert [len(y) for _, y in loader] == [10] * 7
     assert count_samples(data) == (None if workers else 70)  # another process has read them
 
 
 def test_a_generator_can_be_read_in_parts() -> None:
-    data = counted(batch for batch in batches(5, 3, 2))
+    data = with_sample_counter(batch for batch in batches(5, 3, 2))
     assert len(next(data)[1]) == 5
     assert [len(y) for _, y in data] == [3, 2]
     assert count_samples(data) == 10
 
 
 def test_a_pass_may_end_early() -> None:
-    data = counted(Loader())
+    data = with_sample_counter(Loader())
     next(iter(data))
     assert count_samples(data) == 5

@@ -35,8 +35,8 @@ def way(request, monkeypatch):
     else:
         monkeypatch.setattr(csv_blocks, "_arrow", lambda: None)
     monkeypatch.setattr(delimited, "read_block", read_block)
-    monkeypatch.setattr(delimited, "_BLOCK", 1)  # the size of the first 100 lines
-    monkeypatch.setattr(delimited, "_PARTS", 3)
+    monkeypatch.setattr(delimited, "_BLOCK_CHARACTERS", 1)  # the size of the first 100 lines
+    monkeypatch.setattr(delimited, "_SLICES_PER_BLOCK", 3)
     monkeypatch.setattr(grid, "chunk_rows", lambda _: 30)
     return None if request.param == "careful" else read
 

@@ -15,7 +15,7 @@ from roleml.library.data.sources import Piece, Source
 from roleml.library.data.tables.formats import grid_of
 from roleml.library.data.tables.grid import Grid
 from roleml.library.data.tables.source import read_tables
-from roleml.library.data.tables.survey import Survey, kind_of
+from roleml.library.data.tables.survey import ColumnSurvey, infer_column_type
 from roleml.library.data.targets import Targets
 
 WORDS = [f"w{chr(97 + n // 26)}{chr(97 + n % 26)}" for n in range(60)]
@@ -134,8 +134,8 @@ def test_a_workbook_with_several_tables_needs_the_name_of_its_sheet() -> None:
             cells_of(content, "t.xlsx", sheet=sheet)
 
 
-def surveyed(cells: Any, delimiter: str = ",", **options: Any) -> Survey:
-    survey = Survey(Grid("t", ["a"], list, delimiter), "a", ReadOptions(**options))
+def surveyed(cells: Any, delimiter: str = ",", **options: Any) -> ColumnSurvey:
+    survey = ColumnSurvey(Grid("t", ["a"], list, delimiter), "a", ReadOptions(**options))
     survey.add(cells)
     return survey
 
@@ -163,13 +163,13 @@ def surveyed(cells: Any, delimiter: str = ",", **options: Any) -> Survey:
     vectors=(np.ones((2, 3)), "vector"),
 )
 def test_a_column_has_the_kind_of_most_of_its_cells(cells: Any, kind: str) -> None:
-    assert kind_of([surveyed(cells)]) == kind
+    assert infer_column_type([surveyed(cells)]) == kind
 
 
 @cases("plain", strings=["1", "2"], array=np.ones(2), with_a_gap=["1", "?"])
 def test_shares_and_plain_numbers_are_not_mixed(plain: Any) -> None:
     with pytest.raises(ValueError, match="has the units %, none"):
-        kind_of([surveyed([f"{n}%" for n in range(11)]), surveyed(plain)])
+        infer_column_type([surveyed([f"{n}%" for n in range(11)]), surveyed(plain)])
 
 
 @cases(

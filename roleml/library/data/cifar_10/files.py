@@ -53,6 +53,7 @@ class _ArrayUnpickler(pickle.Unpickler):
     )
 
     def find_class(self, module_name: str, global_name: str, /) -> Any:
+        """Resolve a name in a pickle. Raise UnpicklingError unless NumPy arrays need that name."""
         if (module_name, global_name) not in self._ALLOWED:
             raise pickle.UnpicklingError(
                 f"a CIFAR-10 file contains arrays and lists only, but this one contains "

@@ -24,6 +24,6 @@ def transform_torch(dataset: XYDataset) -> XYDataset:
 
 
 def combine(data: Iterable[tuple[torch.Tensor, Any]]) -> tuple[torch.Tensor, torch.Tensor]:
-    """Make a batch: a float tensor `(b, 3, 32, 32)` and an int64 tensor `(b,)`."""
+    """Stack `(image, label)` pairs into a float tensor `(b, 3, 32, 32)` and an int64 tensor `(b,)`."""
     x, y = zip(*data, strict=True)
     return torch.stack(x), torch.as_tensor(as_labels(y))

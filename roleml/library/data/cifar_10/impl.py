@@ -43,6 +43,10 @@ class CiFar10Dataset(XYDataset):
     y: npt.NDArray[Any]
 
     def __init__(self, root: str | os.PathLike[str], part: str = "train", index: int | None = None) -> None:
+        """Load the training set from the folder `root`, or the test set if `part` is not "train".
+
+        `index` selects a single training file, from 1 to 5.
+        """
         if part != "train":
             files: tuple[str, ...] = ("test_batch",)
         elif index is None:
@@ -51,12 +55,12 @@ class CiFar10Dataset(XYDataset):
             files = (f"data_batch_{index}",)
         else:
             raise ValueError(f"there is no training file {index!r}: the files have the numbers 1 to 5")
-        super().__init__(*_read(os.fspath(root), files))
+        super().__init__(*_read_batch_files(os.fspath(root), files))
 
 
 @read_once
-def _read(root: str, files: tuple[str, ...]) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
-    """Return the images in some files, and their labels."""
+def _read_batch_files(root: str, files: tuple[str, ...]) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
+    """Read CIFAR-10 files in the folder `root`, and return all their images and their labels."""
     loaded = [unpickle(Path(root) / file) for file in files]
     labels = [np.asarray(labels, dtype=np.int64) for _, labels in loaded]
     return rows_to_images(np.concatenate([rows for rows, _ in loaded])), np.concatenate(labels)
@@ -73,6 +77,9 @@ class CiFar10SlicedDataset(XYDataset):
     y: npt.NDArray[Any]
 
     def __init__(self, root: str | os.PathLike[str], index: int | Iterable[int] | None = None) -> None:
+        """Load and join `data_N.npy` and `labels_N.npy` in `root`, for each N in `index`
+        (default: 0 to 9).
+        """
         if index is None:
             index = range(10)
         if isinstance(index, Iterable):

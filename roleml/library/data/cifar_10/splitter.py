@@ -39,7 +39,9 @@ def slice_cifar_10_dataset(
             raise ValueError(f"cannot divide the {len(rows)} images of {file} into {parts} slices")
         for k in range(parts):
             cut = slice(k * size, (k + 1) * size)
-            _save(output_path, file_number * parts + k, rows_to_images(rows[cut]), np.asarray(labels[cut]))
+            _save_slice(
+                output_path, file_number * parts + k, rows_to_images(rows[cut]), np.asarray(labels[cut])
+            )
 
 
 def split_cifar_10_dataset(
@@ -73,11 +75,14 @@ def split_cifar_10_dataset(
     else:
         shares = split_by_shards(dataset.y, parts, shards_per_part=shards_per_part, seed=seed)
     for number, share in enumerate(shares):
-        _save(output_path, number, dataset.x[share], dataset.y[share])
+        _save_slice(output_path, number, dataset.x[share], dataset.y[share])
 
 
 def slice_cifar_10_dataset_from_cli(arguments: Sequence[str] | None = None) -> None:
-    """Run the command line. `arguments` replaces that of the process."""
+    """Parse the command line, and write the CIFAR-10 slices that it asks for.
+
+    `arguments` defaults to `sys.argv[1:]`.
+    """
     parser = argparse.ArgumentParser(description="Divide the training set of CIFAR-10 into slices.")
     parser.add_argument("source", help="folder with data_batch_1 to data_batch_5")
     parser.add_argument("output_path", help="folder for the slices; created if it does not exist")
@@ -94,29 +99,30 @@ def slice_cifar_10_dataset_from_cli(arguments: Sequence[str] | None = None) -> N
     parser.add_argument("--alpha", type=float, help="non-iid by a Dirichlet distribution with this parameter")
     parser.add_argument("--shards", type=int, default=2, help="non-iid by this many label shards per slice")
     parser.add_argument("--seed", type=int, default=0)
-    given = parser.parse_args(arguments)
-    if given.alpha is not None and given.mode != "non-iid":
+    options = parser.parse_args(arguments)
+    if options.alpha is not None and options.mode != "non-iid":
         parser.error("--alpha needs --mode non-iid")
     try:
-        if given.mode == "sequential":
-            slice_cifar_10_dataset(given.source, given.output_path, given.count)
+        if options.mode == "sequential":
+            slice_cifar_10_dataset(options.source, options.output_path, options.count)
         else:
             split_cifar_10_dataset(
-                given.source,
-                given.output_path,
-                given.count * len(TRAINING_FILES),
-                mode=given.mode,
-                alpha=given.alpha,
-                shards_per_part=given.shards,
-                seed=given.seed,
+                options.source,
+                options.output_path,
+                options.count * len(TRAINING_FILES),
+                mode=options.mode,
+                alpha=options.alpha,
+                shards_per_part=options.shards,
+                seed=options.seed,
             )
     except (OSError, ValueError) as error:
         parser.error(str(error))
 
 
-def _save(
+def _save_slice(
     folder: str | os.PathLike[str], number: int, images: npt.NDArray[Any], labels: npt.NDArray[Any]
 ) -> None:
+    """Write `data_<number>.npy` and `labels_<number>.npy` into a folder, which is created if necessary."""
     Path(folder).mkdir(parents=True, exist_ok=True)
     np.save(Path(folder) / f"data_{number}.npy", images)
     np.save(Path(folder) / f"labels_{number}.npy", labels)

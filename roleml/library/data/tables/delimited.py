@@ -20,13 +20,13 @@ from typing import Any
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.tables.csv_blocks import read_block
 from roleml.library.data.tables.grid import Block, Body, Grid, check_size, grid_of_rows
-from roleml.library.data.tables.values import is_value
+from roleml.library.data.tables.values import is_number_or_date
 from roleml.shared.errors import option_error
 from roleml.shared.limits import LIMITS, check_limit
 
 __all__ = ["TextFile", "read_delimited"]
 
-_MARKS = {
+_BYTE_ORDER_MARKS = {
     codecs.BOM_UTF32_LE: "utf-32",
     codecs.BOM_UTF32_BE: "utf-32",
     codecs.BOM_UTF16_LE: "utf-16",
@@ -39,9 +39,9 @@ _BINARY = re.compile(
     rb"|\(\xb5/\xfd|SQLite format|%PDF-"
 )
 #: the number of characters that are read at once
-_BLOCK = 1 << 21
+_BLOCK_CHARACTERS = 1 << 21
 #: A block that the fast parser refuses is cut into this many slices, which are tried one by one.
-_PARTS = 16
+_SLICES_PER_BLOCK = 16
 #: in Western text, other bytes than ASCII stand alone or in pairs, and no symbol is inside a word
 _NOT_WESTERN = re.compile(
     rb"[\x80-\xff]{4}|[\x81\x8d\x8f\x90\x9d]|[\xc0-\xff]{3}|[a-z][\xb3\xb9\xbf\x9f][a-z]"
@@ -54,6 +54,7 @@ class TextFile:
     """A text file in any encoding, which may be compressed with gzip."""
 
     def __init__(self, path: Path, encoding: str | None) -> None:
+        """Remember a text file, and detect its encoding if `encoding` is None."""
         self.path = path
         self.encoding = encoding or self._find_encoding()
         self.notes = []
@@ -64,10 +65,13 @@ class TextFile:
         """Yield the lines with their ends. Raises ValueError if the file has another encoding."""
         with closing(self.blocks(1 << 16)) as blocks:
             for block in blocks:
-                yield from _lines(block)
+                yield from _split_lines(block)
 
     def blocks(self, size: int) -> Generator[str, None, None]:
-        """Yield whole lines, about `size` characters at a time. Raises ValueError as `lines` does."""
+        """Yield the file's text in blocks of about `size` characters, each ending at the end of a line.
+
+        Byte order marks and NUL characters are removed. Raise ValueError if the file has another encoding.
+        """
         try:
             with self._open() as file, io.TextIOWrapper(file, self.encoding, newline="") as text:
                 while block := text.read(size):
@@ -80,27 +84,35 @@ class TextFile:
         except (UnicodeError, LookupError) as error:
             raise ValueError(f"{self.path} cannot be read as {self.encoding}; set 'encoding'") from error
 
-    def _rest_of_line(self, text: io.TextIOWrapper, block: str) -> str:
+    def _rest_of_line(self, stream: io.TextIOWrapper, block: str) -> str:
+        """Read and return the rest of the line in which `block`, the text just read from `stream`, ends.
+
+        Raise ValueError if the line is too long, except in a JSON document.
+        """
         if ".json" in self.path.suffixes and block.lstrip("\ufeff \r\n").startswith(("[", "{")):
-            return text.readline()  # a whole document may be one line
+            return stream.readline()  # a whole document may be one line
         begun = len(block) - 1 - max(block.rfind("\n"), block.rfind("\r"))
-        rest = text.readline(LIMITS["line length"].most + 2)
+        rest = stream.readline(LIMITS["line length"].most + 2)
         length = begun + len(rest.rstrip("\r\n"))
         check_limit(
             "line length", length, f"{self.path} has a line that is too long", "write a row on each line"
         )
         return rest
 
-    def lines_with(self, sign: str) -> Iterator[str]:
-        """Yield the lines with an ASCII character. This is quick if there are none."""
+    def lines_with(self, character: str) -> Iterator[str]:
+        """Yield the lines that contain the given ASCII character. This is quick if there are none."""
         with self._open() as file:
-            if not any(sign.encode() in block for block in iter(partial(file.read, 1 << 16), b"")):
+            if not any(character.encode() in block for block in iter(partial(file.read, 1 << 16), b"")):
                 return
         with closing(self.lines()) as lines:
-            yield from (line for line in lines if sign in line)
+            yield from (line for line in lines if character in line)
 
     @contextmanager
     def _open(self) -> Iterator[Any]:
+        """Open the file for reading bytes, decompressing a `.gz` file.
+
+        Raise ValueError if that is damaged.
+        """
         try:
             with gzip.open(self.path) if self.path.suffix.lower() == ".gz" else self.path.open("rb") as file:
                 yield file
@@ -108,9 +120,13 @@ class TextFile:
             raise ValueError(f"{self.path} is damaged: {error}") from error
 
     def _find_encoding(self) -> str:
+        """Detect the file's encoding: UTF-8, UTF-16, UTF-32 or cp1252.
+
+        Raise ValueError for a binary file, or for text that seems to use another code page.
+        """
         with self._open() as file:
             block = file.read(1 << 20)
-            for mark, encoding in _MARKS.items():
+            for mark, encoding in _BYTE_ORDER_MARKS.items():
                 if block.startswith(mark):
                     return encoding
             if _BINARY.match(block):
@@ -120,14 +136,14 @@ class TextFile:
                     return "utf-16-le"
                 return "utf-16-be"
             decoder = codecs.getincrementaldecoder("utf-8")()
-            in_line = 0
+            line_bytes = 0
             try:
                 while _is_ascii(block, decoder) or decoder.decode(block, final=not block) or block:
                     if b"\n" in block or b"\r" in block:
-                        in_line = 0
+                        line_bytes = 0
                     else:
-                        in_line = in_line + len(block)
-                    if in_line > LIMITS["line length"].most:  # `blocks` refuses it
+                        line_bytes = line_bytes + len(block)
+                    if line_bytes > LIMITS["line length"].most:  # `blocks` refuses it
                         break
                     block = file.read(1 << 20)
             except UnicodeDecodeError as error:
@@ -142,23 +158,27 @@ class TextFile:
 
 
 def read_delimited(path: Path, options: ReadOptions) -> Grid:
-    """Return the cells of a CSV or TSV file."""
+    """Detect the encoding, delimiter, quoting and header of a CSV or TSV file, and return its
+    unparsed cells.
+    """
     file = TextFile(path, options.encoding)
     with closing(file.lines()) as lines:
-        top = list(islice(lines, 100))
-    _check_size(path, top, options.delimiter)
-    if len(top) == 1 and len(top[0]) > _BLOCK and options.header is None:
-        raise ValueError(f"{path} is one line of {len(top[0]):,} characters; write a row on each line")
-    if top:
-        stated = re.fullmatch(r'"?sep=(.)"?[\r\n]*', top[0])
+        first_lines = list(islice(lines, 100))
+    _check_estimated_size(path, first_lines, options.delimiter)
+    if len(first_lines) == 1 and len(first_lines[0]) > _BLOCK_CHARACTERS and options.header is None:
+        raise ValueError(
+            f"{path} is one line of {len(first_lines[0]):,} characters; write a row on each line"
+        )
+    if first_lines:
+        sep_line = re.fullmatch(r'"?sep=(.)"?[\r\n]*', first_lines[0])
     else:
-        stated = None
+        sep_line = None
     if options.delimiter:
         delimiter = options.delimiter
-    elif stated:
-        delimiter = stated[1]
+    elif sep_line:
+        delimiter = sep_line[1]
     else:
-        delimiter = _find_delimiter(top)
+        delimiter = _find_delimiter(first_lines)
     if delimiter in ("tab", "\\t"):
         delimiter = "\t"
     if len(delimiter) != 1:
@@ -166,25 +186,28 @@ def read_delimited(path: Path, options: ReadOptions) -> Grid:
     csv.field_size_limit(max(csv.field_size_limit(), LIMITS["line length"].most))  # for long texts
     literal = delimiter == "\t" and any(map(_QUOTATION.search, file.lines_with('"')))
     escaped = not literal and _has_escapes(file, delimiter)
-    size = max(_BLOCK, sum(map(len, top)))  # a block of a wide table still has many rows
-    reader = _Reader(file, delimiter, size, literal=literal, escaped=escaped, stated=bool(stated))
+    size = max(_BLOCK_CHARACTERS, sum(map(len, first_lines)))  # a block of a wide table still has many rows
+    reader = _CsvReader(file, delimiter, size, literal=literal, escaped=escaped, stated=bool(sep_line))
     grid = grid_of_rows(str(path), reader.rows, options, in_blocks=reader.rows)
     grid.delimiter = delimiter
     grid.notes += file.notes
     return grid
 
 
-def _check_size(path: Path, top: Sequence[str], delimiter: str | None) -> None:
-    """Raise ValueError if the first lines show that a table is beyond a limit. They are not parsed yet."""
+def _check_estimated_size(path: Path, first_lines: Sequence[str], delimiter: str | None) -> None:
+    """Estimate a CSV file's columns and rows from its first lines.
+
+    Raise ValueError if they exceed the limits.
+    """
     if delimiter and len(delimiter) == 1:
-        signs = delimiter
+        delimiters = delimiter
     else:
-        signs = "\t;,|"
-    longest = re.sub('"[^"]*"', "", max(top, key=len, default=""))
-    columns = 1 + max(map(longest.count, signs))
+        delimiters = "\t;,|"
+    longest = re.sub('"[^"]*"', "", max(first_lines, key=len, default=""))
+    columns = 1 + max(map(longest.count, delimiters))
     check_size(str(path), 0, columns)
-    if len(top) > 99:
-        rows = path.stat().st_size * len(top[1:]) // max(sum(map(len, top[1:])), 1)
+    if len(first_lines) > 99:
+        rows = path.stat().st_size * len(first_lines[1:]) // max(sum(map(len, first_lines[1:])), 1)
     else:
         rows = 0
     if rows * columns > 4 * LIMITS["cells"].most:  # later lines may be longer; else the rows are counted
@@ -192,8 +215,8 @@ def _check_size(path: Path, top: Sequence[str], delimiter: str | None) -> None:
 
 
 @dataclass
-class _Reader:
-    """A file with a known dialect."""
+class _CsvReader:
+    """A reader for a CSV file whose delimiter and quoting are known."""
 
     file: TextFile
     delimiter: str
@@ -207,7 +230,11 @@ class _Reader:
     stated: bool
 
     def rows(self, body: Body | None = None) -> Generator[Any, None, None]:
-        """Yield the rows that are not empty. A library reads the regular lines of `body`, as a `Block`."""
+        """Yield `(line number, cells)` for each non-empty row of the CSV file.
+
+        If `body` says where the data rows begin, runs of regular lines from there on are parsed at once,
+        which is faster. Each run is yielded as one `Block` of columns.
+        """
         with closing(self.file.blocks(self.size)) as blocks:
             texts: Iterator[str] = blocks
             if self.escaped:
@@ -217,54 +244,62 @@ class _Reader:
             waiting = deque[str]()
 
             def lines() -> Iterator[str]:
+                """Yield the buffered lines for `csv.reader`, and refill the buffer from the file when it is
+                empty.
+                """
                 while True:
                     while waiting:
                         yield waiting.popleft()
                     following = next(texts, None)
                     if following is None:
                         return
-                    waiting.extend(_lines(following))  # a cell in quotes goes on in the next block
+                    waiting.extend(_split_lines(following))  # a cell in quotes goes on in the next block
 
-            reader = self._reader(lines())
+            reader = self._build_csv_reader(lines())
             for text in texts:
                 if body and line == 1 and len(text) < self.size:
                     body = body._replace(first=body.first + body.small)
                 if body and line >= body.first:
-                    block = self._block(text, line, body)
+                    block = self._parse_block(text, line, body)
                     if block:
                         yield block
                         line = block.lines.stop
                         continue
-                waiting.extend(_lines(text))
-                step = len(waiting) // _PARTS + 1
-                careful = line
+                waiting.extend(_split_lines(text))
+                step = len(waiting) // _SLICES_PER_BLOCK + 1
+                slow_until_line = line
                 size = len(waiting) if body and line < body.first else step  # the rest is not tried yet
                 while waiting:
-                    if body and line >= max(body.first, careful):
-                        part = list(islice(waiting, size))
+                    if body and line >= max(body.first, slow_until_line):
+                        next_lines = list(islice(waiting, size))
                         size = step
-                        block = self._block("".join(part), line, body)
+                        block = self._parse_block("".join(next_lines), line, body)
                         if block:
                             yield block
                             line = block.lines.stop
-                            rest = list(islice(waiting, len(part), None))
+                            rest = list(islice(waiting, len(next_lines), None))
                             waiting.clear()
                             waiting.extend(rest)
                             continue
-                        careful = line + step
+                        slow_until_line = line + step
                     before = reader.line_num
                     cells = self._next_row(reader, line)
                     if cells:
                         yield line, cells
                     line += reader.line_num - before
 
-    def _block(self, text: str, line: int, body: Body) -> Block | None:
+    def _parse_block(self, text: str, first_line: int, body: Body) -> Block | None:
+        """Parse the CSV lines in `text` at once into columns, or return None if they must be read one by one.
+
+        `body` has the table's width and header.
+        """
         columns = read_block(text, self.delimiter, body.width, quotes=not self.literal)
         if columns:
-            return body.block(line, columns)
+            return body.block(first_line, columns)
         return None
 
-    def _reader(self, lines: Iterator[str]) -> Any:
+    def _build_csv_reader(self, lines: Iterator[str]) -> Any:
+        """Return a strict `csv.reader` over `lines`, with this file's delimiter and quoting."""
         delimiter = self.delimiter
         # a space may follow a closing quote
         spaces = re.compile(rf'(?<=[^"]") +(?={re.escape(delimiter)}|[\r\n]*$)')
@@ -278,36 +313,48 @@ class _Reader:
             strict=True,
         )
 
-    def _next_row(self, reader: Any, line: int) -> list[str] | None:
+    def _next_row(self, reader: Any, line_number: int) -> list[str] | None:
+        """Return the stripped cells of the next row of a `csv.reader`.
+
+        Return None for an empty row, a Markdown code fence or a `sep=` line. Raise ValueError for a
+        misplaced quote.
+        """
         try:
             cells = list(map(str.strip, next(reader)))
         except csv.Error as error:
             raise ValueError(
-                f"line {line} of {self.file.path} has a wrong quote ({error}); put the cell in quotes, and "
+                f"line {line_number} of {self.file.path} has a wrong quote ({error}); put the cell in quotes, and "
                 'write "" for a quote inside it'
             ) from error
-        fence = len(cells) == 1 and cells[0].startswith("```")
-        if any(cells) and not fence and not (self.stated and line == 1):
+        is_code_fence = len(cells) == 1 and cells[0].startswith("```")
+        if any(cells) and not is_code_fence and not (self.stated and line_number == 1):
             return cells
         return None
 
 
 def _is_ascii(block: bytes, decoder: codecs.IncrementalDecoder) -> bool:
-    """Tell whether a block is valid UTF-8 for certain, which is faster than to decode it."""
+    """Return True if a block is non-empty ASCII, and the UTF-8 `decoder` is not in the middle of a character.
+
+    Such a block is valid UTF-8, and this test is faster than decoding it.
+    """
     return bool(block) and block.isascii() and not decoder.getstate()[0]
 
 
-def _lines(text: str) -> Iterator[str]:
+def _split_lines(text: str) -> Iterator[str]:
+    """Iterate over the lines of a text, each with its original line ending."""
     return io.StringIO(text, newline="")
 
 
 def _has_escapes(file: TextFile, delimiter: str) -> bool:
-    """Tell whether a backslash keeps a quote inside its cell, as MySQL writes it, and is not a character."""
+    """Return True if a CSV file escapes its quotes with a backslash, as MySQL does, instead of
+    doubling them.
+    """
 
-    def parses(change: Callable[[str], str]) -> bool:
+    def parses(rewrite_line: Callable[[str], str]) -> bool:
+        """Return True if the whole file is valid CSV after `rewrite_line` is applied to each line."""
         with closing(file.lines()) as lines:
             try:
-                deque(csv.reader(map(change, lines), delimiter=delimiter, strict=True), maxlen=0)
+                deque(csv.reader(map(rewrite_line, lines), delimiter=delimiter, strict=True), maxlen=0)
             except csv.Error:
                 return False
         return True
@@ -317,13 +364,18 @@ def _has_escapes(file: TextFile, delimiter: str) -> bool:
 
 
 def _with_doubled_quotes(line: str) -> str:
-    return re.sub(r'\\(["\\])', lambda found: '""' if found[1] == '"' else found[1], line)
+    """Rewrite backslash-escaped quotes as the doubled quotes of standard CSV, and unescape backslashes."""
+    return re.sub(r'\\(["\\])', lambda match: '""' if match[1] == '"' else match[1], line)
 
 
 def _find_delimiter(lines: Sequence[str]) -> str:
     """Return the delimiter that gives most lines the same number of cells."""
 
-    def fit(delimiter: str) -> int:
+    def count_consistent_rows(delimiter: str) -> int:
+        """Count the lines that this delimiter splits into the most common number of cells.
+
+        Return 0 unless it splits more than half of the lines.
+        """
         try:
             rows = list(csv.reader(filter(str.strip, lines), delimiter=delimiter, skipinitialspace=True))
         except csv.Error:
@@ -333,10 +385,10 @@ def _find_delimiter(lines: Sequence[str]) -> str:
             return max(widths.values())
         return 0
 
-    best = max("\t;,|", key=fit)
-    if fit(best):
+    best = max("\t;,|", key=count_consistent_rows)
+    if count_consistent_rows(best):
         return best
     words = " ".join(lines[-5:]).replace('"', "").split()
-    if fit(" ") and 2 * sum(map(is_value, words)) >= len(words):
+    if count_consistent_rows(" ") and 2 * sum(map(is_number_or_date, words)) >= len(words):
         return " "
     return ","

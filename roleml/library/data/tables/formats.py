@@ -18,7 +18,7 @@ from urllib.parse import unquote
 import numpy as np
 
 from roleml.library.data.options import ReadOptions, listed
-from roleml.library.data.sources import Array, Store, extra, key_of, name_of, some
+from roleml.library.data.sources import Array, SpooledArray, extra, key_of, name_of, some
 from roleml.library.data.tables.delimited import TextFile, read_delimited
 from roleml.library.data.tables.grid import (
     Chunk,
@@ -29,9 +29,9 @@ from roleml.library.data.tables.grid import (
     grid_of_rows,
     unique_names,
 )
-from roleml.library.data.tables.json_rows import Records, flat, json_records
+from roleml.library.data.tables.json_rows import Records, flatten_record, json_records
 from roleml.library.data.tables.progress import Progress
-from roleml.library.data.tables.values import Typed
+from roleml.library.data.tables.values import TypedNumber
 from roleml.library.data.tables.workbook import sheet_rows
 
 __all__ = [
@@ -46,7 +46,7 @@ __all__ = [
     "with_index",
 ]
 
-_NUMBERS = (float, int, np.floating, np.integer, Decimal)
+_NUMBER_TYPES = (float, int, np.floating, np.integer, Decimal)
 
 
 def suffix_of(path: Path) -> str:
@@ -79,13 +79,13 @@ def as_rows(samples: Any) -> Any:
 
 def has_images(path: Path) -> bool:
     """Tell whether a Parquet file has a column of images, as Hugging Face marks it."""
-    with _reading_parquet(path) as file:
-        described = (file.schema_arrow.metadata or {}).get(b"huggingface", b"")
-    return bool(re.search(rb'"_type": ?"Image"', described))
+    with _open_parquet(path) as file:
+        metadata = (file.schema_arrow.metadata or {}).get(b"huggingface", b"")
+    return bool(re.search(rb'"_type": ?"Image"', metadata))
 
 
 def grid_of(table: Any, options: ReadOptions) -> Grid:
-    """Return the cells of a file, an object with columns, or a list of rows.
+    """Open a table file, a data frame or a list of dicts, and return its column names and unparsed cells.
 
     Raises:
         ValueError: the file does not have the format of its suffix.
@@ -93,19 +93,23 @@ def grid_of(table: Any, options: ReadOptions) -> Grid:
     if isinstance(table, Path):
         return FORMATS.get(suffix_of(table), read_delimited)(table, options)
     if isinstance(table, list):
-        return _records("the table", lambda: enumerate(table, 1))
-    return _frame(table, options)
+        return _read_records("the table", lambda: enumerate(table, 1))
+    return _read_frame(table, options)
 
 
 def as_cell(value: Any) -> str:
-    """Return a value as a CSV file would have it. Each item of a list ends with `|`. Numbers are `Typed`."""
-    if isinstance(value, Typed):
+    """Convert a Python value to the string that a CSV cell would have.
+
+    None gives "", and `["a", "b"]` gives "a|b|". A number gives a `TypedNumber`, a string that is marked
+    as numeric.
+    """
+    if isinstance(value, TypedNumber):
         return value
     if type(value) is str:
         return unicodedata.normalize("NFC", value).strip()
-    is_number = isinstance(value, _NUMBERS) and not isinstance(value, bool | np.timedelta64)
+    is_number = isinstance(value, _NUMBER_TYPES) and not isinstance(value, bool | np.timedelta64)
     if is_number and (isinstance(value, int) or math.isfinite(value)):  # an int may be too large for a float
-        return Typed(name_of(value))
+        return TypedNumber(name_of(value))
     if isinstance(value, list | tuple | set | np.ndarray):
         return "|".join(map(name_of, value)) + "|"
     if isinstance(value, bytes):
@@ -118,7 +122,7 @@ def as_cell(value: Any) -> str:
     return name_of(value).strip()
 
 
-def _cells(values: Any) -> Any:
+def _column_cells(values: Any) -> Any:
     """Return the values of a column as an array if they are numbers or vectors, or else as strings."""
     if "dictionary<" in str(getattr(values, "type", None) or getattr(values, "dtype", "")):
         # Arrow's conversion to NumPy gives a category to each missing value.
@@ -132,19 +136,23 @@ def _cells(values: Any) -> Any:
             return values
         if values.dtype.kind == "m":  # durations
             return values / np.timedelta64(1, "s")
-    vectors = _vectors(values)
+    vectors = _stack_vectors(values)
     if vectors is None:
         return list(map(as_cell, values))
     return vectors
 
 
-def _vectors(values: Any) -> Array | None:
-    """Return lists of numbers that have one shape as an array, with NaN for a missing list or number."""
+def _stack_vectors(values: Any) -> Array | None:
+    """Stack a column whose cells are equally shaped lists of numbers into one array, with NaN for gaps.
 
-    def plain(value: Any) -> Any:
+    Return None for any other column.
+    """
+
+    def to_nested_lists(value: Any) -> Any:
+        """Convert nested lists and object arrays to nested lists, with NaN in place of None."""
         is_nested = isinstance(value, list) or (isinstance(value, np.ndarray) and value.dtype == object)
         if is_nested:
-            return list(map(plain, value))
+            return list(map(to_nested_lists, value))
         if value is None:
             return np.nan
         return value
@@ -153,22 +161,26 @@ def _vectors(values: Any) -> Array | None:
     if not any(present) or not isinstance(values[present.index(True)], list | np.ndarray):
         return None
     try:
-        vectors = np.array([plain(value) for value in compress(values, present)])
+        vectors = np.array([to_nested_lists(value) for value in compress(values, present)])
     except ValueError:  # lists of different lengths
         return None
     if vectors.dtype.kind not in "fiu" or not vectors.size:
         return None
-    found = np.full((len(values), *vectors.shape[1:]), np.nan)
-    found[present] = vectors
-    return found
+    stacked = np.full((len(values), *vectors.shape[1:]), np.nan)
+    stacked[present] = vectors
+    return stacked
 
 
-def _numbered(blocks: Iterable[Sequence[Any]]) -> Iterator[Chunk]:
+def _number_chunks(blocks: Iterable[Sequence[Any]]) -> Iterator[Chunk]:
+    """Yield `(row numbers, columns)` for each non-empty block of columns, counting rows from 1.
+
+    Each column becomes a numeric array or a list of strings.
+    """
     line = 1
     for columns in blocks:
         if columns and len(columns[0]):
             size = len(columns[0])
-            yield range(line, line + size), list(map(_cells, columns))
+            yield range(line, line + size), list(map(_column_cells, columns))
             line += size
 
 
@@ -177,53 +189,60 @@ def _class_labels(schema: Any, options: ReadOptions) -> dict[str, list[str]]:
     try:
         features = json.loads(schema.metadata[b"huggingface"])["info"]["features"]
         labels = {
-            name: list(map(str, each["names"]))
-            for name, each in features.items()
-            if isinstance(each, dict) and each.get("_type") == "ClassLabel"
+            name: list(map(str, feature["names"]))
+            for name, feature in features.items()
+            if isinstance(feature, dict) and feature.get("_type") == "ClassLabel"
         }
     except (AttributeError, KeyError, TypeError, ValueError):  # another program has written the table
         return {}
-    whole = {each.name for each in schema if str(each.type).startswith(("int", "uint"))}
+    integer_columns = {feature.name for feature in schema if str(feature.type).startswith(("int", "uint"))}
     return {
         name: classes
         for name, classes in labels.items()
-        if name in whole and not _wants_numbers(name, classes, options)
+        if name in integer_columns and not _wants_numbers(name, classes, options)
     }
 
 
-def _index_of(schema: Any) -> list[Any]:
+def _pandas_index_columns(schema: Any) -> list[Any]:
     """Return the columns of an Arrow schema in which pandas has stored its index."""
     return list((getattr(schema, "pandas_metadata", None) or {}).get("index_columns", ()))
 
 
 def _wants_numbers(column: str, classes: list[str], options: ReadOptions) -> bool:
-    """Tell whether the options, or the schema of a saved model, know a column's classes by their numbers."""
+    """Return True if a Hugging Face `ClassLabel` column should keep its integers, and not get the names
+    `classes`.
+
+    It should if the options, or a saved model's schema, treat it as numeric or list none of these names.
+    """
     key = key_of(column)
     schema = options.schema or {}
-    described = [
-        each
-        for name, each in [*(options.types or {}).items(), *(options.rename or {}).items()]
+    declarations = [
+        entry
+        for name, entry in [*(options.types or {}).items(), *(options.rename or {}).items()]
         if key_of(name) == key
     ]
-    inputs = [each for each in schema.get("inputs", ()) if key_of(each["name"]) == key]
-    described += [each.get("categories") or each["kind"] for each in inputs]
+    inputs = [entry for entry in schema.get("inputs", ()) if key_of(entry["name"]) == key]
+    declarations += [entry.get("categories") or entry["kind"] for entry in inputs]
     if key in map(key_of, listed(options.target) or schema.get("target") or ["label", "labels"]):
         if "regression" in (options.task, schema.get("task")):
-            described.append("number")
+            declarations.append("number")
         else:
-            described.append(options.classes or schema.get("classes"))
-    return "number" in described or any(
-        each and isinstance(each, list | Mapping) and set(classes).isdisjoint(map(name_of, each))
-        for each in described
+            declarations.append(options.classes or schema.get("classes"))
+    return "number" in declarations or any(
+        entry and isinstance(entry, list | Mapping) and set(classes).isdisjoint(map(name_of, entry))
+        for entry in declarations
     )
 
 
-def _named(numbers: Any, classes: Sequence[str], column: str) -> list[str | None]:
-    """Return the classes with these numbers. Hugging Face marks a missing label with -1."""
+def _class_names(numbers: Any, classes: Sequence[str], column: str) -> list[str | None]:
+    """Replace class numbers by their names in `classes`, and None or Hugging Face's -1 by None.
+
+    Raise ValueError, naming the `column`, for a number that is too large.
+    """
     if hasattr(numbers, "to_pylist"):
         numbers = numbers.to_pylist()
     try:
-        return [None if at is None or at < 0 else classes[at] for at in numbers]
+        return [None if number is None or number < 0 else classes[number] for number in numbers]
     except IndexError:
         raise ValueError(
             f"the column {column!r} has a number that is not one of its {len(classes)} classes "
@@ -232,7 +251,10 @@ def _named(numbers: Any, classes: Sequence[str], column: str) -> list[str | None
 
 
 def with_index(table: Any, names: Iterable[Any], *, dates: bool = False) -> Any:
-    """Add the levels of a pandas index that have these names, or `dates`, as the last columns."""
+    """Return a DataFrame with the index levels in `names` appended as ordinary columns.
+
+    With `dates`, datetime levels are appended too. Anything but a pandas DataFrame is returned unchanged.
+    """
     if not hasattr(table, "iloc") or not is_frame(table):
         return table
     wanted = set(map(key_of, names))
@@ -244,18 +266,22 @@ def with_index(table: Any, names: Iterable[Any], *, dates: bool = False) -> Any:
     return table
 
 
-def _named_columns(options: ReadOptions) -> list[Any]:
+def _columns_in_options(options: ReadOptions) -> list[Any]:
+    """Return the column names in options such as `target`, `by` and `columns`, and in the schema."""
     schema = options.schema or {}
-    given = (options.target, options.by, options.group, options.time_column, options.columns, options.text)
-    named = [name for each in (*given, options.files, schema.get("target")) for name in listed(each)]
+    values = (options.target, options.by, options.group, options.time_column, options.columns, options.text)
+    named = [name for each in (*values, options.files, schema.get("target")) for name in listed(each)]
     return [*named, *(each["name"] for each in schema.get("inputs", ()))]
 
 
-def _frame(given: Any, options: ReadOptions) -> Grid:
-    frame = with_index(given, _named_columns(options), dates=options.target is not False)  # for `leaks`
-    plain = isinstance(frame, Mapping)
+def _read_frame(table: Any, options: ReadOptions) -> Grid:
+    """Return the names and cells of a dict of columns, or a table of pandas, polars, Arrow or
+    Hugging Face.
+    """
+    frame = with_index(table, _columns_in_options(options), dates=options.target is not False)  # for `leaks`
+    is_dict = isinstance(frame, Mapping)
     names = columns_of(frame)
-    if plain:
+    if is_dict:
         sizes = {len(frame[name]) for name in names}
     else:
         sizes = {len(frame)}
@@ -271,68 +297,92 @@ def _frame(given: Any, options: ReadOptions) -> Grid:
     if hasattr(type(frame), "schema") and not labels:  # of Arrow
         labels = _class_labels(frame.schema, options)
 
-    def block(rows: slice) -> list[Any]:
+    def read_columns(rows: slice) -> list[Any]:
+        """Return each column's values in a slice of rows, with Hugging Face's class numbers replaced by
+        names.
+        """
         if hasattr(frame, "iloc"):
             return [column for _, column in frame.iloc[rows].items()]  # not a dict
-        if plain:
-            found = {name: frame[name][rows] for name in names}
+        if is_dict:
+            columns = {name: frame[name][rows] for name in names}
         else:
-            found = frame[rows]
-        return [_named(found[name], labels[name], name) if name in labels else found[name] for name in names]
+            columns = frame[rows]
+        return [
+            _class_names(columns[name], labels[name], name) if name in labels else columns[name]
+            for name in names
+        ]
 
     step = chunk_rows(len(names))
     slices = [slice(begin, begin + step) for begin in range(0, sizes.pop(), step)]
-    grid = Grid("the table", unique_names(names), lambda: _numbered(map(block, slices)))
+    grid = Grid("the table", unique_names(names), lambda: _number_chunks(map(read_columns, slices)))
     if hasattr(type(frame), "schema"):
-        index = _index_of(frame.schema)
+        index = _pandas_index_columns(frame.schema)
     else:
-        index = names[len(columns_of(given)) :]
+        index = names[len(columns_of(table)) :]
     grid.index = [at for at, name in enumerate(names) if name in index]
     types = zip(grid.names, getattr(frame, "dtypes", ()), strict=False)
     grid.categories = {name: [] for name, kind in types if str(kind).lower().startswith("categor")} | labels
     return grid
 
 
-def _records(name: str, records: Callable[[], Records]) -> Grid:
+def _read_records(name: str, records: Callable[[], Records]) -> Grid:
+    """Build a table from rows that are dicts.
+
+    Its columns are all their keys, with nested dicts flattened. Each call of `records` yields `(line
+    number, dict)` from the start. `name` names the table in messages.
+    """
     keys: dict[str, None] = {}
     for rows, (_, record) in enumerate(records(), 1):
-        keys |= dict.fromkeys(flat(record))
+        keys |= dict.fromkeys(flatten_record(record))
         if rows % 1000 == 1:
             check_size(name, rows, len(keys), "at least ")
     names = list(keys)
 
     def chunks() -> Iterator[Chunk]:
-        reading = records()
-        while block := {line: flat(record) for line, record in islice(reading, chunk_rows(len(names)))}:
-            yield list(block), [_cells([record.get(key) for record in block.values()]) for key in names]
+        """Read the dict rows from the start, and yield `(line numbers, columns)` for each chunk of rows."""
+        remaining = records()
+        while block := {
+            line: flatten_record(record) for line, record in islice(remaining, chunk_rows(len(names)))
+        }:
+            yield (
+                list(block),
+                [_column_cells([record.get(key) for record in block.values()]) for key in names],
+            )
 
     return Grid(name, unique_names(names), chunks)
 
 
-def _json(path: Path, options: ReadOptions) -> Grid:
+def _read_json(path: Path, options: ReadOptions) -> Grid:
+    """Return the column names and cells of a JSON or JSON Lines file."""
     file = TextFile(path, options.encoding)
-    grid = _records(str(path), lambda: json_records(file))
+    grid = _read_records(str(path), lambda: json_records(file))
     grid.notes += file.notes
     return grid
 
 
-def _texts(path: Path, options: ReadOptions) -> Grid:
-    """Return a text for each line, unless the file is a table, as Excel's "Unicode text" is."""
+def _read_text_file(path: Path, options: ReadOptions) -> Grid:
+    """Read a `.txt` or `.md` file as a table with the single column "text", and a row for each line.
+
+    Read it as CSV instead if `target` or `delimiter` is set, or if most lines have tabs, as in Excel's
+    "Unicode text".
+    """
     file = TextFile(path, options.encoding)
     with closing(file.lines()) as lines:
-        top = list(islice(filter(str.strip, lines), 20))
-    tabs = 2 * sum("\t" in line.strip() for line in top) > len(top)
-    if options.target or options.delimiter or (tabs and options.task != "text"):
+        first_lines = list(islice(filter(str.strip, lines), 20))
+    has_tabs = 2 * sum("\t" in line.strip() for line in first_lines) > len(first_lines)
+    if options.target or options.delimiter or (has_tabs and options.task != "text"):
         return read_delimited(path, options)
 
     def records() -> Records:
+        """Yield `(line number, {"text": line})` for each non-blank line of the file."""
         return ((line, {"text": text}) for line, text in enumerate(file.lines(), 1) if text.strip())
 
-    return _records(str(path), records)
+    return _read_records(str(path), records)
 
 
 @contextmanager
-def _reading_parquet(path: Path) -> Iterator[Any]:
+def _open_parquet(path: Path) -> Iterator[Any]:
+    """Open a `pyarrow.parquet.ParquetFile`, and turn any error in reading it into a ValueError."""
     arrow = extra("pyarrow", "tables", path)
     parquet = extra("pyarrow.parquet", "tables", path)
     try:
@@ -342,55 +392,66 @@ def _reading_parquet(path: Path) -> Iterator[Any]:
         raise ValueError(f"{path} cannot be read as Parquet: {error}") from error
 
 
-def _parquet(path: Path, options: ReadOptions) -> Grid:
+def _read_parquet(path: Path, options: ReadOptions) -> Grid:
+    """Return the column names and cells of a Parquet file, including partition folders such as
+    `site=north`.
+    """
     arrow = extra("pyarrow", "tables", path)
 
-    def flattened(table: Any) -> Any:
+    def flatten_structs(table: Any) -> Any:
+        """Expand the struct columns of an Arrow table recursively into columns such as `address.city`."""
         if any(map(arrow.types.is_struct, table.schema.types)):
-            return flattened(table.flatten())
+            return flatten_structs(table.flatten())
         return table
 
     def blocks() -> Iterator[Any]:
-        with _reading_parquet(path) as file:
+        """Yield the list of columns for each chunk of rows of the Parquet file, with partition
+        columns first.
+        """
+        with _open_parquet(path) as file:
             for batch in file.iter_batches(chunk_rows(len(names)), use_threads=False):
-                own = flattened(arrow.Table.from_batches([batch])).columns
+                columns = flatten_structs(arrow.Table.from_batches([batch])).columns
                 for at in (at for at, name in enumerate(names) if name in labels):
-                    own[at] = _named(own[at], labels[names[at]], names[at])
-                yield [[cell] * len(batch) for cell in partition.values()] + own
+                    columns[at] = _class_names(columns[at], labels[names[at]], names[at])
+                yield [[cell] * len(batch) for cell in partition.values()] + columns
 
-    with _reading_parquet(path) as file:
-        names = flattened(file.schema_arrow.empty_table()).column_names
+    with _open_parquet(path) as file:
+        names = flatten_structs(file.schema_arrow.empty_table()).column_names
         check_size(str(path), file.metadata.num_rows, len(names))
         labels = _class_labels(file.schema_arrow, options)
-        index = _index_of(file.schema_arrow)
+        index = _pandas_index_columns(file.schema_arrow)
     # a partitioned table has some columns only in the names of its folders, such as site=north
     folders = takewhile(lambda folder: "=" in folder.name, path.parents)
     pairs = (unquote(each.name).removesuffix("__HIVE_DEFAULT_PARTITION__").split("=", 1) for each in folders)
     partition = {name: cell for name, cell in pairs if name not in names}
-    grid = Grid(str(path), unique_names([*partition, *names]), lambda: _numbered(blocks()))
+    grid = Grid(str(path), unique_names([*partition, *names]), lambda: _number_chunks(blocks()))
     grid.categories = dict(labels)
     grid.index = [at for at, name in enumerate([*partition, *names]) if name in index]
     return grid
 
 
-def _workbook(path: Path, options: ReadOptions) -> Grid:
+def _read_workbook(path: Path, options: ReadOptions) -> Grid:
+    """Return the column names and cells of one sheet of an Excel workbook."""
     notes: list[str] = []
-    places = []
+    row_spans = []
     width = 0
     progress = Progress(str(path))
-    with Store() as store:  # openpyxl is slow, so it reads the sheet once
+    with SpooledArray() as store:  # openpyxl is slow, so it reads the sheet once
         for line, values in sheet_rows(path, options.sheet, notes):
             cells = {at: as_cell(value) for at, value in values.items()}
             cells = {at: cell for at, cell in cells.items() if cell}
             if cells:
-                places.append(store.add(pickle.dumps((line, cells))))
+                row_spans.append(store.add(pickle.dumps((line, cells))))
                 width = max(width, max(cells) + 1)
                 progress.add(1)
         stored = store.array(np.uint8)
-    check_size(str(path), len(places), width)
+    check_size(str(path), len(row_spans), width)
 
     def rows() -> Rows:
-        for line, cells in (pickle.loads(stored[begin:end].data) for begin, end in places):
+        """Yield `(row number, cells)` for each non-empty row of the buffered sheet, padded to
+        the full width.
+        """
+        for line, cells in (pickle.loads(stored[begin:end].data) for begin, end in row_spans):
             yield line, list(map(cells.get, range(width), repeat("")))
 
     grid = grid_of_rows(str(path), rows, options)
@@ -402,8 +463,8 @@ def _workbook(path: Path, options: ReadOptions) -> Grid:
 #: the reader for each suffix
 FORMATS: dict[str, Callable[[Path, ReadOptions], Grid]] = {
     **dict.fromkeys((".csv", ".tsv", ".tab"), read_delimited),
-    **dict.fromkeys((".jsonl", ".ndjson", ".json"), _json),
-    **dict.fromkeys((".parquet", ".pq"), _parquet),
-    **dict.fromkeys((".xlsx", ".xlsm"), _workbook),
-    **dict.fromkeys((".txt", ".md"), _texts),
+    **dict.fromkeys((".jsonl", ".ndjson", ".json"), _read_json),
+    **dict.fromkeys((".parquet", ".pq"), _read_parquet),
+    **dict.fromkeys((".xlsx", ".xlsm"), _read_workbook),
+    **dict.fromkeys((".txt", ".md"), _read_text_file),
 }

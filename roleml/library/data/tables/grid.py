@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from roleml.library.data.options import ReadOptions, listed
-from roleml.library.data.sources import Array, key_of, tidy
+from roleml.library.data.sources import Array, key_of, normalise_whitespace
 from roleml.library.data.tables.cells import Cells, Words
-from roleml.library.data.tables.values import UNKNOWN, is_value, number_of
+from roleml.library.data.tables.values import UNKNOWN, is_number_or_date, parse_number
 from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
 from roleml.shared.text_files import TOTAL
@@ -41,7 +41,10 @@ Chunk = tuple[Sequence[int], Sequence[Any]]
 
 @dataclass
 class Grid:
-    """The cells of one file or object, which can be read several times."""
+    """The column names and unparsed cells of one table file or object.
+
+    Each call of `chunks` reads it from the start, and yields `(line numbers, columns)`.
+    """
 
     name: str
     names: list[str]
@@ -57,14 +60,16 @@ class Grid:
     withheld: list[str] = field(default_factory=list)
 
     def note(self, text: str) -> None:
-        """Add a note, once for all passes."""
+        """Record a note for the user about this table, prefixed with its name, unless it is
+        already recorded.
+        """
         line = f"{self.name}: {text}"
         if line not in self.notes:
             self.notes.append(line)
 
 
 class Block(NamedTuple):
-    """Consecutive lines that are all ordinary rows, and how many of them have each word for a total."""
+    """Consecutive data rows, stored by column. `totals` counts the rows with each word such as "Total"."""
 
     lines: range
     columns: Sequence[Cells]
@@ -72,7 +77,7 @@ class Block(NamedTuple):
 
 
 class Body(NamedTuple):
-    """The lines of a file, from `first` on, that its reader may return in blocks instead of rows."""
+    """The data rows of a file, from line `first` on, which its reader may parse in blocks instead of rows."""
 
     first: int
     #: so many lines after `first` are still rows if the file is small, so that it needs no library
@@ -80,8 +85,12 @@ class Body(NamedTuple):
     width: int
     header: list[str] | None
 
-    def block(self, line: int, columns: Sequence[Cells]) -> Block | None:
-        """Return the cells from a line on as a block, or None if a row may have to be left out."""
+    def block(self, first_line: int, columns: Sequence[Cells]) -> Block | None:
+        """Wrap the `columns` of consecutive CSV lines as a `Block`, if all lines are certainly data rows.
+
+        Return None if one may be empty, a repeated header, or a closing total or remark. The caller then
+        reads them one by one.
+        """
         empty = repeated = np.ones(len(columns[0]), bool)
         for at, column in enumerate(columns):
             if empty.any():
@@ -90,39 +99,46 @@ class Body(NamedTuple):
                 repeated = repeated & column.may_be(self.header[at])
         if empty.any() or (self.header and repeated.any()):
             return None
-        found: Array = np.full(len(empty), -1)
-        names: list[str] = []
+        total_codes: Array = np.full(len(empty), -1)
+        total_words: list[str] = []
         for cells in (each.parsed() for each in [*columns[:3], columns[-1]]):
             if isinstance(cells, Words):
                 for word in filter(TOTAL.fullmatch, cells.words):
-                    found[(cells.codes == cells.words.index(word)) & (found < 0)] = len(names)
-                    names.append(word)
-        totals = Counter(names[at] for at in found[found >= 0].tolist())
-        is_total = found[-1] >= 0 and totals[names[found[-1]]] == 1
+                    total_codes[(cells.codes == cells.words.index(word)) & (total_codes < 0)] = len(
+                        total_words
+                    )
+                    total_words.append(word)
+        totals = Counter(total_words[at] for at in total_codes[total_codes >= 0].tolist())
+        is_total = total_codes[-1] >= 0 and totals[total_words[total_codes[-1]]] == 1
         if is_total or (len(columns) > 1 and all(each.may_be("")[-1] for each in columns[1:])):
             return None  # these may be the end of the table
-        return Block(range(line, line + len(empty)), columns, totals)
+        return Block(range(first_line, first_line + len(empty)), columns, totals)
 
 
 def chunk_rows(width: int) -> int:
-    """Return the number of rows that are read at once."""
+    """Return how many rows to read at once from a table of `width` columns: 50,000 cells, but at least 100
+    rows.
+    """
     return max(100, 50_000 // max(width, 1))
 
 
-def check_size(name: str, rows: int, columns: int, bound: str = "") -> None:
-    """Raise ValueError if a table is beyond a limit. `bound` says how well its rows are known."""
+def check_size(name: str, rows: int, columns: int, qualifier: str = "") -> None:
+    """Raise ValueError if the table `name` exceeds the limit on columns or on cells.
+
+    `qualifier`, such as "about " or "at least ", precedes the row count in the message.
+    """
     check_limit(
         "columns", columns, f"{name} has {columns:,} columns", "check its line ends, or remove columns"
     )
-    found = f"{name} has {bound}{rows:,} rows of {columns:,} columns"
-    check_limit("cells", rows * columns, found, "use fewer rows or columns")
+    message = f"{name} has {qualifier}{rows:,} rows of {columns:,} columns"
+    check_limit("cells", rows * columns, message, "use fewer rows or columns")
 
 
 def unique_names(cells: Iterable[object]) -> list[str]:
-    """Return the names of columns. Empty and repeated names get their position."""
+    """Turn header cells into distinct column names: `["a", "a", ""]` gives `["a", "a 2", "unnamed 3"]`."""
     names: dict[str, None] = {}
     for number, cell in enumerate(cells, 1):
-        name = tidy(str(cell))
+        name = normalise_whitespace(str(cell))
         if not name or name in names:
             name = f"{name or 'unnamed'} {number}"
         names[name] = None
@@ -136,143 +152,187 @@ def grid_of_rows(
     *,
     in_blocks: Callable[[Body], Generator[Row | Block, None, None]] | None = None,
 ) -> Grid:
-    """Return the table in the rows of a file. `rows` yields those that are not empty.
+    """Find the header and the data in the rows of a CSV file or sheet, skipping titles and totals.
 
-    `in_blocks` yields the same rows, but may join those of the body to blocks, which is faster.
+    Each call of `rows` yields `(line number, cells)` for the non-empty rows. `in_blocks` is a faster
+    variant that may join many data rows into one block. `name` names the file in messages.
 
     Raises:
         ValueError: the file is empty, or lacks the line of the option `header`.
     """
     with closing(rows()) as reading:
-        top = list(islice(reading, 100 + (options.header or 0)))
-    if not top:
+        first_rows = list(islice(reading, 100 + (options.header or 0)))
+    if not first_rows:
         raise ValueError(f"{name} is empty")
-    header, begin = _find_header(top, options)
+    header, begin = _find_header(first_rows, options)
     if header is None and options.header:
         raise option_error("header", f"is {options.header}, but that line of {name} is empty")
     if header is None:
-        cells = [str(number + 1) for number in range(len(top[begin][1]))]
+        cells = [str(number + 1) for number in range(len(first_rows[begin][1]))]
     else:
-        cells = top[header][1]
-    shifted = header is not None and _lacks_first_name(cells, top[begin:])
-    if shifted:
+        cells = first_rows[header][1]
+    has_row_names = header is not None and _has_unnamed_row_labels(cells, first_rows[begin:])
+    if has_row_names:
         cells = ["", *cells]
 
     def chunks() -> Iterator[Chunk]:
+        """Read the file's data rows from the start, and yield `(line numbers, columns)` for each chunk of
+        rows.
+        """
         size = chunk_rows(len(cells))
         names = None if header is None else cells
-        first = top[min(begin, len(top) - 1)][0] + size // 5
+        first = first_rows[min(begin, len(first_rows) - 1)][0] + size // 5
         body = Body(first, size - size // 5, len(cells), names)
         reading = in_blocks(body) if in_blocks else rows()
         with closing(reading):
-            found: Any
-            for kind, found in groupby(_body(islice(reading, begin, None), names, grid), type):
+            group: Any
+            for kind, group in groupby(_data_rows(islice(reading, begin, None), names, grid), type):
                 if kind is Block:
-                    yield from ((each.lines, each.columns) for each in found)
-                while block := list(islice(found, size)):
+                    yield from ((each.lines, each.columns) for each in group)
+                while block := list(islice(group, size)):
                     yield [line for line, _ in block], list(zip(*(row for _, row in block), strict=True))
 
     grid = Grid(name, unique_names(cells), chunks)
-    if shifted:
+    if has_row_names:
         grid.note("the header is one cell shorter than the rows, so their first cell is read as their name")
     if header is None and options.header is None:
         grid.note("there is no header, so the columns are named 1, 2 and so on; else set 'header'")
-    if begin > (header is not None) and options.header is None and begin < len(top):
-        grid.note(f"the rows begin in line {top[begin][0]}; else set 'header'")
+    if begin > (header is not None) and options.header is None and begin < len(first_rows):
+        grid.note(f"the rows begin in line {first_rows[begin][0]}; else set 'header'")
     return grid
 
 
-def _find_header(top: Sequence[Row], options: ReadOptions) -> tuple[int | None, int]:
-    """Return the positions of the header, if there is one, and of the first row of data."""
+def _find_header(first_rows: Sequence[Row], options: ReadOptions) -> tuple[int | None, int]:
+    """Return the indices in `first_rows` of a table's header, or None without one, and of its first data row.
+
+    Both are guessed from the cells, unless the option `header` gives the line.
+    """
     if options.header is not None:
-        given = next((at for at, (line, _) in enumerate(top) if line == options.header), None)
-        if given is None:
+        header_index = next((at for at, (line, _) in enumerate(first_rows) if line == options.header), None)
+        if header_index is None:
             return None, 0
-        return given, given + 1
-    rows = [{at: cell for at, cell in enumerate(row) if cell.lower() not in UNKNOWN} for _, row in top]
-    lower = rows[len(rows) // 2 :][-20:]
+        return header_index, header_index + 1
+    rows = [{at: cell for at, cell in enumerate(row) if cell.lower() not in UNKNOWN} for _, row in first_rows]
+    lower_rows = rows[len(rows) // 2 :][-20:]
     votes = Counter[int]()
-    for row in lower:
-        votes.update({at: 1 if is_value(cell) else -1 for at, cell in row.items()})
-    typed = {at for at, vote in votes.items() if vote > 0}
-    usual = sorted(map(len, lower))[len(lower) // 2]
+    for row in lower_rows:
+        votes.update({at: 1 if is_number_or_date(cell) else -1 for at, cell in row.items()})
+    numeric_columns = {at for at, vote in votes.items() if vote > 0}
+    usual_width = sorted(map(len, lower_rows))[len(lower_rows) // 2]
 
-    def values(at: int) -> list[bool]:
-        return [is_value(cell) for column, cell in rows[at].items() if column in typed]
+    def numeric_flags(row_index: int) -> list[bool]:
+        """Return, for each filled cell of a row in a mostly numeric column, whether it is a
+        number or a date.
+        """
+        return [
+            is_number_or_date(cell) for column, cell in rows[row_index].items() if column in numeric_columns
+        ]
 
-    def is_data(at: int) -> bool:
-        full = len(rows[at]) >= usual
-        names = _counts_up(rows[at], typed, rows[at + 1 : at + 3]) or _stands_out(
-            rows[at], typed, rows[at + 1 :]
-        )
-        return full and all(values(at)) and not names
+    def is_data(row_index: int) -> bool:
+        """Return True if a row looks like data, not a title or header: it is full, with numbers where
+        expected.
+        """
+        full = len(rows[row_index]) >= usual_width
+        looks_like_header = _is_counting_header(
+            rows[row_index], numeric_columns, rows[row_index + 1 : row_index + 3]
+        ) or _is_rising_number_header(rows[row_index], numeric_columns, rows[row_index + 1 :])
+        return full and all(numeric_flags(row_index)) and not looks_like_header
 
     first = next(filter(is_data, range(len(rows))), len(rows) - 1)
-    wanted = {key_of(name) for name in listed(options.target) if not is_value(str(name))}
-    named = [at for at in range(len(rows)) if wanted and wanted <= set(map(key_of, rows[at].values()))]
+    target_keys = {key_of(name) for name in listed(options.target) if not is_number_or_date(str(name))}
+    rows_naming_target = [
+        at for at in range(len(rows)) if target_keys and target_keys <= set(map(key_of, rows[at].values()))
+    ]
     above = [
         at
-        for at in range(first + (not typed))
-        if 2 * len(rows[at]) > usual and (len(rows[at]) >= usual or not any(values(at)))
+        for at in range(first + (not numeric_columns))
+        if 2 * len(rows[at]) > usual_width and (len(rows[at]) >= usual_width or not any(numeric_flags(at)))
     ]
-    found = [at for at in named if 2 * len(rows[at]) > usual] or above
-    if not found:
-        return None, next((at for at in range(first) if len(top[at][1]) >= usual and any(values(at))), first)
-    header = max(found, key=lambda at: min(usual, len(set(rows[at].values()))))
-    if not typed and len(rows) > 9 and not named:
-        repeated = (any(row.get(at) == cell for row in lower) for at, cell in rows[header].items())
+    candidates = [at for at in rows_naming_target if 2 * len(rows[at]) > usual_width] or above
+    if not candidates:
+        return None, next(
+            (at for at in range(first) if len(first_rows[at][1]) >= usual_width and any(numeric_flags(at))),
+            first,
+        )
+    header = max(candidates, key=lambda at: min(usual_width, len(set(rows[at].values()))))
+    if not numeric_columns and len(rows) > 9 and not rows_naming_target:
+        repeated = (any(row.get(at) == cell for row in lower_rows) for at, cell in rows[header].items())
         if 2 * sum(repeated) >= len(rows[header]):
             return None, header
     below = header + 1
-    units = below < first and all(
-        at in typed and not re.search(r"\b\d", cell) for at, cell in rows[below].items()
+    has_units_row = below < first and all(
+        at in numeric_columns and not re.search(r"\b\d", cell) for at, cell in rows[below].items()
     )
-    return header, below + units
+    return header, below + has_units_row
 
 
-def _counts_up(row: dict[int, str], typed: set[int], following: Sequence[dict[int, str]]) -> bool:
-    """Tell whether a row has names such as 0, 1, 2 or 2019, 2020, unlike the following rows."""
-    cells = [cell for at, cell in row.items() if at in typed]
+def _is_counting_header(
+    row: dict[int, str], numeric_columns: set[int], following: Sequence[dict[int, str]]
+) -> bool:
+    """Guess whether a row is a header of consecutive integers, such as 0, 1, 2 or 2019, 2020.
+
+    It is not if one of the `following` rows counts up too. Rows map column indices to cells.
+    """
+    cells = [cell for at, cell in row.items() if at in numeric_columns]
     if len(cells) < 2 or not all(map(str.isdecimal, cells)):
         return False
     first = int(cells[0])
-    counts = list(map(int, cells)) == list(range(first, first + len(cells)))
-    fractions = not all(other.get(at, "0").isdecimal() for other in following for at in typed)
+    are_consecutive = list(map(int, cells)) == list(range(first, first + len(cells)))
+    fractions = not all(other.get(at, "0").isdecimal() for other in following for at in numeric_columns)
     plausible = 1900 < first < 2100 or (first <= 1 and (fractions or len(cells) > 3))
-    return counts and plausible and not any(_counts_up(other, typed, ()) for other in following)
+    return (
+        are_consecutive
+        and plausible
+        and not any(_is_counting_header(other, numeric_columns, ()) for other in following)
+    )
 
 
-def _stands_out(row: dict[int, str], typed: set[int], following: Sequence[dict[int, str]]) -> bool:
-    """Tell whether a row has rising numbers, such as wavelengths, beside words that are not categories."""
-    numbers = [number_of(cell)[0].get(".", 0) for at, cell in row.items() if at in typed]
-    words = [(cell, {other.get(at) for other in following}) for at, cell in row.items() if at not in typed]
-    new = all(cell not in below and 5 * len(below) <= len(following) > 0 for cell, below in words)
-    return bool(words) and new and len(numbers) > 1 and numbers == sorted(set(numbers))
+def _is_rising_number_header(
+    row: dict[int, str], numeric_columns: set[int], following: Sequence[dict[int, str]]
+) -> bool:
+    """Guess whether a row is a header with rising numbers as names, such as `species, 400, 410, 420`.
+
+    Its words must not occur among the categories in the `following` rows. Rows map column indices to
+    cells.
+    """
+    numbers = [parse_number(cell)[0].get(".", 0) for at, cell in row.items() if at in numeric_columns]
+    words = [
+        (cell, {other.get(at) for other in following})
+        for at, cell in row.items()
+        if at not in numeric_columns
+    ]
+    are_words_new = all(cell not in below and 5 * len(below) <= len(following) > 0 for cell, below in words)
+    return bool(words) and are_words_new and len(numbers) > 1 and numbers == sorted(set(numbers))
 
 
-def _lacks_first_name(header: list[str], rows: Sequence[Row]) -> bool:
-    """Tell whether each row begins with its own name, for which R writes no cell in the header."""
+def _has_unnamed_row_labels(header: list[str], rows: Sequence[Row]) -> bool:
+    """Return True if each row has one cell more than the header and begins with a unique label,
+    as R writes.
+    """
     longer = all(len(cells) == len(header) + 1 for _, cells in rows) and any(cells[-1] for _, cells in rows)
     return longer and len({cells[0] for _, cells in rows}) == len(rows) > 2
 
 
-def _body(rows: Iterable[Row | Block], header: list[str] | None, grid: Grid) -> Iterator[Row | Block]:
-    """Yield the rows with equally many cells, without repeated headers, and totals and remarks at the end."""
+def _data_rows(rows: Iterable[Row | Block], header: list[str] | None, grid: Grid) -> Iterator[Row | Block]:
+    """Yield a table's data rows, padded to its width, without repeated headers, comments and closing totals.
+
+    Notes on short rows and totals are added to `grid`. Raise ValueError for a row with too many cells.
+    """
     width = len(grid.names)
-    short = False
-    previous = 0
+    noted_short_row = False
+    previous_line = 0
     totals = Counter[str]()
     #: the latest rows, as long as they may be the end
-    end: list[Row] = []
-    for each in rows:
-        if isinstance(each, Block):
-            yield from end
-            yield each
-            end = []
-            previous = each.lines[-1]
-            totals = totals + each.totals
+    possible_footer: list[Row] = []
+    for item in rows:
+        if isinstance(item, Block):
+            yield from possible_footer
+            yield item
+            possible_footer = []
+            previous_line = item.lines[-1]
+            totals = totals + item.totals
             continue
-        line, cells = each
+        line, cells = item
         if any(cells[width:]):
             raise ValueError(
                 f"line {line} of {grid.name} has {len(cells)} cells, and the table has {width} columns; put "
@@ -280,8 +340,8 @@ def _body(rows: Iterable[Row | Block], header: list[str] | None, grid: Grid) -> 
             )
         if cells == header or (len(cells) < width and cells[0].startswith("#")):
             continue
-        apart = bool(end) or line > previous + 1 > 1
-        previous = line
+        follows_gap = bool(possible_footer) or line > previous_line + 1 > 1
+        previous_line = line
         if len(cells) == width:
             row = (line, cells)
         else:
@@ -289,18 +349,24 @@ def _body(rows: Iterable[Row | Block], header: list[str] | None, grid: Grid) -> 
         total = next(filter(TOTAL.fullmatch, cells[:3] + cells[-1:]), None)
         if total:
             totals[total] += 1
-        remark = apart and width > 1 and not any(cells[1:]) and " " in cells[0] and not is_value(cells[0])
-        if len(end) < 20 and (remark or (total and totals[total] == 1)):
-            end.append(row)
+        remark = (
+            follows_gap
+            and width > 1
+            and not any(cells[1:])
+            and " " in cells[0]
+            and not is_number_or_date(cells[0])
+        )
+        if len(possible_footer) < 20 and (remark or (total and totals[total] == 1)):
+            possible_footer.append(row)
             continue
-        if len(cells) < width and not short:
-            short = True
+        if len(cells) < width and not noted_short_row:
+            noted_short_row = True
             grid.note(f"line {line} is the first with too few cells; its last columns count as missing")
-        yield from end
+        yield from possible_footer
         yield row
-        end.clear()
-    if end:
-        grid.note(f"the totals or remarks from line {end[0][0]} on are left out")
+        possible_footer.clear()
+    if possible_footer:
+        grid.note(f"the totals or remarks from line {possible_footer[0][0]} on are left out")
     for total, count in totals.items():
         if count > 1 and "total" in total.lower():
             grid.note(f"{count:,} rows with {total!r} are read as samples; remove them if they are summaries")

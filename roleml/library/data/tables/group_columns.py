@@ -1,4 +1,4 @@
-"""The columns that decide the part of a row, or that could: groups, times and identifiers."""
+"""The columns that decide the split of a row, or that could: groups, times and identifiers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from roleml.library.data.tables.grid import Grid
 from roleml.library.data.tables.table import Table
 from roleml.shared.errors import option_error
 
-__all__ = ["groups_in", "names_entity", "repeating_identifiers", "times_in"]
+__all__ = ["groups_in", "is_identifier_name", "repeating_identifiers", "times_in"]
 
 _ENTITY = re.compile(
     r"(.* )?(id|uid|uuid|guid|pid|mrn)|id .*|(patient|subject|participant|person|individual|user|customer|"
@@ -23,18 +23,20 @@ _ENTITY = re.compile(
     r"( ?(id|no|nr|num|number|code|key|name))?"
 )
 #: Files may have one identifier as 7, 007 and 7.0.
-_WHOLE = re.compile(r"^0*(\d+)(?:[.,]0)?$")
+_INTEGER_ID = re.compile(r"^0*(\d+)(?:[.,]0)?$")
 
 
-def names_entity(name: str) -> bool:
+def is_identifier_name(name: str) -> bool:
     """Tell whether the name of a column is that of an identifier, such as `patient` or `StoreID`."""
     words = re.findall(r"[^\W_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name))
     return bool(_ENTITY.fullmatch(" ".join(words).lower()))
 
 
 def repeating_identifiers(grid: Grid, names: Collection[str]) -> list[str]:
-    """Return those of some columns that are identifiers by their name, and repeat in the first rows."""
-    places = {name: at for at, name in enumerate(grid.names) if name in names and names_entity(name)}
+    """Return the columns in `names` that are named like `patient_id`, and repeat a value in the
+    first rows.
+    """
+    places = {name: at for at, name in enumerate(grid.names) if name in names and is_identifier_name(name)}
     if not places:
         return []
     for lines, columns in islice(grid.chunks(), 1):
@@ -43,7 +45,11 @@ def repeating_identifiers(grid: Grid, names: Collection[str]) -> list[str]:
 
 
 def groups_in(table: Table, names: Sequence[str]) -> Array | None:
-    """Return the `group_keys` of a column, if one is named."""
+    """Return an integer group key for each row, hashed from the column `names[0]`, with 0 for a missing
+    value.
+
+    Return None if `names` is empty.
+    """
     for name in names:
         values = table.values(name)
         if values.ndim > 1:
@@ -51,15 +57,18 @@ def groups_in(table: Table, names: Sequence[str]) -> Array | None:
         if values.dtype != object:
             numbers, places = np.unique(values, return_inverse=True)
             return np.asarray(
-                group_keys(None if np.isnan(each) else name_of(each) for each in numbers)[places]
+                group_keys(None if np.isnan(value) else name_of(value) for value in numbers)[places]
             )
-        plain = {each: each and _WHOLE.sub(r"\1", each) for each in set(values)}
-        return group_keys(map(plain.__getitem__, values))
+        canonical = {value: value and _INTEGER_ID.sub(r"\1", value) for value in set(values)}
+        return group_keys(map(canonical.__getitem__, values))
     return None
 
 
 def times_in(table: Table, names: Sequence[str]) -> Array | None:
-    """Return the numbers or dates of a column, if one is named."""
+    """Return each row's time from the column `names[0]`, or None if `names` is empty.
+
+    Raise ValueError unless the column has numbers or dates.
+    """
     for name in names:
         if table.columns[name].kind not in ("number", "date"):
             raise option_error(

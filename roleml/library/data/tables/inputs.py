@@ -15,29 +15,37 @@ from roleml.library.data.targets import positions
 from roleml.library.floors import floors
 from roleml.shared.limits import check_limit
 
-__all__ = ["Encoder", "inputs_of"]
+__all__ = ["Encoder", "describe_input_columns"]
 
 
-def inputs_of(source: TableSource, train: Array, options: ReadOptions) -> list[Input]:
-    """Describe the input columns. Means and deviations are those of the rows for training."""
+def describe_input_columns(source: TableSource, train: Array, options: ReadOptions) -> list[Input]:
+    """Return the type of each input column of a table, with its categories, or its mean and standard
+    deviation.
+
+    Means and deviations are measured on the rows with the indices `train`.
+    """
     table = source.table
-    found = []
+    inputs = []
     counts, means, deviations = moments(table.rows[block] for block in blocks(train))
     types = (options.types or {}).items()
-    given = {key_of(name): list(map(name_of, kind)) for name, kind in types if not isinstance(kind, str)}
+    listed_categories = {
+        key_of(name): list(map(name_of, kind)) for name, kind in types if not isinstance(kind, str)
+    }
     for name in source.inputs:
         column = table.columns[name]
         at = column.at
         if column.kind in ("number", "date"):
-            found.append(Input(name, column.kind, count=counts[at], mean=means[at], std=deviations[at]))
+            inputs.append(Input(name, column.kind, count=counts[at], mean=means[at], std=deviations[at]))
         elif column.kind == "category":
             count = len(set(column.categories))
             advice = f"write 'ignore: [{name}]', or 'group: {name}' if it is an identifier"
             check_limit("categories", count, f"the column {name!r} has {count:,} categories", advice)
-            found.append(Input(name, "category", given.get(key_of(name)) or sorted(set(column.categories))))
+            inputs.append(
+                Input(name, "category", listed_categories.get(key_of(name)) or sorted(set(column.categories)))
+            )
         else:
-            found.append(Input(name, column.kind, length=column.place.stop - at))
-    return found
+            inputs.append(Input(name, column.kind, length=column.place.stop - at))
+    return inputs
 
 
 class Encoder:
@@ -48,37 +56,46 @@ class Encoder:
     """
 
     def __init__(self, table: Table, inputs: Sequence[Input], *, normalize: bool) -> None:
+        """Prepare to encode the columns `inputs` of a table as features, with categories one-hot encoded.
+
+        With `normalize`, numbers are standardised. Unknown categories are reported in `self.warnings`.
+        """
         self._rows = table.rows
         self._width = 0
         self.warnings: list[str] = []
         #: the place in a row, and the input for each number of a category, or -1
         self._categories: list[tuple[int, Array]] = []
         numbers = []
-        for each in inputs:
-            column = table.columns[each.name]
-            if each.kind == "category":
-                places = positions(column.categories, each.categories)
-                unused = (places < 0) | _are_rare(table.rows[:, column.at], places)
+        for feature in inputs:
+            column = table.columns[feature.name]
+            if feature.kind == "category":
+                places = positions(column.categories, feature.categories)
+                unused = (places < 0) | _rare_category_mask(table.rows[:, column.at], places)
                 self._categories.append(
                     (column.at, np.append(np.where(unused, -1, places + self._width), -1))
                 )
                 unknown = {word for word, at in zip(column.categories, places, strict=True) if at < 0}
                 if unknown:
-                    found = f"the column {each.name!r} of {table.grids[0].name} has unknown categories"
+                    message = f"the column {feature.name!r} of {table.grids[0].name} has unknown categories"
                     self.warnings.append(
-                        Quoting.of(f"{found}, which count as missing", some(sorted(unknown)))
+                        Quoting.of(f"{message}, which count as missing", some(sorted(unknown)))
                     )
-            elif column.place.stop - column.at != each.width:
-                raise ValueError(f"the column {each.name!r} needs {each.width} numbers in each row")
+            elif column.place.stop - column.at != feature.width:
+                raise ValueError(f"the column {feature.name!r} needs {feature.width} numbers in each row")
             else:
-                scale = (each.mean, each.std or 1) if normalize else (0, 1)
-                numbers += [(column.at + at, self._width + at, each.mean, *scale) for at in range(each.width)]
-            self._width += each.width
+                scale = (feature.mean, feature.std or 1) if normalize else (0, 1)
+                numbers += [
+                    (column.at + at, self._width + at, feature.mean, *scale) for at in range(feature.width)
+                ]
+            self._width += feature.width
         places, targets, self._fill, self._shift, self._scale = np.array(numbers).reshape(-1, 5).T
         self._from = places.astype(int)
         self._to = targets.astype(int)
 
     def __call__(self, indices: Array) -> Array:
+        """Return the table rows with these indices as a float32 matrix of scaled and one-hot encoded
+        features.
+        """
         rows = self._rows[indices]
         x = np.zeros((len(rows), self._width), np.float32)
         numbers = rows[:, self._from]
@@ -89,10 +106,17 @@ class Encoder:
         return x
 
 
-def _are_rare(codes: Array, places: Array) -> Array:
-    """Tell for each code whether its input has too few rows for the site. It then counts as missing."""
-    least = floors().least_rows
-    if least == 1:
-        return np.zeros(len(places), bool)
-    of_rows = places[codes[~np.isnan(codes)].astype(int)] + 1
-    return np.asarray(np.bincount(of_rows, minlength=places.max(initial=-1) + 2)[places + 1] < least)
+def _rare_category_mask(row_codes: Array, feature_of_code: Array) -> Array:
+    """Return, for each category code, whether it has fewer rows than the site's privacy rule `min_count`.
+
+    `row_codes` has each row's code, or NaN. Codes with the same one-hot feature in `feature_of_code` are
+    counted together. The caller treats a rare category as missing.
+    """
+    min_rows = floors().least_rows
+    if min_rows == 1:
+        return np.zeros(len(feature_of_code), bool)
+    row_features = feature_of_code[row_codes[~np.isnan(row_codes)].astype(int)] + 1
+    return np.asarray(
+        np.bincount(row_features, minlength=feature_of_code.max(initial=-1) + 2)[feature_of_code + 1]
+        < min_rows
+    )

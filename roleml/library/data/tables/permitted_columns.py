@@ -17,7 +17,8 @@ __all__ = ["permitted_grid"]
 
 
 def permitted_grid(piece: Piece, options: ReadOptions) -> Grid:
-    """Return the cells of a table, without the columns that the site forbids.
+    """Open the table in `piece`, and return its cells without the columns that the site's privacy rules
+    forbid.
 
     Raises:
         ValueError: an option turns cells into the names of columns, or no column is left.
@@ -26,22 +27,30 @@ def permitted_grid(piece: Piece, options: ReadOptions) -> Grid:
     site = floors()
     if not isinstance(piece.content, Path):
         return grid
-    plain = replace(options, target=None, header=None, delimiter=None, encoding=None)
-    if site.active and plain != options and grid.names != grid_of(piece.content, plain).names:
+    default_options = replace(options, target=None, header=None, delimiter=None, encoding=None)
+    if (
+        site.active
+        and default_options != options
+        and grid.names != grid_of(piece.content, default_options).names
+    ):
         raise ValueError(
             "its rules let no run choose the names of the columns; remove 'header', 'delimiter' and "
             "'encoding', and name a column in 'target'"
         )
     rules = site.columns_of(piece.content)
     if rules:
-        grid = _with_columns(grid, _permitted(grid.names, rules))
+        grid = _select_columns(grid, _permitted_indices(grid.names, rules))
     if site.active or (options.header, options.delimiter, options.encoding) == (None, None, None):
         headings.update(grid.names)
     return grid
 
 
-def _permitted(names: Sequence[str], rules: Sequence[Mapping[str, Any]]) -> list[int]:
-    """Return the positions of the columns that all rules allow."""
+def _permitted_indices(names: Sequence[str], rules: Sequence[Mapping[str, Any]]) -> list[int]:
+    """Return the indices of the column `names` that all rules allow.
+
+    Each rule has an allow list `only`, or None, and a deny list `never`. Raise ValueError if no column is
+    left, or if a rule without `only` forbids an unknown column.
+    """
     keys = list(map(key_of, names))
     # a repeated name has got its position: see `unique_names`
     stems = [key.removesuffix(f" {number}") for number, key in enumerate(keys, 1)]
@@ -60,14 +69,17 @@ def _permitted(names: Sequence[str], rules: Sequence[Mapping[str, Any]]) -> list
     return sorted(kept)
 
 
-def _with_columns(grid: Grid, places: list[int]) -> Grid:
-    """Return a grid with only the columns at these positions."""
-    names = [grid.names[at] for at in places]
+def _select_columns(grid: Grid, indices: list[int]) -> Grid:
+    """Return a copy of a table with only the columns at these indices.
+
+    The others are listed as `withheld`.
+    """
+    names = [grid.names[at] for at in indices]
     return replace(
         grid,
         names=names,
-        chunks=lambda: ((lines, [columns[at] for at in places]) for lines, columns in grid.chunks()),
+        chunks=lambda: ((lines, [columns[at] for at in indices]) for lines, columns in grid.chunks()),
         categories={name: grid.categories[name] for name in names if name in grid.categories},
-        index=[places.index(at) for at in grid.index if at in places],
+        index=[indices.index(at) for at in grid.index if at in indices],
         withheld=sorted({*grid.names} - {*names}),
     )

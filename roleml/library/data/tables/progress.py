@@ -17,12 +17,17 @@ class Progress:
     """A count of rows, which is logged while the reading goes on."""
 
     def __init__(self, name: str) -> None:
+        """Start counting the rows read from the table `name`.
+
+        The first log message is due in two seconds.
+        """
         self._name = name
         self._rows = 0
         self._total = ""
         self._due_s = time.monotonic() + _INTERVAL_S
 
     def add(self, rows: int) -> None:
+        """Count further processed rows, and log the progress at most once in two seconds."""
         self._rows += rows
         if time.monotonic() >= self._due_s:
             self._due_s = time.monotonic() + _INTERVAL_S
@@ -30,6 +35,9 @@ class Progress:
             logger.info("%s %s: %s rows", verb, self._name, f"{self._rows:,}{self._total}")
 
     def total(self, rows: int) -> None:
-        """Begin the second pass, which converts so many rows."""
+        """Restart the row count for the second pass over a table, which logs "converting ...
+
+        N of `rows`".
+        """
         self._rows = 0
         self._total = f" of {rows:,}"

@@ -9,25 +9,32 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.data.sources import key_of, name_of, some, tidy
+from roleml.library.data.sources import key_of, name_of, normalise_whitespace, some
 from roleml.library.data.tables.formats import as_cell
 from roleml.library.data.tables.grid import Chunk, Grid
 from roleml.library.data.tables.table import Table
 from roleml.library.data.targets import positions
 from roleml.shared.errors import option_error
 
-__all__ = ["hints", "rename"]
+__all__ = ["rename", "rename_hints"]
 
 
 def rename(grids: Sequence[Grid], given: Mapping[Any, Any]) -> list[str]:
-    """Rename columns and their values. Return a note about names that no grid has.
+    """Apply the option `rename`, such as `{"Gender": "Sex", "Sex": {"female": "F"}}`, to tables in place.
+
+    A string in `given` renames a column, and a mapping its values. Return a note on columns that no table
+    has.
 
     Raises:
         ValueError: a grid would have two columns with one name.
     """
-    names = {key_of(old): tidy(name_of(new)) for old, new in given.items() if not isinstance(new, Mapping)}
+    names = {
+        key_of(old): normalise_whitespace(name_of(new))
+        for old, new in given.items()
+        if not isinstance(new, Mapping)
+    }
     values = {key_of(name): words for name, words in given.items() if isinstance(words, Mapping)}
-    found: set[str] = set()
+    seen_keys: set[str] = set()
     for grid in grids:
         new = {name: names.get(key_of(name), name) for name in grid.names}
         count = Counter(map(key_of, new.values()))
@@ -35,42 +42,59 @@ def rename(grids: Sequence[Grid], given: Mapping[Any, Any]) -> list[str]:
             raise option_error(
                 "rename", f"gives {grid.name} two columns {new[old]!r}; choose another name for {old!r}"
             )
-        found |= {*map(key_of, new), *count}
+        seen_keys |= {*map(key_of, new), *count}
         grid.names = list(new.values())
-        grid.categories = {new.get(name, name): each for name, each in grid.categories.items()}
+        grid.categories = {new.get(name, name): categories for name, categories in grid.categories.items()}
         if values.keys() & count.keys():
             _rename_values(grid, [values.get(key_of(name)) for name in grid.names])
-    unknown = [name for name in given if key_of(name) not in found]
+    unknown = [name for name in given if key_of(name) not in seen_keys]
     if unknown:
         return [f"'rename' names columns that no table has: {some(unknown)}"]
     return []
 
 
-def _rename_values(grid: Grid, words: Sequence[Mapping[Any, Any] | None]) -> None:
+def _rename_values(grid: Grid, replacements: Sequence[Mapping[Any, Any] | None]) -> None:
+    """Make a table replace cell values whenever it is read.
+
+    `replacements` has a mapping from old to new values for each column, or None to leave that column
+    unchanged.
+    """
     original = grid.chunks
 
     def chunks() -> Iterator[Chunk]:
+        """Yield the table's `(line numbers, columns)` chunks, with the cell values replaced as
+        `rename` asks.
+        """
         for lines, columns in original():
-            pairs = zip(columns, words, strict=True)
-            yield lines, [_renamed(cells, own) if own else cells for cells, own in pairs]
+            pairs = zip(columns, replacements, strict=True)
+            yield lines, [_replace_values(cells, mapping) if mapping else cells for cells, mapping in pairs]
 
     grid.chunks = chunks
-    for name, own in zip(grid.names, words, strict=True):
-        if own and name in grid.categories:
-            grid.categories[name] = list(dict.fromkeys(_renamed(grid.categories[name], own)))
+    for name, mapping in zip(grid.names, replacements, strict=True):
+        if mapping and name in grid.categories:
+            grid.categories[name] = list(dict.fromkeys(_replace_values(grid.categories[name], mapping)))
 
 
-def _renamed(cells: Any, words: Mapping[Any, Any]) -> list[str]:
+def _replace_values(cells: Any, replacements: Mapping[Any, Any]) -> list[str]:
+    """Return the cells as strings, with each key of `replacements` replaced by its value.
+
+    Case and spacing need not match.
+    """
     cells = list(map(as_cell, cells))
-    new = list(map(as_cell, words.values()))
+    new = list(map(as_cell, replacements.values()))
     distinct = list(set(cells))
-    places = positions(list(map(tidy, distinct)), list(map(as_cell, words)))
-    meant = {cell: new[at] for cell, at in zip(distinct, places, strict=True) if at >= 0}
-    return [meant.get(cell, cell) for cell in cells]
+    places = positions(list(map(normalise_whitespace, distinct)), list(map(as_cell, replacements)))
+    new_by_old = {cell: new[at] for cell, at in zip(distinct, places, strict=True) if at >= 0}
+    return [new_by_old.get(cell, cell) for cell in cells]
 
 
-def hints(table: Table, names: Sequence[str]) -> Iterator[str]:
-    """Yield notes about columns that the files seem to name or to fill in different ways."""
+def rename_hints(table: Table, names: Sequence[str]) -> Iterator[str]:
+    """Yield advice to use the option `rename` where a table's files seem to use different words for one
+    thing.
+
+    Examples are a column `Sex` or `Gender`, and a category `F` or `female`. Only the columns `names` are
+    checked.
+    """
     if len(table.grids) < 2:
         return
     headers = [set(grid.names) for grid in table.grids]
@@ -87,15 +111,15 @@ def hints(table: Table, names: Sequence[str]) -> Iterator[str]:
             break
     rows = [slice(*ends) for ends in pairwise(np.cumsum([0, *table.sizes]))]
     for name in (name for name in names if table.columns[name].kind == "category"):
-        words = [set(table.values(name, each)) - {None} for each in rows]
-        count = Counter(word for own in words for word in own)
-        apart = [
+        words = [set(table.values(name, file_rows)) - {None} for file_rows in rows]
+        count = Counter(word for file_words in words for word in file_words)
+        deviating_files = [
             grid.name
-            for grid, own in zip(table.grids, words, strict=True)
-            if 1 < len(own) < len(count) and all(count[word] == 1 for word in own)
+            for grid, file_words in zip(table.grids, words, strict=True)
+            if 1 < len(file_words) < len(count) and all(count[word] == 1 for word in file_words)
         ]
-        if apart:
+        if deviating_files:
             yield (
-                f"the categories of {name!r} in {apart[0]} are in no other file; if they mean the same, "
+                f"the categories of {name!r} in {deviating_files[0]} are in no other file; if they mean the same, "
                 f"write 'rename: {{{name}: {{OLD: NEW}}}}'"
             )

@@ -1,4 +1,4 @@
-"""The purpose of each column of a table: input, target, client or part."""
+"""The reader of tables, which finds the purpose of each column: input, target, client or split."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from roleml.library.data.options import PARTS, ReadOptions, listed
 from roleml.library.data.sources import LEFT_OUT, Array, Piece, Source, key_of, some
 from roleml.library.data.tables.group_columns import groups_in, repeating_identifiers, times_in
 from roleml.library.data.tables.permitted_columns import permitted_grid
-from roleml.library.data.tables.renaming import hints, rename
+from roleml.library.data.tables.renaming import rename, rename_hints
 from roleml.library.data.tables.survey import Style
-from roleml.library.data.tables.table import Table, common_names
+from roleml.library.data.tables.table import Table, unify_column_names
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
@@ -30,7 +30,7 @@ TARGETS = ("target", "label", "labels", "class")
 _IDENTIFIER = re.compile(r"(?i:(.*[ _])?id|index|unnamed:? \d+)|.*[a-z]I[dD]")
 #: the names that an index of pandas gets in Arrow, in a CSV file, and when pandas reads that file
 _INDEX = re.compile(r"(__index_level_\d+__)|unnamed 1|Unnamed: 0(\.\d+)?")
-_TRUTH = {"true": 1, "yes": 1, "false": 0, "no": 0, None: np.nan}
+_BOOLEAN_VALUES = {"true": 1, "yes": 1, "false": 0, "no": 0, None: np.nan}
 
 
 @dataclass(kw_only=True)
@@ -44,67 +44,80 @@ class TableSource(Source):
 
     @property
     def styles(self) -> dict[str, Style]:
-        """How the inputs with numbers and dates are written."""
+        """The notation of each number or date input column, such as `{"price": {"decimal": ",", "unit":
+        "€"}}`.
+        """
         columns = self.table.columns
         return {name: columns[name].style for name in self.inputs if columns[name].style}
 
     @cached_property
     def places_of_inputs(self) -> Array:
-        """The positions in a row of the table that belong to inputs."""
+        """The column indices in the matrix `table.rows` that hold the model's inputs."""
         places = (self.table.columns[name].place for name in self.inputs)
         return np.array([at for place in places for at in range(place.start, place.stop)], int)
 
 
 def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
-    """Return the rows of files or objects, or the images that they name.
+    """Read table files or data frames as one table, and choose its input, target, client and split columns.
+
+    The samples are its rows, or the images if a column lists image files.
 
     Raises:
         ValueError: a table cannot be read, or lacks a column that an option names.
     """
     grids = [permitted_grid(piece, options) for piece in pieces]
-    unknown = rename(grids, options.rename or {})
+    rename_notes = rename(grids, options.rename or {})
     schema = options.schema or {}
-    agreed = {each["name"]: each["kind"] for each in schema.get("inputs", ())}
-    names = common_names(grids, [*agreed, *schema.get("target", ())])
+    schema_kinds = {each["name"]: each["kind"] for each in schema.get("inputs", ())}
+    names = unify_column_names(grids, [*schema_kinds, *schema.get("target", ())])
     if not names:
         raise ValueError(f"{grids[0].name} is empty")
     spelling = {key_of(name): name for name in names} | {name: name for name in names}
 
-    def find(option: str, given: Any) -> list[str]:
-        found = {str(name): spelling.get(name) or spelling.get(key_of(name)) for name in listed(given)}
-        for name in (name for name in found if not found[name]):
+    def resolve_columns(option: str, value: Any) -> list[str]:
+        """Return the table's own spelling of each column that an option's `value` names.
+
+        Raise ValueError, naming the `option`, if the table has no such column.
+        """
+        matches = {str(name): spelling.get(name) or spelling.get(key_of(name)) for name in listed(value)}
+        for name in (name for name in matches if not matches[name]):
             if option == "schema":
                 who = "the model needs"
             else:
                 who = f"{option!r} names"
             hint = did_you_mean(name, names) or f"; it has {some(names)}"
             raise ValueError(f"{grids[0].name} has no column {name!r}, which {who}{hint}")
-        return list(filter(None, found.values()))
+        return list(filter(None, matches.values()))
 
     if options.by in ("file", "folder") and pieces[0].client:
         by = []
     else:
-        by = find("by", options.by)
+        by = resolve_columns("by", options.by)
     if options.target is None:
-        target = find("schema", schema.get("target"))
+        target = resolve_columns("schema", schema.get("target"))
     else:
-        target = find("target", options.target)
-    of_files = options.group in ("file", "folder") and options.group == options.by and not by
-    group = find("group", None if of_files else options.group)
-    time = find("time_column", options.time_column)
+        target = resolve_columns("target", options.target)
+    groups_are_files = options.group in ("file", "folder") and options.group == options.by and not by
+    group = resolve_columns("group", None if groups_are_files else options.group)
+    time = resolve_columns("time_column", options.time_column)
     for option, columns in (("group", group), ("time_column", time)):
         if set(columns) & set(target):
             raise option_error(option, "names the target; choose another column")
-    text = find("text", options.text)
-    files = find("files", options.files)
-    chosen = find("schema", list(agreed)) or text or files or find("columns", options.columns)
+    text = resolve_columns("text", options.text)
+    files = resolve_columns("files", options.files)
+    chosen_inputs = (
+        resolve_columns("schema", list(schema_kinds))
+        or text
+        or files
+        or resolve_columns("columns", options.columns)
+    )
     kinds = {name: "category" for grid in grids for name in grid.categories}
-    kinds |= {name: "category" for name in group if name not in chosen + time}
+    kinds |= {name: "category" for name in group if name not in chosen_inputs + time}
     for name, kind in (options.types or {}).items():
         if isinstance(kind, str) and kind not in ("number", "date", "category", "text"):
             raise option_error("types", f"has {kind!r} for {name!r}; write number, date, category or a list")
-        kinds[find("types", name)[0]] = kind if isinstance(kind, str) else "category"
-    kinds |= {name: kind for name, kind in agreed.items() if kind != "vector"}
+        kinds[resolve_columns("types", name)[0]] = kind if isinstance(kind, str) else "category"
+    kinds |= {name: kind for name, kind in schema_kinds.items() if kind != "vector"}
     kinds |= dict.fromkeys(text + files, "text")
     if names == ["text"]:
         kinds["text"] = "text"
@@ -112,47 +125,54 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     splits = [name for name in names if key_of(name) in ("split", "part", "set", "subset")]
     withheld = {key_of(name) for grid in grids for name in grid.withheld} - set(map(key_of, names))
     to_ignore = [name for name in listed(options.ignore) if key_of(name) not in withheld]
-    ignored = [] if agreed else find("ignore", to_ignore)
-    if chosen and (target or options.target is False):
-        ignored += _without(names, chosen + splits)
+    ignored = [] if schema_kinds else resolve_columns("ignore", to_ignore)
+    if chosen_inputs and (target or options.target is False):
+        ignored += _without(names, chosen_inputs + splits)
     unread = set(ignored) - {*by, *target, *group, *time}
     # The search for leaks needs identifiers that repeat, even if the model does not get them.
     if options.target is False:
-        watched = []
+        identifiers = []
     else:
-        watched = repeating_identifiers(grids[0], unread)
-    kinds |= dict.fromkeys(watched, "category")
-    unused = [*watched, *(name for name in group + time if name in ignored or name not in chosen + time)]
-    unread -= set(watched)
+        identifiers = repeating_identifiers(grids[0], unread)
+    kinds |= dict.fromkeys(identifiers, "category")
+    unused = [
+        *identifiers,
+        *(name for name in group + time if name in ignored or name not in chosen_inputs + time),
+    ]
+    unread -= set(identifiers)
     table = Table(grids, [name for name in names if name not in unread], kinds, options)
 
     source = TableSource(
         "rows", table.rows.__getitem__, None, *Source.places(pieces, table.sizes), table=table
     )
-    source.notes = [*unknown, *(note for grid in grids for note in grid.notes), *table.notes]
-    _read_structure(source, by, [name for name in splits if name in table.columns and name not in target])
+    source.notes = [*rename_notes, *(note for grid in grids for note in grid.notes), *table.notes]
+    _assign_clients_and_splits(
+        source, by, [name for name in splits if name in table.columns and name not in target]
+    )
     source.groups = groups_in(table, group)
     source.times = times_in(table, time)
     source.structure += unused
-    free = [name for name, each in table.columns.items() if each.filled and name not in source.structure]
-    if not files and not chosen:
-        files = [name for name in free if _names_images(table, name)][:1]
+    candidates = [
+        name for name, each in table.columns.items() if each.filled and name not in source.structure
+    ]
+    if not files and not chosen_inputs:
+        files = [name for name in candidates if _lists_image_files(table, name)][:1]
     if not target and options.target is None and "text" not in (options.task, schema.get("task")):
-        target = _guess_target(source, _without(free, chosen + files + time), bool(text))
+        target = _guess_target(source, _without(candidates, chosen_inputs + files + time), bool(text))
     months = [name for name in target if table.columns[name].has_months and name not in kinds]
     if months and "regression" not in (options.task, schema.get("task")):  # classes keep their names
         types = {**(options.types or {}), **dict.fromkeys(months, "category")}
         return read_tables(pieces, replace(options, types=types))
     source.target = target
-    source.labels = _labels(table, target)
+    source.labels = _target_values(table, target)
     if len(target) == 1:
         source.classes = grids[0].categories.get(target[0])
     else:
         source.classes = None
     if files:
-        return _images(source, files[0], pieces, options)
-    source.inputs = _without(chosen, target) or _guess_inputs(source, free)
-    source.notes[:0] = hints(table, [*target, *source.inputs])
+        return _images_from_column(source, files[0], pieces, options)
+    source.inputs = _without(chosen_inputs, target) or _guess_inputs(source, candidates)
+    source.notes[:0] = rename_hints(table, [*target, *source.inputs])
     texts = [name for name in source.inputs if table.columns[name].kind == "text"]
     if texts:
         if len(source.inputs) > 1:
@@ -171,47 +191,60 @@ def _without(names: Sequence[str], others: Sequence[str]) -> list[str]:
     return [name for name in names if name not in known]
 
 
-def _read_structure(source: TableSource, by: list[str], splits: list[str]) -> None:
-    """Take the clients and the parts from their columns."""
+def _assign_clients_and_splits(
+    source: TableSource, client_columns: list[str], split_columns: list[str]
+) -> None:
+    """Set each row's client and split in `source`, from the columns that name them.
+
+    One of `split_columns` is used only if all its values are names such as "train" and "test". Training
+    rows without a client are left out, with a warning.
+    """
     table = source.table
-    for name in splits:
+    for name in split_columns:
         column = table.columns[name]
         parts = {word: PART_NAMES.get(word.lower()) for word in column.categories}
         if "train" in parts.values() and all(parts.values()) and not source.parts.any():
             source.parts[:] = [PARTS.index(parts.get(word, "train")) for word in table.values(name)]
             source.structure.append(name)
             source.notes.append(f"the column {name!r} names the parts")
-    if len(by) > 1:
-        raise option_error("by", f"has {len(by)} columns; write one")
-    for name in by:
+    if len(client_columns) > 1:
+        raise option_error("by", f"has {len(client_columns)} columns; write one")
+    for name in client_columns:
         source.structure.append(name)
         source.owners = table.values(name)
-        nobody = ~source.owners.astype(bool) & (source.parts == 0)
-        if nobody.any() and np.array_equal(nobody, source.parts == 0):
+        lacks_client = ~source.owners.astype(bool) & (source.parts == 0)
+        if lacks_client.any() and np.array_equal(lacks_client, source.parts == 0):
             raise option_error(
                 "by", f"is {name!r}, which is empty in all rows for training; choose another column"
             )
-        if nobody.any():
-            source.parts[nobody] = LEFT_OUT
-            source.warnings.append(f"{nobody.sum():,} rows are left out, as they have no {name!r}")
+        if lacks_client.any():
+            source.parts[lacks_client] = LEFT_OUT
+            source.warnings.append(f"{lacks_client.sum():,} rows are left out, as they have no {name!r}")
 
 
-def _guess_target(source: TableSource, names: list[str], optional: bool) -> list[str]:
-    names = [name for name in names if not is_pandas_index(source.table, name)]
-    usual = [name for key in TARGETS for name in names if key_of(name) == key]
-    rest = [name for name in names if not _is_identifier(source.table, name)]
+def _guess_target(source: TableSource, candidates: list[str], optional: bool) -> list[str]:
+    """Guess the column to predict, and return it in a list, which is empty if there is none.
+
+    Prefer a name such as "label", then the only column that the test file lacks, and then the last column.
+    The last column is not taken if a target is `optional`, or if all candidates are texts.
+    """
+    candidates = [name for name in candidates if not is_pandas_index(source.table, name)]
+    usual_targets = [name for key in TARGETS for name in candidates if key_of(name) == key]
+    rest = [name for name in candidates if not _is_identifier(source.table, name)]
     grids = zip(source.table.grids, np.cumsum([0, *source.table.sizes]), source.table.sizes, strict=False)
     tests = [grid for grid, begin, size in grids if size and source.parts[begin] == PARTS.index("test")]
     if tests:
-        hidden = _without(rest, [name for grid in tests for name in grid.names])
+        absent_from_tests = _without(rest, [name for grid in tests for name in grid.names])
     else:
-        hidden = []
-    if len(hidden) == 1 and not usual:
-        source.notes.append(f"the target is {hidden[0]!r}, which {tests[0].name} lacks; else set 'target'")
-        return hidden
+        absent_from_tests = []
+    if len(absent_from_tests) == 1 and not usual_targets:
+        source.notes.append(
+            f"the target is {absent_from_tests[0]!r}, which {tests[0].name} lacks; else set 'target'"
+        )
+        return absent_from_tests
     only_texts = all(source.table.columns[name].kind == "text" for name in rest)
-    if usual or optional or only_texts:
-        return usual[:1]
+    if usual_targets or optional or only_texts:
+        return usual_targets[:1]
     lacking = [
         name for grid in source.table.grids if grid not in tests for name in _without(rest, grid.names)
     ]
@@ -220,12 +253,19 @@ def _guess_target(source: TableSource, names: list[str], optional: bool) -> list
     return rest[-1:]
 
 
-def _guess_inputs(source: TableSource, free: list[str]) -> list[str]:
+def _guess_inputs(source: TableSource, candidates: list[str]) -> list[str]:
+    """Choose the model's input columns: the candidates except the target, identifiers and free text.
+
+    Text is used if nothing else is left, or if a column "text" has only categories beside it. Notes on
+    unused columns are added to `source`.
+    """
     table = source.table
-    names = _without(free, source.target)
-    unnamed = [name for name in names if not _is_identifier(table, name)]
-    inputs = [name for name in unnamed if table.columns[name].kind != "text"] or unnamed
-    texts = [name for name in unnamed if key_of(name) == "text" and table.columns[name].kind == "text"]
+    names = _without(candidates, source.target)
+    non_identifiers = [name for name in names if not _is_identifier(table, name)]
+    inputs = [name for name in non_identifiers if table.columns[name].kind != "text"] or non_identifiers
+    texts = [
+        name for name in non_identifiers if key_of(name) == "text" and table.columns[name].kind == "text"
+    ]
     if texts and source.target and all(table.columns[name].kind == "category" for name in inputs):
         source.notes.append(f"the only input is the column {texts[0]!r}; else set 'columns'")
         return texts
@@ -243,35 +283,48 @@ def _guess_inputs(source: TableSource, free: list[str]) -> list[str]:
 
 
 def is_pandas_index(table: Table, name: str) -> bool:
-    """Tell whether a column was the index of a table of pandas, whose values may repeat."""
+    """Return True if the column `name` came from a DataFrame's index, such as `Unnamed: 0`.
+
+    Its values may repeat.
+    """
     if any(grid.names[at] == name for grid in table.grids for at in grid.index):
         return True
-    found = _INDEX.fullmatch(name)
-    if not found or found[1]:
-        return bool(found)
+    match = _INDEX.fullmatch(name)
+    if not match or match[1]:
+        return bool(match)
     return table.columns[name].kind == "number" and not (table.values(name) % 1).any()
 
 
 def _is_identifier(table: Table, name: str) -> bool:
+    """Return True if a column only identifies rows: a pandas index, or unique values under a
+    name like `id`.
+    """
     if is_pandas_index(table, name):
         return True
     if not _IDENTIFIER.fullmatch(name) or table.columns[name].kind == "vector":
         return False
     values = table.values(name, slice(min(1000, table.sizes[0] or 1000))).tolist()
     return len(set(values)) == len(values) and all(
-        not isinstance(each, float) or each % 1 == 0 for each in values
+        not isinstance(value, float) or value % 1 == 0 for value in values
     )
 
 
-def _names_images(table: Table, name: str) -> bool:
+def _lists_image_files(table: Table, name: str) -> bool:
+    """Return True if most of the first 20 values of the column `name` are names of local image files."""
     if table.columns[name].kind not in ("text", "category"):
         return False
     values = table.values(name, slice(20))
-    found = [each for each in values if each and each.lower().endswith(IMAGE_SUFFIXES) and "://" not in each]
-    return 2 * len(found) > len(values)
+    file_names = [
+        value for value in values if value and value.lower().endswith(IMAGE_SUFFIXES) and "://" not in value
+    ]
+    return 2 * len(file_names) > len(values)
 
 
-def _labels(table: Table, target: list[str]) -> Array | None:
+def _target_values(table: Table, target: list[str]) -> Array | None:
+    """Return the values of the `target` columns, or None if there are none.
+
+    Several columns are stacked into a numeric matrix, with yes and no as 1 and 0.
+    """
     columns = [table.values(name) for name in target]
     if len(columns) < 2:
         if columns:
@@ -280,7 +333,7 @@ def _labels(table: Table, target: list[str]) -> Array | None:
     for at, values in enumerate(columns):
         if values.dtype == object:
             try:
-                columns[at] = np.array([_TRUTH[each and each.lower()] for each in values], float)
+                columns[at] = np.array([_BOOLEAN_VALUES[cell and cell.lower()] for cell in values], float)
             except KeyError as error:
                 raise ValueError(
                     f"the column {target[at]!r} has {error}; several columns in 'target' need numbers, or "
@@ -289,13 +342,20 @@ def _labels(table: Table, target: list[str]) -> Array | None:
     return np.column_stack(columns)
 
 
-def _images(source: TableSource, column: str, pieces: Sequence[Piece], options: ReadOptions) -> Source:
-    from roleml.library.data.image_folders import named_images  # needs Pillow
+def _images_from_column(
+    source: TableSource, column: str, pieces: Sequence[Piece], options: ReadOptions
+) -> Source:
+    """Return the images whose file names are in a table's `column`, with the labels and clients of their
+    rows.
 
-    tables = [each.content if isinstance(each.content, Path) else Path.cwd() / "table" for each in pieces]
-    of_rows = np.array(tables, object).repeat(source.table.sizes).tolist()
+    `pieces` has the table files, in whose folders the images are searched.
+    """
+    from roleml.library.data.image_folders import read_listed_images  # needs Pillow
+
+    tables = [piece.content if isinstance(piece.content, Path) else Path.cwd() / "table" for piece in pieces]
+    table_of_each_row = np.array(tables, object).repeat(source.table.sizes).tolist()
     source.notes.append(f"the column {column!r} names the images; else list it in 'ignore'")
-    images = named_images(source, source.table.values(column).tolist(), of_rows, options)
+    images = read_listed_images(source, source.table.values(column).tolist(), table_of_each_row, options)
     images.groups = source.groups
     images.times = source.times
     images.listing = source

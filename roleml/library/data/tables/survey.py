@@ -12,44 +12,54 @@ import numpy as np
 
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.sources import Array, name_of, some
-from roleml.library.data.tables.cells import FEW, Numbers, Words, decisive, floats, parsed
+from roleml.library.data.tables.cells import (
+    FEW_DISTINCT,
+    Numbers,
+    Words,
+    find_unambiguous_decimal,
+    parse_column,
+    parse_floats,
+)
 from roleml.library.data.tables.grid import Grid
 from roleml.library.data.tables.values import (
     UNKNOWN,
     Percent,
-    Typed,
-    date_of,
-    iso_dates,
+    TypedNumber,
     may_be_value,
-    number_of,
+    parse_date,
+    parse_iso_dates,
+    parse_number,
 )
 
-__all__ = ["Style", "Survey", "kind_of"]
+__all__ = ["ColumnSurvey", "Style", "infer_column_type"]
 
 #: How a column is written: its `decimal` sign, the order of its `dates`, and its `unit`, which may be empty.
 #: A key is absent if the table does not tell.
 Style = dict[str, str]
 
 #: a column with more different words has texts
-MOST_CATEGORIES = 1000
+MAX_CATEGORIES = 1000
 #: units that change the value, so 5% and 5 cannot stand in one column
-_FACTORS = {"%", "k", "K", "M", "Mio", "bn", "$k", "$K", "$M", "$bn"}
+_SCALING_UNITS = {"%", "k", "K", "M", "Mio", "bn", "$k", "$K", "$M", "$bn"}
 _STYLES = {"number": (".", ","), "date": ("day-first", "month-first")}
 _OPTIONS = {"number": "decimal", "date": "dates"}
 #: a season such as 2019-20, among which 2010-11 is not a month
 _SEASON = re.compile(r"\d{4}[-/]\d\d")
 
 
-class Survey:
-    """The cells of one column of one file."""
+class ColumnSurvey:
+    """Statistics on the cells of one column of one file, from which its type and notation are inferred."""
 
     def __init__(self, grid: Grid, name: str, options: ReadOptions) -> None:
+        """Start empty statistics for inferring the type and notation of the column `name` of the table
+        `grid`.
+        """
         self.grid = grid
         self.name = name
         self._options = options
-        self.missing = {name_of(each).lower() for each in listed(options.missing)}
+        self.missing = {name_of(marker).lower() for marker in listed(options.missing)}
         #: the cells that are missing among numbers and dates, in lower case
-        self.gaps = UNKNOWN | self.missing if self.missing else UNKNOWN
+        self.missing_markers = UNKNOWN | self.missing if self.missing else UNKNOWN
         #: the number of cells of each kind: number, date, vector and word
         self.counts = Counter[str]()
         #: the first different words, and the first different cells of any kind
@@ -59,7 +69,7 @@ class Survey:
         self.values_among_words: set[str] = set()
         self.units: set[str] = set()
         #: True if a number other than 0 has no unit
-        self.bare = False
+        self.has_unitless = False
         self.shapes: set[tuple[int, ...]] = set()
         #: the decimal signs and orders of dates that some cell needs
         self.styles: set[str] = set()
@@ -71,29 +81,31 @@ class Survey:
         #: True if a number is typed, and if a spreadsheet shows one as a percentage
         self._typed = self._percent = False
         #: True if the file or an option tells the style
-        self._told = False
+        self._is_style_known = False
         #: True if a number has only digits
-        self._whole = False
+        self._has_integers = False
 
     def add(self, cells: Any) -> None:
-        """Count some cells."""
-        cells = parsed(cells, self.gaps)
+        """Add a chunk of the column's cells to the counts of numbers, dates and words, and note their
+        notation.
+        """
+        cells = parse_column(cells, self.missing_markers)
         if isinstance(cells, np.ndarray):
             self.counts["number" if cells.ndim == 1 else "vector"] += len(cells)
             self.shapes.add(cells.shape[1:])
-            self.bare = self._typed = True
+            self.has_unitless = self._typed = True
             return
         if isinstance(cells, Numbers):
             words = cells.sample
         else:
             words = cells.words
-        if len(self.distinct) <= FEW:
-            self.distinct.update(words[: 2 * FEW])
-        self._whole = self._whole or any(map(str.isdecimal, words))
+        if len(self.distinct) <= FEW_DISTINCT:
+            self.distinct.update(words[: 2 * FEW_DISTINCT])
+        self._has_integers = self._has_integers or any(map(str.isdecimal, words))
         if isinstance(cells, Numbers):
             self._signs.add(cells.sign)
             self.counts["number"] += int(np.count_nonzero(np.isfinite(cells.values)))
-            self.bare = True
+            self.has_unitless = True
             if cells.sign:  # its proof may be a number that stands for a missing one
                 self._classify(words[0])
             if self.words:
@@ -103,40 +115,52 @@ class Survey:
             else:
                 examples = words[:3]
             for cell in examples:
-                if cell.lower() not in self.gaps:
+                if cell.lower() not in self.missing_markers:
                     self._classify(cell)
-        elif set(map(type, words)) == {str} and (plain := floats(words)) is not None:
+        elif set(map(type, words)) == {str} and (plain := parse_floats(words)) is not None:
             self.counts["number"] += int(np.count_nonzero(np.isfinite(plain)[cells.codes]))
-            self.bare = self.bare or bool((abs(plain) > 0).any())
-            example = decisive(words, ".") or next((word for word in words if "." in word), None)
+            self.has_unitless = self.has_unitless or bool((abs(plain) > 0).any())
+            example = find_unambiguous_decimal(words, ".") or next(
+                (word for word in words if "." in word), None
+            )
             if example:
                 self._classify(example)
         else:
             self._add_words(cells)
 
     def _add_words(self, cells: Words) -> None:
-        known = {at: cell for at, cell in enumerate(cells.words) if cell.lower() not in self.gaps}
+        """Classify dictionary-encoded cells as numbers, dates or words, and add them to the
+        column's counts.
+        """
+        present = {
+            at: cell for at, cell in enumerate(cells.words) if cell.lower() not in self.missing_markers
+        }
         counts = cells.counts()
-        if len(known) > MOST_CATEGORIES and not self.words and iso_dates(list(known.values())) is not None:
-            self.counts["date"] += sum(map(counts.__getitem__, known))
-        elif len(self.words) > MOST_CATEGORIES and not any(map(may_be_value, known.values())):
-            self.counts["word"] += sum(map(counts.__getitem__, known))
+        if (
+            len(present) > MAX_CATEGORIES
+            and not self.words
+            and parse_iso_dates(list(present.values())) is not None
+        ):
+            self.counts["date"] += sum(map(counts.__getitem__, present))
+        elif len(self.words) > MAX_CATEGORIES and not any(map(may_be_value, present.values())):
+            self.counts["word"] += sum(map(counts.__getitem__, present))
         else:
-            for at, cell in known.items():
+            for at, cell in present.items():
                 self.counts[self._classify(cell)] += counts[at]
 
     def _classify(self, cell: str) -> str:
-        kind, values, unit = _meaning(cell)
+        """Return "number", "date" or "word" for a cell, and record its unit, decimal sign or date order."""
+        kind, values, unit = _interpret_cell(cell)
         if not values:
-            if len(self.words) <= MOST_CATEGORIES:
+            if len(self.words) <= MAX_CATEGORIES:
                 self.words.add(cell)
             return "word"
-        if self.words and len(self.values_among_words) <= MOST_CATEGORIES:
+        if self.words and len(self.values_among_words) <= MAX_CATEGORIES:
             self.values_among_words.add(cell)
         if unit and len(self.units) < 10:
             self.units.add(unit)
-        self.bare |= not unit and any(values.values())
-        if isinstance(cell, Typed):
+        self.has_unitless |= not unit and any(values.values())
+        if isinstance(cell, TypedNumber):
             self._typed = True
             self._percent = self._percent or isinstance(cell, Percent)
         elif len(values) == 1:
@@ -145,121 +169,142 @@ class Survey:
             self._ambiguous.setdefault(kind, cell)
         return kind
 
-    def fits(self, kind: str) -> bool:
-        """Tell whether the numbers that were converted in advance are right, after `decide`."""
+    def was_parsed_correctly(self, kind: str) -> bool:
+        """Return False if the column must be read again, because the first pass wrongly parsed it as floats.
+
+        That is so if its final type `kind` is not "number", or if `decide` has chosen another decimal
+        sign.
+        """
         return not self._signs or (kind == "number" and self._signs <= {"", self._style})
 
     def decide(self, kind: str, of_file: Collection[str], trained: Style | None = None) -> None:
-        """Choose the decimal sign or the order of dates.
+        """Choose the column's decimal sign if `kind` is "number", or its day and month order if it is "date".
 
-        `of_file` are the styles of all columns. `trained` is the style of this column in a training.
+        An explicit option wins. Next come the column's own cells, then `of_file`, the notations seen in
+        all columns of the file, and then `trained`, this column's notation in the model's training data.
 
         Raises:
             ValueError: neither the file nor the training tells.
         """
-        both = _STYLES[kind]
+        choices = _STYLES[kind]
         cell = self._ambiguous.get(kind)
         option = _OPTIONS[kind]
-        found = [each for each in both if each in self.styles] or [each for each in both if each in of_file]
+        proven = [style for style in choices if style in self.styles] or [
+            style for style in choices if style in of_file
+        ]
         delimiter = self.grid.delimiter
-        given = getattr(self._options, option)
-        earlier = (trained or {}).get(option)
-        self._told = bool(given or len(found) == 1 or cell)
-        if given:
-            self._style = given
-        elif len(found) == 1 or cell is None:
-            self._style = (found or both)[0]
-            if cell and self._whole and self._style in cell and self._style not in self.styles:
+        configured = getattr(self._options, option)
+        trained_style = (trained or {}).get(option)
+        self._is_style_known = bool(configured or len(proven) == 1 or cell)
+        if configured:
+            self._style = configured
+        elif len(proven) == 1 or cell is None:
+            self._style = (proven or choices)[0]
+            if cell and self._has_integers and self._style in cell and self._style not in self.styles:
                 self.grid.note(
                     f"{cell!r} in {self.name!r} is read as a fraction, like the other columns; if its sign "
                     "separates thousands, remove it"
                 )
-        elif not found and earlier in both:
-            self._style = str(earlier)
-            if kind == "number" and earlier not in cell:
-                meant = name_of(number_of(cell)[0][self._style])
-                self.grid.note(f"{cell!r} is read as {meant}, as in the training; else set 'decimal'")
-        elif kind == "number" and not found and (delimiter == "," or (delimiter != ";" and "." in cell)):
+        elif not proven and trained_style in choices:
+            self._style = str(trained_style)
+            if kind == "number" and trained_style not in cell:
+                value = name_of(parse_number(cell)[0][self._style])
+                self.grid.note(f"{cell!r} is read as {value}, as in the training; else set 'decimal'")
+        elif kind == "number" and not proven and (delimiter == "," or (delimiter != ";" and "." in cell)):
             self._style = "."
             if "," in cell:
                 self.grid.note(f"the comma in {cell!r} separates thousands; else set 'decimal'")
         else:
             raise ValueError(
                 f"{cell!r} in the column {self.name!r} of {self.grid.name} can be read in two ways; set "
-                f"{option!r} to {both[0]!r} or {both[1]!r}"
+                f"{option!r} to {choices[0]!r} or {choices[1]!r}"
             )
 
     def style(self, kind: str) -> Style:
-        """Return how the numbers or dates are written, as far as the file shows it."""
-        found = {_OPTIONS[kind]: self._style} if self._told else {}
-        if kind == "number" and (self.units or self.bare):
-            found["unit"] = min(self.units, default="%" if self._percent else "")
-        return found
+        """Return the column's notation, such as `{"decimal": ",", "unit": "kg"}` or `{"dates": "day-first"}`.
 
-    def check_unit(self, trained: str | None, largest: float) -> None:
-        """Raise ValueError if the numbers have another unit than in a training. `largest` is their size."""
+        `kind` is "number" or "date". A key is absent if the file does not show it.
+        """
+        style = {_OPTIONS[kind]: self._style} if self._is_style_known else {}
+        if kind == "number" and (self.units or self.has_unitless):
+            style["unit"] = min(self.units, default="%" if self._percent else "")
+        return style
+
+    def check_unit(self, training_unit: str | None, max_magnitude: float) -> None:
+        """Raise ValueError if the column's numbers have another unit, such as `%`, than in the training data.
+
+        `training_unit` is "" for no unit, and None if unknown. `max_magnitude` is the largest absolute
+        value, which tells fractions from percentages. A harmless difference only adds a note.
+        """
         where = f"the column {self.name!r}"
         units = set(self.units)
         if self._percent:
             units.add("%")
-        if trained is None or (not units and not self.bare):
+        if training_unit is None or (not units and not self.has_unitless):
             return
-        others = sorted(units - {trained})
+        others = sorted(units - {training_unit})
         if others:
-            if not trained and len(units) == 1 and others[0] not in _FACTORS:
+            if not training_unit and len(units) == 1 and others[0] not in _SCALING_UNITS:
                 self.grid.note(f"{where} has the unit {others[0]!r}, and had none in the training")
                 return
-            found = f"the unit {others[0]!r}"
-        elif trained not in _FACTORS or not self.bare or self._percent:
+            problem = f"the unit {others[0]!r}"
+        elif training_unit not in _SCALING_UNITS or not self.has_unitless or self._percent:
             return
-        elif trained == "%" and self._typed and largest <= 1:
+        elif training_unit == "%" and self._typed and max_magnitude <= 1:
             self.grid.note(f"{where} had percent signs in the training, so 0.5 is read as 50%")
             return
         else:
-            found = "numbers without a unit"
+            problem = "numbers without a unit"
         raise ValueError(
-            f"{where} of {self.grid.name} has {found}, and the training had "
-            f"{repr(trained) if trained else 'no unit'}; convert the values to the form of the training"
+            f"{where} of {self.grid.name} has {problem}, and the training had "
+            f"{repr(training_unit) if training_unit else 'no unit'}; convert the values to the form of the training"
         )
 
     def values(self, kind: str, cells: Any, lines: Sequence[int]) -> Array:
-        """Return numbers or dates as floats, with NaN for missing and infinite ones.
+        """Parse cells of the `kind` "number" or "date" as floats, with NaN for missing and infinite values.
+
+        Dates become days since 1970. `lines` has the cells' line numbers, for error messages.
 
         Raises:
             ValueError: a cell is something else.
         """
         if kind == "date" and isinstance(cells, np.ndarray):
             cells = list(map(name_of, cells))
-        cells = parsed(cells, self.gaps, numbers=False)
+        cells = parse_column(cells, self.missing_markers, numbers=False)
         if isinstance(cells, Words):
-            found = self._of_words(kind, cells, lines)[cells.codes]
+            values = self._parse_distinct_cells(kind, cells, lines)[cells.codes]
         elif isinstance(cells, Numbers):
-            found = cells.values.astype(np.float64)
+            values = cells.values.astype(np.float64)
         else:
-            found = cells.astype(np.float64)
-        found[np.isinf(found)] = np.nan
-        for mark in self.missing:
-            found[found == number_of(mark)[0].get(".", np.nan)] = np.nan
+            values = cells.astype(np.float64)
+        values[np.isinf(values)] = np.nan
+        for marker in self.missing:
+            values[values == parse_number(marker)[0].get(".", np.nan)] = np.nan
             if self._style == ",":
-                number = floats([mark], ",")
+                number = parse_floats([marker], ",")
                 if number is not None:
-                    found[found == number] = np.nan
-        return found
+                    values[values == number] = np.nan
+        return values
 
-    def _of_words(self, kind: str, cells: Words, lines: Sequence[int]) -> Array:
+    def _parse_distinct_cells(self, kind: str, cells: Words, lines: Sequence[int]) -> Array:
+        """Parse each distinct string in `cells` as the `kind` "number" or "date", with NaN for missing
+        values.
+
+        Raise ValueError for any other string, with its line number from `lines`.
+        """
         if self._style == ".":
-            plain = floats(cells.words)
+            plain = parse_floats(cells.words)
             if plain is not None:
                 return plain
-        places = [at for at, cell in enumerate(cells.words) if cell.lower() not in self.gaps]
-        found = np.full(len(cells.words), np.nan)
+        places = [at for at, cell in enumerate(cells.words) if cell.lower() not in self.missing_markers]
+        result = np.full(len(cells.words), np.nan)
         words = [cells.words[at] for at in places]
         if kind == "date":
-            dates = iso_dates(words)
+            dates = parse_iso_dates(words)
             if dates is not None:
-                found[places] = dates
-                return found
-        values = [self._value(kind, cell) for cell in words]
+                result[places] = dates
+                return result
+        values = [self._parse_cell(kind, cell) for cell in words]
         if None in values:
             at = places[values.index(None)]
             raise ValueError(
@@ -267,44 +312,56 @@ class Survey:
                 f"{cells.words[at]!r} in the column {self.name!r}, which is not a {kind}; correct it, list "
                 f"it in 'missing', or write 'types: {{{self.name}: category}}'"
             )
-        found[places] = values
-        return found
+        result[places] = values
+        return result
 
-    def _value(self, kind: str, cell: str) -> float | None:
-        own, values, _ = _meaning(cell)
-        if own != kind:
+    def _parse_cell(self, kind: str, cell: str) -> float | None:
+        """Parse one cell as the `kind` "number" or "date" in the column's notation.
+
+        Return None if it is not one.
+        """
+        detected_kind, values, _ = _interpret_cell(cell)
+        if detected_kind != kind:
             if kind != "date":
                 return None
-            values = date_of(cell)
+            values = parse_date(cell)
         return values.get(self._style, next(iter(values.values()), None))
 
 
 @lru_cache(1 << 15, typed=True)
-def _value_of(cell: str) -> tuple[str, Mapping[str, float], str]:
-    values, unit = number_of(cell)
+def _parse_number_or_date(cell: str) -> tuple[str, Mapping[str, float], str]:
+    """Parse a cell as a number, or else as a date, and return `(type, value by notation, unit)`.
+
+    For example, `1,5 kg` gives `("number", {",": 1.5}, "kg")`. The mapping is empty if the cell is
+    neither.
+    """
+    values, unit = parse_number(cell)
     if values:
         return ("number", values, unit)
-    return ("date", date_of(cell), "")
+    return ("date", parse_date(cell), "")
 
 
-def _meaning(cell: str) -> tuple[str, Mapping[str, float], str]:
-    """Return the kind of a cell, its value in each style, and its unit. A word has no values."""
+def _interpret_cell(cell: str) -> tuple[str, Mapping[str, float], str]:
+    """Return a cell's type, its value in each possible notation, and its unit.
+
+    `1,234 kg` gives `("number", {".": 1234.0, ",": 1.234}, "kg")`. The mapping is empty for ordinary text.
+    """
     if may_be_value(cell):
-        return _value_of(cell)
+        return _parse_number_or_date(cell)
     return ("word", {}, "")
 
 
-def kind_of(surveys: Sequence[Survey]) -> str:
-    """Return the kind of a column, from its cells in all files: number, date, vector, category or text.
+def infer_column_type(surveys: Sequence[ColumnSurvey]) -> str:
+    """Infer a column's type from its statistics in all files: number, date, vector, category or text.
 
     A few different words among many different numbers are mistakes, which the second pass reports.
 
     Raises:
         ValueError: the numbers have different units.
     """
-    counts = sum((each.counts for each in surveys), Counter[str]())
-    words, distinct, among, units, shapes = (
-        {value for each in surveys for value in getattr(each, name)}
+    counts = sum((survey.counts for survey in surveys), Counter[str]())
+    words, distinct, values_among_words, units, shapes = (
+        {value for survey in surveys for value in getattr(survey, name)}
         for name in ("words", "distinct", "values_among_words", "units", "shapes")
     )
     total = counts.total()
@@ -317,16 +374,16 @@ def kind_of(surveys: Sequence[Survey]) -> str:
     if kind == "date" and any(map(_SEASON.fullmatch, words)) and len(words) > 1:
         return "category"
     mixed = counts["word"] > len(words) or 0 < counts[kind] <= 2 * counts["word"]
-    if len(distinct) <= FEW and (len(units) > 1 or mixed):  # such as 0, 1, 2, 3+
+    if len(distinct) <= FEW_DISTINCT and (len(units) > 1 or mixed):  # such as 0, 1, 2, 3+
         return "category"
-    if len(words) <= 5 and len(among) > 20:
-        least = 0.0
+    if len(words) <= 5 and len(values_among_words) > 20:
+        min_fraction = 0.0
     elif len(words) <= 20:
-        least = 0.5
+        min_fraction = 0.5
     else:
-        least = 0.9
-    if counts[kind] >= least * total and len(units) < 10:
-        if units & _FACTORS and any(each.bare for each in surveys):
+        min_fraction = 0.9
+    if counts[kind] >= min_fraction * total and len(units) < 10:
+        if units & _SCALING_UNITS and any(survey.has_unitless for survey in surveys):
             units.add("none")
         if len(units) > 1:
             raise ValueError(
@@ -334,7 +391,7 @@ def kind_of(surveys: Sequence[Survey]) -> str:
                 f"one unit, or write 'types: {{{first.name}: category}}' or 'ignore: [{first.name}]'"
             )
         return kind
-    many = len(words) > min(MOST_CATEGORIES, max(20, counts["word"] / 2)) or len(words) == total > 7
-    if many or len(units) >= 10 or len(among) > MOST_CATEGORIES:
+    has_many_words = len(words) > min(MAX_CATEGORIES, max(20, counts["word"] / 2)) or len(words) == total > 7
+    if has_many_words or len(units) >= 10 or len(values_among_words) > MAX_CATEGORIES:
         return "text"
     return "category"

@@ -12,15 +12,22 @@ from typing import Any
 import numpy as np
 
 from roleml.library.data.options import ReadOptions
-from roleml.library.data.sources import Array, Store, as_typed, is_code, key_of, tidy
-from roleml.library.data.tables.cells import Cells, Words, parsed
+from roleml.library.data.sources import (
+    Array,
+    SpooledArray,
+    is_code,
+    key_of,
+    normalise_typography,
+    normalise_whitespace,
+)
+from roleml.library.data.tables.cells import Cells, Words, parse_column
 from roleml.library.data.tables.formats import as_cell
 from roleml.library.data.tables.grid import Chunk, Grid, check_size
 from roleml.library.data.tables.progress import Progress
-from roleml.library.data.tables.survey import Style, Survey, kind_of
-from roleml.library.data.tables.values import MISSING, is_value
+from roleml.library.data.tables.survey import ColumnSurvey, Style, infer_column_type
+from roleml.library.data.tables.values import MISSING, is_number_or_date
 
-__all__ = ["Column", "Table", "common_names"]
+__all__ = ["Column", "Table", "unify_column_names"]
 
 
 @dataclass
@@ -44,13 +51,19 @@ class Column:
 
     @property
     def place(self) -> slice:
+        """The slice of a row of the matrix `Table.rows` that holds this column's values."""
         return slice(self.at, self.at + math.prod(self.shape))
 
 
-def common_names(grids: Sequence[Grid], known: Iterable[str] = ()) -> list[str]:
-    """Give a column one name in all grids: that in `known`, or the most frequent. Return all names."""
-    usual = Counter(name for grid in grids for name in grid.names).most_common()
-    spelling = {key_of(name): name for name, _ in reversed(usual)} | {key_of(name): name for name in known}
+def unify_column_names(grids: Sequence[Grid], known: Iterable[str] = ()) -> list[str]:
+    """Rename columns in place so that all tables spell them alike, as with `Sale Price` and `sale_price`.
+
+    The spelling in `known` wins, or else the most frequent one. Return the names of all columns.
+    """
+    by_frequency = Counter(name for grid in grids for name in grid.names).most_common()
+    spelling = {key_of(name): name for name, _ in reversed(by_frequency)} | {
+        key_of(name): name for name in known
+    }
     for grid in grids:
         keys = list(map(key_of, grid.names))
         count = Counter(keys)
@@ -72,184 +85,235 @@ class Table:
     def __init__(
         self, grids: Sequence[Grid], names: Collection[str], kinds: Mapping[str, str], options: ReadOptions
     ) -> None:
+        """Read the columns `names` from the files in `grids`, infer their types, and convert them to one
+        matrix.
+
+        `kinds` fixes the types of some columns, as in `{"zip": "category"}`.
+        """
         self.grids = grids
         self.notes: list[str] = []
         self._trained: Mapping[str, Style] = (options.schema or {}).get("styles") or {}
-        as_words = {name for name, kind in kinds.items() if kind != "number"}
+        string_columns = {name for name, kind in kinds.items() if kind != "number"}
         while True:
-            surveys = [_Surveyed(grid, set(names), as_words, options) for grid in grids]
+            surveys = [_ScannedFile(grid, set(names), string_columns, options) for grid in grids]
             #: the number of rows of each grid
-            self.sizes = [each.size for each in surveys]
+            self.sizes = [file.size for file in surveys]
             if not sum(self.sizes):
                 raise ValueError(f"{grids[0].name} has no rows of data")
-            self.columns = self._columns(names, kinds, surveys)
-            unfit = {name for each in surveys for name in self._decide(each.surveys)}
-            if not unfit:
+            self.columns = self._lay_out_columns(names, kinds, surveys)
+            misparsed = {name for file in surveys for name in self._choose_notations(file.surveys)}
+            if not misparsed:
                 break
-            as_words |= unfit
+            string_columns |= misparsed
         self._width = sum(math.prod(column.shape) for column in self.columns.values())
-        with Store() as rows, Store() as texts:
-            for each in surveys:
-                self._convert(each, rows, texts)
+        with SpooledArray() as rows, SpooledArray() as texts:
+            for file in surveys:
+                self._convert_file(file, rows, texts)
             self.rows = rows.array(np.float64).reshape(sum(self.sizes), self._width)
             self.texts = texts.array(np.uint8)
         for name, column in self.columns.items():
             if column.kind in ("number", "date"):
-                self._compare_styles(name, [each.surveys[name] for each in surveys if name in each.surveys])
+                self._record_notation(name, [file.surveys[name] for file in surveys if name in file.surveys])
             else:
-                self._join_spellings(name, column)
+                self._merge_category_spellings(name, column)
 
     def values(self, name: str, indices: Array | slice = slice(None)) -> Array:
-        """Return values of a column: floats with NaN, or strings with None."""
-        column = self.columns[name]
-        found: Array = self.rows[indices, column.place].reshape(-1, *column.shape)
-        if column.kind == "category":
-            found = np.array([*column.categories, None], object)[np.fmax(found, -1).astype(int)]
-        if column.kind == "text":
-            places = np.nan_to_num(found).astype(int).tolist()
-            return np.array(
-                [self.texts[begin:end].tobytes().decode() or None for begin, end in places], object
-            )
-        return found
+        """Return the column `name` at the rows `indices`.
 
-    def _columns(
-        self, names: Iterable[str], kinds: Mapping[str, str], surveyed: Sequence[_Surveyed]
+        Missing values are NaN in floats, and None in strings.
+        """
+        column = self.columns[name]
+        values: Array = self.rows[indices, column.place].reshape(-1, *column.shape)
+        if column.kind == "category":
+            values = np.array([*column.categories, None], object)[np.fmax(values, -1).astype(int)]
+        if column.kind == "text":
+            spans = np.nan_to_num(values).astype(int).tolist()
+            return np.array(
+                [self.texts[begin:end].tobytes().decode() or None for begin, end in spans], object
+            )
+        return values
+
+    def _lay_out_columns(
+        self, names: Iterable[str], kinds: Mapping[str, str], files: Sequence[_ScannedFile]
     ) -> dict[str, Column]:
+        """Return the type of each column and its offset in a row of the table's matrix, by name.
+
+        A type comes from `kinds`, or else is inferred from the cell statistics of all `files`.
+        """
         columns = {}
-        at = 0
+        offset = 0
         for name in names:
-            own = [each.surveys[name] for each in surveyed if name in each.surveys]
-            kind = kinds.get(name) or kind_of(own)
-            shapes = (shape for each in own for shape in each.shapes)
+            surveys = [each.surveys[name] for each in files if name in each.surveys]
+            kind = kinds.get(name) or infer_column_type(surveys)
+            shapes = (shape for each in surveys for shape in each.shapes)
             if kind == "vector":
                 shape = next(shapes)
             elif kind == "text":
                 shape = (2,)
             else:
                 shape = ()
-            months = kind == "date" and not any(is_value(cell) for each in own for cell in each.distinct)
-            columns[name] = Column(kind, at, shape, has_months=months)
-            at += math.prod(shape)
+            has_months = kind == "date" and not any(
+                is_number_or_date(cell) for each in surveys for cell in each.distinct
+            )
+            columns[name] = Column(kind, offset, shape, has_months=has_months)
+            offset += math.prod(shape)
         return columns
 
-    def _decide(self, surveys: Mapping[str, Survey]) -> list[str]:
-        """Choose the styles of a file. Return the columns that have to be read again, as words."""
-        typed = [each for name, each in surveys.items() if self.columns[name].kind in ("number", "date")]
-        # A column that is written as in the training says nothing new about the other columns.
-        styles = {
-            style for each in typed for style in each.styles - {*self._trained.get(each.name, {}).values()}
-        }
-        every = {style for each in typed for style in each.styles}
-        for each in typed:
-            trained = self._trained.get(each.name, {})
-            evidence = styles if trained.keys() - {"unit"} else every
-            each.decide(self.columns[each.name].kind, evidence, trained)
-        return [name for name, each in surveys.items() if not each.fits(self.columns[name].kind)]
+    def _choose_notations(self, surveys: Mapping[str, ColumnSurvey]) -> list[str]:
+        """Choose the decimal sign or date order of each column of one file, from its cell statistics.
 
-    def _convert(self, surveyed: _Surveyed, rows: Store, texts: Store) -> None:
-        for lines, columns in surveyed.chunks():
+        Return the columns that the first pass wrongly parsed as floats, which must be read again as
+        strings.
+        """
+        numeric = [
+            survey for name, survey in surveys.items() if self.columns[name].kind in ("number", "date")
+        ]
+        # A column that is written as in the training says nothing new about the other columns.
+        new_styles = {
+            style
+            for survey in numeric
+            for style in survey.styles - {*self._trained.get(survey.name, {}).values()}
+        }
+        all_styles = {style for survey in numeric for style in survey.styles}
+        for survey in numeric:
+            trained = self._trained.get(survey.name, {})
+            evidence = new_styles if trained.keys() - {"unit"} else all_styles
+            survey.decide(self.columns[survey.name].kind, evidence, trained)
+        return [
+            name
+            for name, survey in surveys.items()
+            if not survey.was_parsed_correctly(self.columns[name].kind)
+        ]
+
+    def _convert_file(self, file: _ScannedFile, rows: SpooledArray, texts: SpooledArray) -> None:
+        """Convert the buffered cells of one file to float64 rows, and append these to `rows`.
+
+        Free text is appended to `texts`, and its row holds the byte offsets.
+        """
+        for lines, columns in file.chunks():
             block = np.empty((self._width, len(lines)))
-            if len(surveyed.surveys) < len(self.columns):
+            if len(file.surveys) < len(self.columns):
                 block.fill(np.nan)
-            for (name, survey), cells in zip(surveyed.surveys.items(), columns, strict=True):
+            for (name, survey), cells in zip(file.surveys.items(), columns, strict=True):
                 column = self.columns[name]
                 if column.kind in ("category", "text"):
-                    values = _coded(cells, column, MISSING | survey.missing, texts)
+                    values = _encode_strings(cells, column, MISSING | survey.missing, texts)
                 else:
                     values = survey.values(column.kind, cells, lines)
                 block[column.place] = values.reshape(len(lines), -1).T
                 column.filled += int(np.count_nonzero(np.isfinite(block[column.at])))
             for begin in range(0, len(lines), 2048):  # parts that fit in the processor's cache
                 rows.add(block[:, begin : begin + 2048].T.tobytes())
-            surveyed.progress.add(len(lines))
+            file.progress.add(len(lines))
 
-    def _compare_styles(self, name: str, surveys: Sequence[Survey]) -> None:
-        """Record the style of a column. Raises ValueError if its unit is not that of the training."""
+    def _record_notation(self, name: str, surveys: Sequence[ColumnSurvey]) -> None:
+        """Record the decimal sign, date order and unit of the column `name`, where all files agree on them.
+
+        `surveys` has its statistics in each file. Raise ValueError if its unit differs from the training
+        data's.
+        """
         column = self.columns[name]
-        found = {pair for each in surveys for pair in each.style(column.kind).items()}
-        if len(found) > 1 and any(key == "unit" and value for key, value in found):
-            found.discard(("unit", ""))
+        styles = {pair for survey in surveys for pair in survey.style(column.kind).items()}
+        if len(styles) > 1 and any(key == "unit" and value for key, value in styles):
+            styles.discard(("unit", ""))
         if len(surveys) > 1:
-            keys: dict[str, int] = Counter(key for key, _ in found)
+            keys: dict[str, int] = Counter(key for key, _ in styles)
         else:
             keys = {}
-        column.style = {key: value for key, value in sorted(found) if keys.get(key, 1) == 1}
+        column.style = {key: value for key, value in sorted(styles) if keys.get(key, 1) == 1}
         unit = self._trained.get(name, {}).get("unit")
         if column.kind == "number" and unit is not None:
             if unit == "%":
                 largest = np.nanmax(np.abs(self.values(name)), initial=0)
             else:
                 largest = 0
-            for each in surveys:
-                each.check_unit(unit, largest)
+            for survey in surveys:
+                survey.check_unit(unit, largest)
 
-    def _join_spellings(self, name: str, column: Column) -> None:
-        """Read `Paris`, `paris` and `Paris.` as the most frequent one. The codes `a` and `A` stay apart."""
-        alike = defaultdict(list)
+    def _merge_category_spellings(self, name: str, column: Column) -> None:
+        """Merge a column's categories such as `Paris`, `paris` and `Paris.` into the most frequent spelling.
+
+        Short codes such as `a` and `A` stay distinct. A note tells the user about the merge.
+        """
+        variants = defaultdict(list)
         for word in column.codes:
-            usual = word in (word.lower(), word.upper(), word.title(), word.capitalize())
-            if usual and not is_code(word):
+            has_usual_case = word in (word.lower(), word.upper(), word.title(), word.capitalize())
+            if has_usual_case and not is_code(word):
                 key = word.lower()
             else:
                 key = word
-            alike[as_typed(key).removesuffix(".")].append(word)
-        meant: dict[str, str] = {}
-        for key, words in alike.items():
+            variants[normalise_typography(key).removesuffix(".")].append(word)
+        canonical: dict[str, str] = {}
+        for key, words in variants.items():
             if key in ("true", "false"):
                 best = key
             else:
                 best = max(sorted(words), key=column.counts.__getitem__)
-            meant |= dict.fromkeys(words, best)
-        column.categories = [meant[word] for word in column.codes]
-        joined = next((words for words in alike.values() if len(words) > 1), None)
+            canonical |= dict.fromkeys(words, best)
+        column.categories = [canonical[word] for word in column.codes]
+        joined = next((words for words in variants.values() if len(words) > 1), None)
         if joined:
             self.notes.append(f"spellings such as {joined[0]!r} and {joined[1]!r} in {name!r} count as one")
 
 
-class _Surveyed:
-    """The surveys of the columns of a grid, and their chunks, which wait in a `Store` for the conversion."""
+class _ScannedFile:
+    """One table file after the first pass: statistics on each column, and the buffered cells to convert."""
 
-    def __init__(self, grid: Grid, names: set[str], as_words: set[str], options: ReadOptions) -> None:
-        self.surveys = {name: Survey(grid, name, options) for name in grid.names if name in names}
+    def __init__(self, grid: Grid, names: set[str], string_columns: set[str], options: ReadOptions) -> None:
+        """Read a table once, collect statistics on the columns `names`, and buffer their cells for
+        conversion.
+
+        The `string_columns` are never parsed as floats in this pass.
+        """
+        self.surveys = {name: ColumnSurvey(grid, name, options) for name in grid.names if name in names}
         places = {name: at for at, name in enumerate(grid.names)}
         self.size = 0
         self.progress = Progress(grid.name)
         self._places: list[tuple[int, int]] = []
-        with Store() as store:
+        with SpooledArray() as store:
             for lines, columns in grid.chunks():
                 check_size(grid.name, self.size + len(lines), len(places), "at least ")
-                own = [
-                    parsed(columns[places[name]], survey.gaps, numbers=name not in as_words)
+                parsed_columns = [
+                    parse_column(
+                        columns[places[name]], survey.missing_markers, numbers=name not in string_columns
+                    )
                     for name, survey in self.surveys.items()
                 ]
-                for survey, cells in zip(self.surveys.values(), own, strict=True):
+                for survey, cells in zip(self.surveys.values(), parsed_columns, strict=True):
                     survey.add(cells)
                 self.size += len(lines)
-                self._places.append(store.add(pickle.dumps((lines, own), pickle.HIGHEST_PROTOCOL)))
+                self._places.append(store.add(pickle.dumps((lines, parsed_columns), pickle.HIGHEST_PROTOCOL)))
                 self.progress.add(len(lines))
             self._stored = store.array(np.uint8)
         self.progress.total(self.size)
 
     def chunks(self) -> Iterator[Chunk]:
+        """Yield the `(line numbers, columns)` chunks that the first pass over the file has buffered."""
         return (pickle.loads(self._stored[begin:end].data) for begin, end in self._places)
 
 
-def _coded(cells: Any, column: Column, missing: Collection[str], texts: Store) -> Array:
-    """Return the numbers of categories, or the places of texts."""
+def _encode_strings(
+    cells: Any, column: Column, missing_markers: Collection[str], texts: SpooledArray
+) -> Array:
+    """Encode the cells of a category or text column as numbers, with NaN for missing cells.
+
+    A category gives its code, which is registered in `column`. A text is appended to `texts`, and gives
+    its start and end offsets.
+    """
     if isinstance(cells, Words):
-        found = cells
+        dictionary = cells
     else:
-        found = Cells(list(map(as_cell, cells))).words()
-    present = [at for at, cell in enumerate(found.words) if cell.lower() not in missing]
-    values = np.full((len(found.words), *column.shape), np.nan)
+        dictionary = Cells(list(map(as_cell, cells))).words()
+    present = [at for at, cell in enumerate(dictionary.words) if cell.lower() not in missing_markers]
+    values = np.full((len(dictionary.words), *column.shape), np.nan)
     if column.kind == "text":
-        encoded = [as_cell(found.words[at]).encode(errors="replace") for at in present]
+        encoded = [as_cell(dictionary.words[at]).encode(errors="replace") for at in present]
         ends = texts.add(b"".join(encoded))[0] + np.cumsum([0, *map(len, encoded)])
         values[present] = np.column_stack([ends[:-1], ends[1:]])
     else:
-        counts = found.counts()
+        counts = dictionary.counts()
         for at in present:
-            word = tidy(found.words[at])
+            word = normalise_whitespace(dictionary.words[at])
             values[at] = column.codes.setdefault(word, len(column.codes))
             column.counts[word] += counts[at]
-    return np.asarray(values[found.codes])
+    return np.asarray(values[dictionary.codes])

@@ -15,12 +15,12 @@ __all__ = [
     "MISSING",
     "UNKNOWN",
     "Percent",
-    "Typed",
-    "date_of",
-    "is_value",
-    "iso_dates",
+    "TypedNumber",
+    "is_number_or_date",
     "may_be_value",
-    "number_of",
+    "parse_date",
+    "parse_iso_dates",
+    "parse_number",
 ]
 
 #: missing values in any column, in lower case
@@ -53,21 +53,24 @@ may_be_value = re.compile(
 ).match
 
 
-class Typed(str):
+class TypedNumber(str):
     """A cell that is a number by its type, as in Excel or JSON. No decimal sign changes its value."""
 
     __slots__ = ()
 
 
-class Percent(Typed):
+class Percent(TypedNumber):
     """A typed number that a spreadsheet shows as a percentage: 0.82 for 82%."""
 
     __slots__ = ()
 
 
-def number_of(cell: str) -> tuple[dict[str, float], str]:
-    """Return the value of a cell for each decimal sign with which it is a number, and its unit."""
-    if isinstance(cell, Typed):
+def parse_number(cell: str) -> tuple[dict[str, float], str]:
+    """Parse a cell as a number, and return its value for each possible decimal sign, and its unit.
+
+    `1,234 kg` gives `({".": 1234.0, ",": 1.234}, "kg")`. The dict is empty if the cell is not a number.
+    """
+    if isinstance(cell, TypedNumber):
         return dict.fromkeys(".,", float(cell)), ""
     text = unicodedata.normalize("NFKC", cell).replace("−", "-")
     if text.startswith("(") and text.endswith(")"):  # as accountants write it
@@ -80,51 +83,57 @@ def number_of(cell: str) -> tuple[dict[str, float], str]:
     sign = "-" * ("-" in first + second + last)
     values = {}
     for decimal, pattern in _DIGITS.items():
-        found = pattern.fullmatch(digits)
-        if found:
-            whole = "".join(filter(str.isdecimal, found[1]))
-            values[decimal] = float(f"{sign}{whole}.{found[2] or 0}{exponent}")
+        digit_match = pattern.fullmatch(digits)
+        if digit_match:
+            whole = "".join(filter(str.isdecimal, digit_match[1]))
+            values[decimal] = float(f"{sign}{whole}.{digit_match[2] or 0}{exponent}")
             if unit == "%":
                 values[decimal] /= 100
     return values, unit
 
 
-def date_of(cell: str) -> dict[str, float]:
-    """Return the days since 1970 for each order, `day-first` and `month-first`, in which a cell is a date.
+def parse_date(cell: str) -> dict[str, float]:
+    """Parse a cell as a date, and return its days since 1970 for each valid order: "day-first",
+    "month-first".
+
+    The dict is empty if the cell is not a date.
 
     A month stands for its first day.
     """
     month = _MONTH.fullmatch(cell.lower())
     if month:
-        first = _days(month[1] or month[4], month[2] or month[3][:-1], "1")
+        first = _days_since_1970(month[1] or month[4], month[2] or month[3][:-1], "1")
         if first is None:
             return {}
         return dict.fromkeys(("day-first", "month-first"), float(first))
     match = _DATE.fullmatch(cell.lower())
     if not match:
         return {}
-    a, between, b, c, hour, minute, second, half, zone, zone_hours, zone_minutes = match.groups("")
+    a, separator, b, c, hour, minute, second, am_or_pm, zone, zone_hours, zone_minutes = match.groups("")
     orders = [(c, b, a), (c, a, b)]
     if a.isdecimal() and len(a) == 4:
         orders = [(a, b, c)] * 2
     elif a.isalpha():
         orders = [(c, a, b)] * 2
-    elif b.isalpha() or between == ".":
+    elif b.isalpha() or separator == ".":
         orders = [(c, b, a)] * 2
-    if half:
-        hours = int(hour) % 12 + 12 * (half == "pm")
+    if am_or_pm:
+        hours = int(hour) % 12 + 12 * (am_or_pm == "pm")
     else:
         hours = int(hour or 0)
     offset = int(zone_hours or 0) * 60 + int(zone_minutes or 0)
     if zone == "-":
         offset = -offset
     time = ((hours * 60 + int(minute or 0) - offset) * 60 + float(second or 0)) / 86400
-    days = {"day-first": _days(*orders[0]), "month-first": _days(*orders[1])}
+    days = {"day-first": _days_since_1970(*orders[0]), "month-first": _days_since_1970(*orders[1])}
     return {order: day + time for order, day in days.items() if day is not None}
 
 
-def iso_dates(cells: Sequence[str]) -> Array | None:
-    """Return the days since 1970 if all cells are dates of ISO 8601 in UTC, which is much faster."""
+def parse_iso_dates(cells: Sequence[str]) -> Array | None:
+    """Parse ISO 8601 dates in UTC to days since 1970, all at once.
+
+    Return None if any cell has another form.
+    """
     if not all(map(_ISO_DATE.fullmatch, cells)):
         return None
     try:
@@ -135,12 +144,19 @@ def iso_dates(cells: Sequence[str]) -> Array | None:
     return np.asarray(minutes // 1440 + (minutes % 1440 * 60 + seconds) / 86400)
 
 
-def is_value(cell: str) -> bool:
-    """Tell whether a cell is a number or a day. A month may be the name of a column."""
-    return bool(number_of(cell)[0] or (date_of(cell) and not _MONTH.fullmatch(cell.lower())))
+def is_number_or_date(cell: str) -> bool:
+    """Return True if a cell is a number or a full date.
+
+    A month such as `2021-03` does not count, since it may be the name of a column.
+    """
+    return bool(parse_number(cell)[0] or (parse_date(cell) and not _MONTH.fullmatch(cell.lower())))
 
 
-def _days(year: str, month: str, day: str) -> int | None:
+def _days_since_1970(year: str, month: str, day: str) -> int | None:
+    """Return the days since 1970, or None for an invalid date.
+
+    `month` is a number or a lower-case English name, and `year` has two or four digits.
+    """
     if len(year) not in (2, 4):
         return None
     # as in Excel
@@ -150,8 +166,8 @@ def _days(year: str, month: str, day: str) -> int | None:
         century = 2000
     else:
         century = 1900
-    named = next((number for number, name in enumerate(_MONTHS, 1) if name.startswith(month)), None)
+    month_number = next((number for number, name in enumerate(_MONTHS, 1) if name.startswith(month)), None)
     try:
-        return (date(century + int(year), named or int(month), int(day)) - date(1970, 1, 1)).days
+        return (date(century + int(year), month_number or int(month), int(day)) - date(1970, 1, 1)).days
     except ValueError:
         return None
