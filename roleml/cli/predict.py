@@ -123,7 +123,7 @@ def _images(path: Path) -> list[Path]:
     """Return the image files that a path stands for, and warn of the other files in a folder."""
     from roleml.library.data.folder_layout import files_in
     from roleml.library.data.pixels import is_image  # needs Pillow
-    from roleml.library.data.sources import some
+    from roleml.library.data.strings import some
 
     if not path.is_dir():
         return [path] if is_image(path) else []

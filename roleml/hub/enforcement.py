@@ -78,7 +78,7 @@ def _own_noise(settings: DeviceSettings) -> str:
 
 
 def _columns(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
-    from roleml.library.data.sources import key_of  # needs NumPy, as data do
+    from roleml.library.data.strings import key_of  # needs NumPy, as data do
 
     for reading in readings_in(run.own):
         rules = [rule for path, rule in _column_rules(settings) if data_at(reading, {ANY: path})]

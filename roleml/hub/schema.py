@@ -11,7 +11,7 @@ from roleml.core.builders.value_types import without_empty
 from roleml.experiments.short_form.options import STUDY
 from roleml.library.data.options import DIVISION, listed
 from roleml.library.data.schema import Input, Schema
-from roleml.library.data.sources import key_of, name_of, some
+from roleml.library.data.strings import key_of, name_of, some
 from roleml.shared.usage import CommandError
 
 __all__ = ["OWN_SCHEMA", "has_noise", "least_in_sum", "schema_of", "study_of"]

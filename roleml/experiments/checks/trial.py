@@ -13,7 +13,7 @@ from roleml.experiments.short_form.models import trial_findings
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.data.data import Data, not_warning
-from roleml.library.data.sources import some
+from roleml.library.data.strings import some
 from roleml.library.models.elements import build_model
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file

@@ -9,7 +9,7 @@ from roleml.experiments.short_form.models import trial_findings
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import make_algorithm
 from roleml.library.data.options import listed
-from roleml.library.data.sources import some
+from roleml.library.data.strings import some
 from roleml.library.rounds.metrics import CLIENTS, plain_name
 from roleml.library.rounds.scores import OF_NUMBERS, SCORES
 from roleml.library.updates.pipeline import Pipeline

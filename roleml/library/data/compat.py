@@ -21,7 +21,8 @@ from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.data import Data, read_configured
 from roleml.library.data.parts import Parts
-from roleml.library.data.sources import Array, key_of
+from roleml.library.data.sources import Array
+from roleml.library.data.strings import key_of
 from roleml.library.data.tables.source import TableSource, is_pandas_index
 from roleml.shared.named import with_objects
 

@@ -33,7 +33,8 @@ from roleml.library.data.sample_hashes import checksum
 from roleml.library.data.schema import Schema, moments
 from roleml.library.data.shown_warnings import not_warning
 from roleml.library.data.site_rules import apply_min_count, require_client
-from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, blocks, some
+from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, blocks
+from roleml.library.data.strings import some
 from roleml.library.data.tables.inputs import describe_input_columns
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets

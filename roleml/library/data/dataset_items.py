@@ -14,7 +14,8 @@ from typing import Any
 import numpy as np
 
 from roleml.library.data.options import ReadOptions, listed
-from roleml.library.data.sources import Array, some
+from roleml.library.data.sources import Array
+from roleml.library.data.strings import some
 from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import LABELS, Inputs, RawBatch
 from roleml.shared.errors import option_error

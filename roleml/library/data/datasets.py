@@ -18,7 +18,8 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.library.data.dataset_items import FieldLayout, Items, collate, fields_of, next_draws
 from roleml.library.data.options import ReadOptions
-from roleml.library.data.sources import Array, name_of
+from roleml.library.data.sources import Array
+from roleml.library.data.strings import name_of
 from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import IGNORED, RawBatch
 from roleml.shared.errors import option_error

@@ -9,7 +9,8 @@ import numpy as np
 from roleml.library.data.options import PARTS
 from roleml.library.data.parts import Parts
 from roleml.library.data.schema import Schema
-from roleml.library.data.sources import Source, some
+from roleml.library.data.sources import Source
+from roleml.library.data.strings import some
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
 

@@ -32,10 +32,10 @@ class Division(ABC):
 
     @abstractmethod
     def split(self, labels: Array, clients: int, seed: int) -> list[Array]:
-        """Return the indices of each client's samples. Each sample belongs to one client.
+        """Return the indices of each client's samples.
 
-        `labels` has a whole number for each sample: its class, the rarest of its several labels, or the tenth
-        of all targets in which its own is.
+        Each sample belongs to exactly one client. `labels` has an integer for each sample: its class, the
+        rarest of its several labels, or the decile of its regression target.
         """
 
 

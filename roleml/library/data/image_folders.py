@@ -12,7 +12,8 @@ import numpy as np
 from roleml.library.data.folder_layout import PlacedFile, detect_splits, files_in
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.pixels import ImageFiles, is_image
-from roleml.library.data.sources import Piece, Source, name_of, some
+from roleml.library.data.sources import Piece, Source
+from roleml.library.data.strings import name_of, some
 from roleml.shared.errors import option_error
 
 __all__ = ["read_folders", "read_listed_images"]
@@ -43,26 +44,22 @@ def read_folders(pieces: Sequence[Piece], options: ReadOptions) -> Source:
             or _outer_folders_are_clients(training, classes)
             or _outer_folders_are_clients(placed_images, classes)
         )
-        outer_names = some(sorted({entry.names[0] for entry in training}))
+        top_names = some(sorted({entry.names[0] for entry in training}))
         if has_client_folders and options.by is False and not classes:
             has_client_folders = False
             warnings.append(
-                f"the folders {outer_names} of {root} are read as classes, but they contain the same folders; "
+                f"the folders {top_names} of {root} are read as classes, but they contain the same folders; "
                 "if they are clients, write 'by: folder', or else list the 'classes'"
             )
         elif has_client_folders and options.by is None and not classes:
-            notes.append(
-                f"the folders {outer_names} are clients; if they are classes, list them in 'classes'"
-            )
+            notes.append(f"the folders {top_names} are clients; if they are classes, list them in 'classes'")
         elif not has_client_folders and not classes:
             _refuse_nested_copy(root, placed_images)
             if (
                 all(len(entry.names) > 1 for entry in placed_images)
                 and len({entry.names[1] for entry in placed_images}) > 1
             ):
-                notes.append(
-                    f"the folders {outer_names} are classes; if they are clients, write 'by: folder'"
-                )
+                notes.append(f"the folders {top_names} are classes; if they are clients, write 'by: folder'")
         for file, names, own_part in placed_images:
             has_client = has_client_folders and len(names) > 1  # the test images may be those of all clients
             if has_client_folders and not has_client and (part or own_part or "train") == "train":

@@ -18,7 +18,8 @@ from roleml.library.data.options import DataOptions, listed
 from roleml.library.data.partition import generator_of
 from roleml.library.data.parts import Parts
 from roleml.library.data.sample_hashes import duplicate_fraction
-from roleml.library.data.sources import Array, Source, key_of, some
+from roleml.library.data.sources import Array, Source
+from roleml.library.data.strings import key_of, some
 from roleml.library.data.tables.group_columns import groups_in, is_identifier_name
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets

@@ -14,7 +14,8 @@ from roleml.core.actor import rng_state
 from roleml.library.data.dataset_items import FieldLayout, fields_of
 from roleml.library.data.datasets import Datasets, label_without_tensor
 from roleml.library.data.options import ReadOptions, listed
-from roleml.library.data.sources import Array, Piece, Source, SpooledArray, blocks, name_of, some
+from roleml.library.data.sources import Array, Piece, Source, SpooledArray, blocks
+from roleml.library.data.strings import name_of, some
 from roleml.library.data.tables.formats import as_cell
 from roleml.library.data.tables.source import TARGETS, read_tables
 from roleml.library.models.arrays import as_array

@@ -203,7 +203,7 @@ class ReadOptions:
 
 @dataclass(frozen=True, kw_only=True)
 class BatchOptions:
-    """The options for the way of the samples to the model."""
+    """The options for batching, shuffling and transforming samples."""
 
     batch_size: Annotated[
         int, Option("the number of samples in a batch", group=HelpGroup.ROUNDS, minimum=1)
@@ -291,6 +291,7 @@ class DataOptions(BatchOptions, ReadOptions):
     ] = None
 
     def __post_init__(self) -> None:
+        """Validate the options. Raise ValueError if one is invalid, or contradicts another."""
         for declared in declared_options(DataOptions):
             value = getattr(self, declared.name)
             if value is None:
@@ -301,7 +302,8 @@ class DataOptions(BatchOptions, ReadOptions):
         for name, limit in (("clients", "clients"), ("size", "pixels")):
             value = int(getattr(self, name) or 0)
             check_limit(limit, value, f"{name!r} is {value:,}", "lower it")
-        test, validation = self.share("test"), self.share("validation")
+        test = self.share("test")
+        validation = self.share("validation")
         if min(test, validation) < 0 or test + validation >= 1:
             raise option_error(
                 "test",
@@ -309,7 +311,8 @@ class DataOptions(BatchOptions, ReadOptions):
                 "leave samples for training, such as 0.2 and 0.1",
             )
         for name in ("group", "time_column"):
-            if (value := getattr(self, name)) is not None and not (isinstance(value, str) and value):
+            value = getattr(self, name)
+            if value is not None and not (isinstance(value, str) and value):
                 raise option_error(name, "must be the name of one column; pass a table that has it")
         ends = listed(self.pixel_range)
         if ends and (len(ends) != 2 or ends[0] == ends[1]):
@@ -325,7 +328,8 @@ class DataOptions(BatchOptions, ReadOptions):
                 "rename", f"is {self.rename!r}; write {{Gender: Sex}}, or {{Sex: {{female: F}}}}"
             )
         for name, new in (self.rename or {}).items():
-            if any(isinstance(each, bool) for each in (new.values() if isinstance(new, Mapping) else [new])):
+            new_names = new.values() if isinstance(new, Mapping) else [new]
+            if any(isinstance(new_name, bool) for new_name in new_names):
                 raise option_error(
                     "rename", f"has true or false for {name!r}; put yes, no and the like in quotes"
                 )
@@ -337,7 +341,7 @@ class DataOptions(BatchOptions, ReadOptions):
 
     @staticmethod
     def checked(given: Mapping[str, Any]) -> DataOptions:
-        """Return the options in a mapping. Raises TypeError for an unknown name."""
+        """Build the options from a mapping of keyword arguments. Raise TypeError for an unknown name."""
         known = [each.name for each in fields(DataOptions)]
         for name in given.keys() - known:
             raise TypeError(f"data have no option {name!r}{did_you_mean(name, known)}")
@@ -345,27 +349,37 @@ class DataOptions(BatchOptions, ReadOptions):
 
     @property
     def ways(self) -> list[str]:
-        """The names of the given options that say how the samples are divided."""
+        """The names of the options in use that divide samples among clients, such as `["alpha"]`."""
         names = ("alpha", "classes_per_client", "sizes", "division")
-        return ["by"] * bool(self.by) + [name for name in names if getattr(self, name) is not None]
+        ways = [name for name in names if getattr(self, name) is not None]
+        if self.by:
+            ways.insert(0, "by")
+        return ways
 
     @property
     def holds_out_clients(self) -> bool:
-        """True if the groups are the clients."""
-        return self.group is not None and _plain(self.group) in map(_plain, listed(self.by))
+        """True if `group` and `by` name the same column, so that whole clients are held out for testing."""
+        return self.group is not None and _normalise_name(self.group) in map(_normalise_name, listed(self.by))
 
     def share(self, part: str) -> float:
-        """Return the share of the samples for `test` or `validation`: 0 if the part has its own source."""
+        """Return the fraction of the samples to hold out for `part`, which is "test" or "validation".
+
+        Return 0 if that option names separate data, such as a file.
+        """
         value = getattr(self, part)
         return float(value) if isinstance(value, int | float) else 0.0
 
 
-def _plain(name: object) -> str:
+def _normalise_name(name: object) -> str:
+    """Lower-case a column name, and treat spaces, `_` and `-` alike, for comparison."""
     return re.sub(r"[ _-]+", " ", str(name).casefold())
 
 
 def check_part(part: str, validation: float | None = None) -> None:
-    """Raise ValueError unless data with this share for validation have the part."""
+    """Raise ValueError unless `part` is "train", "validation" or "test".
+
+    Also raise it for "validation" if the fraction `validation` is 0, since that split then does not exist.
+    """
     if part not in PARTS:
         raise ValueError(f"unknown part {part!r}: choose 'train', 'validation' or 'test'")
     if part == "validation" and validation == 0:
@@ -373,7 +387,9 @@ def check_part(part: str, validation: float | None = None) -> None:
 
 
 def listed(value: Any) -> list[Any]:
-    """Return the values of an option that takes none, one or several."""
+    """Return an option's value as a list: None and False give `[]`, and `"a"` gives `["a"]`."""
     if value is None or value is False:
         return []
-    return list(value) if hasattr(value, "__iter__") and not isinstance(value, str | Mapping) else [value]
+    if hasattr(value, "__iter__") and not isinstance(value, str | Mapping):
+        return list(value)
+    return [value]

@@ -48,9 +48,9 @@ class Parts:
         """Assign each sample to the training, validation or test split, and to a client.
 
         Args:
-            strata: the labels by which samples are divided: see `Division.split`.
-            classes: True if these are classes, which then have the same proportions in all parts.
-            given: the parts that the data define, as in `Source.parts`.
+            strata: an integer per sample, such as its class, by which samples are divided among clients.
+            classes: True if `strata` are classes, which then have the same proportions in all splits.
+            given: each sample's split in the data: 0 (training), 1 (validation), 2 (test) or -1 (unusable).
             owners: the name of each sample's client, or None.
             order: the names of the first clients. The others are sorted.
             groups: a number for each sample; samples with the same one stay in one part.

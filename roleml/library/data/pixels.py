@@ -11,7 +11,8 @@ from typing import Any
 import numpy as np
 
 from roleml.library.data.options import ReadOptions
-from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, some
+from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source
+from roleml.library.data.strings import some
 
 try:
     from PIL import ExifTags, Image, ImageOps

@@ -16,7 +16,8 @@ from roleml.library.data.loading import BatchTransform
 from roleml.library.data.options import DataOptions
 from roleml.library.data.reader_choice import open_source
 from roleml.library.data.schema import Schema
-from roleml.library.data.sources import Array, Source, some
+from roleml.library.data.sources import Array, Source
+from roleml.library.data.strings import some
 from roleml.library.data.tables.formats import FORMATS, as_rows
 from roleml.library.data.tables.inputs import Encoder
 from roleml.library.data.tables.source import TableSource
@@ -93,9 +94,9 @@ class Preparation:
             return
         if self.schema.shape and not self.schema.inputs and _are_texts(samples):
             raise ValueError(
-                f"the model was trained on numbers of the shape {self._shape_text}, and these samples are texts "
-                "that name no file; encode them as for the training. For LEAF's Shakespeare, pass the ASCII "
-                "codes of each line, as in np.array([list(line.encode())])"
+                f"the model was trained on numbers of the shape {self._shape_text}, and these samples are "
+                "texts that name no file; encode them as for the training. For LEAF's Shakespeare, pass the "
+                "ASCII codes of each line, as in np.array([list(line.encode())])"
             )
         if self.schema.inputs:
             samples = self._as_table(samples)

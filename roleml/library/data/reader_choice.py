@@ -19,7 +19,8 @@ from roleml.library.data.mnist import read_parts
 from roleml.library.data.object_reader import image_column, is_itemised, read_objects
 from roleml.library.data.options import DataOptions
 from roleml.library.data.site_rules import refuse_column_rule
-from roleml.library.data.sources import Piece, Source, extra, name_of, some
+from roleml.library.data.sources import Piece, Source, extra
+from roleml.library.data.strings import name_of, some
 from roleml.library.data.tables.formats import FORMATS, as_cell, columns_of, has_images, is_frame, suffix_of
 from roleml.library.data.tables.source import IMAGE_SUFFIXES, read_tables
 from roleml.shared.errors import option_error

@@ -14,7 +14,8 @@ import numpy as np
 
 from roleml.library.data.holdout import group_keys
 from roleml.library.data.partition import generator_of
-from roleml.library.data.sources import Array, Source, blocks, key_of, name_of
+from roleml.library.data.sources import Array, Source, blocks
+from roleml.library.data.strings import key_of, name_of
 from roleml.library.data.tables.source import TableSource
 
 __all__ = ["checksum", "duplicate_fraction"]

@@ -11,7 +11,8 @@ from typing import Any
 import numpy as np
 
 from roleml.library.data.folder_layout import in_natural_order
-from roleml.library.data.sources import Array, is_code, key_of, some
+from roleml.library.data.sources import Array
+from roleml.library.data.strings import is_code, key_of, some
 
 __all__ = ["Input", "Schema", "moments"]
 

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import importlib
-import re
 import tempfile
-import unicodedata
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -26,21 +24,14 @@ __all__ = [
     "SpooledArray",
     "blocks",
     "extra",
-    "is_code",
-    "key_of",
-    "name_of",
-    "normalise_typography",
-    "normalise_whitespace",
-    "some",
 ]
 
 Array = npt.NDArray[Any]
 
-#: the part of a sample that cannot be used
+#: the split number of a sample that cannot be used
 LEFT_OUT = -1
 #: larger arrays stay in a temporary file
 IN_MEMORY_BYTES = 16 << 20
-_PLAIN_PUNCTUATION = str.maketrans("‘’“”–—", "''\"\"--")
 
 
 class Piece(NamedTuple):
@@ -77,7 +68,7 @@ class Source:
     take: Callable[[Array], Array]
     #: the labels as the data have them: numbers with NaN, or names with None
     labels: Array | None
-    #: the position in `PARTS` of each sample, or `LEFT_OUT`
+    #: each sample's split as the data define it: 0 (training), 1 (validation), 2 (test), or `LEFT_OUT`
     parts: Array
     #: the name of each sample's client, or None
     owners: Array
@@ -177,48 +168,3 @@ def extra(module: str, name: str, file: object) -> Any:
         raise ModuleNotFoundError(
             f"{file} needs the package {error.name}: install the extra {name!r}"
         ) from error
-
-
-def name_of(value: Any) -> str:
-    """Convert a class, category or client to its canonical string: 1, 1.0 and "1" all give "1"."""
-    if isinstance(value, bool | np.bool_):
-        return str(value).lower()
-    if isinstance(value, float | np.floating) and float(value).is_integer():
-        return str(int(value))
-    if isinstance(value, bytes):
-        value = value.decode()
-    return unicodedata.normalize("NFC", str(value))
-
-
-def normalise_whitespace(cell: str) -> str:
-    """Strip a string, collapse its runs of whitespace to one space, and normalise it to Unicode NFC."""
-    return " ".join(unicodedata.normalize("NFC", cell).split())
-
-
-def normalise_typography(text: str) -> str:
-    """Replace curly quotes, long dashes and full-width letters by their plain keyboard equivalents."""
-    return unicodedata.normalize("NFKC", text).translate(_PLAIN_PUNCTUATION)
-
-
-def is_code(word: str) -> bool:
-    """Tell whether a class or category is so short that its case has a meaning, as with `a` and `A`."""
-    return len(word) < 3 and word.lower() != "no"
-
-
-def key_of(name: object) -> str:
-    """Normalise a column name for comparison: `Sale Price` and `sale_price` both give `sale price`."""
-    text = str(name)
-    if text.isascii() and text.isalnum():  # a shortcut, since a table may have 100,000 such names
-        return text.lower()
-    return re.sub(
-        r"(?<=\w)[ _-]+(?=\w)", " ", normalise_whitespace(normalise_typography(str(name))).casefold()
-    )
-
-
-def some(names: Iterable[object], most: int = 8) -> str:
-    """Join up to `most` names for a message, and count the rest, as in "a, b and 3 more"."""
-    texts = [str(name) for name in names]
-    text = ", ".join(texts[:most])
-    if len(texts) > most:
-        text += f" and {len(texts) - most:,} more"
-    return text

@@ -9,7 +9,8 @@ from collections.abc import Sequence
 import numpy as np
 
 from roleml.library.data.options import PARTS, ReadOptions, listed
-from roleml.library.data.sources import LEFT_OUT, Array, Source, name_of, normalise_typography, some
+from roleml.library.data.sources import LEFT_OUT, Array, Source
+from roleml.library.data.strings import name_of, normalise_typography, some
 from roleml.library.models.fields import IGNORED
 from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
@@ -202,8 +203,8 @@ class Targets:
             message = f"the part {part!r} of {name} has the classes {some(self.classes[at] for at in unseen)}"
             if len(unseen) == len(present) and len(trained) > 1 and not self._listed_classes:
                 raise ValueError(
-                    f"{message}, and the part 'train' only {some(self.classes[at] for at in trained)}; use the "
-                    "same names in both, or name only the data for training"
+                    f"{message}, and the part 'train' only {some(self.classes[at] for at in trained)}; use "
+                    "the same names in both, or name only the data for training"
                 )
             self.warnings.append(f"{message}, which the part 'train' lacks")
 

@@ -15,7 +15,8 @@ from roleml.library.data.dataset_items import new_batches
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Schema
-from roleml.library.data.sources import Array, key_of, some
+from roleml.library.data.sources import Array
+from roleml.library.data.strings import key_of, some
 from roleml.library.data.tables.formats import as_cell, grid_of
 from roleml.library.models.arrays import as_array, as_labels
 from roleml.library.prediction.sample_order import follows_order_of_samples

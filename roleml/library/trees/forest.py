@@ -16,7 +16,8 @@ from roleml.library.analytics.integers import Array
 from roleml.library.analytics.search import Columns
 from roleml.library.data.options import DataOptions
 from roleml.library.data.reader_choice import open_source
-from roleml.library.data.sources import Quoting, extra, key_of, some
+from roleml.library.data.sources import Quoting, extra
+from roleml.library.data.strings import key_of, some
 from roleml.library.data.tables.formats import as_rows, with_index
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import positions

@@ -28,7 +28,8 @@ from roleml.library.data.partition import (
 )
 from roleml.library.data.samplers import RandomOneOffIndexSampler, RandomReplaceIndexSampler
 from roleml.library.data.schema import Input, Schema, moments
-from roleml.library.data.sources import blocks, is_code, name_of, some
+from roleml.library.data.sources import blocks
+from roleml.library.data.strings import is_code, name_of, some
 from roleml.library.data.tables.grid import Grid
 from roleml.library.data.tables.renaming import rename
 from roleml.library.data.tables.values import parse_date, parse_number

@@ -240,7 +240,7 @@ class _CsvReader:
             if self.escaped:
                 texts = map(_with_doubled_quotes, blocks)
             line = 1
-            #: lines that are read, and wait for their turn
+            #: lines that are read from the file, but not parsed yet
             waiting = deque[str]()
 
             def lines() -> Iterator[str]:
@@ -323,8 +323,8 @@ class _CsvReader:
             cells = list(map(str.strip, next(reader)))
         except csv.Error as error:
             raise ValueError(
-                f"line {line_number} of {self.file.path} has a wrong quote ({error}); put the cell in quotes, and "
-                'write "" for a quote inside it'
+                f"line {line_number} of {self.file.path} has a wrong quote ({error}); put the cell in "
+                'quotes, and write "" for a quote inside it'
             ) from error
         is_code_fence = len(cells) == 1 and cells[0].startswith("```")
         if any(cells) and not is_code_fence and not (self.stated and line_number == 1):

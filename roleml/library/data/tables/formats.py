@@ -18,7 +18,8 @@ from urllib.parse import unquote
 import numpy as np
 
 from roleml.library.data.options import ReadOptions, listed
-from roleml.library.data.sources import Array, SpooledArray, extra, key_of, name_of, some
+from roleml.library.data.sources import Array, SpooledArray, extra
+from roleml.library.data.strings import key_of, name_of, some
 from roleml.library.data.tables.delimited import TextFile, read_delimited
 from roleml.library.data.tables.grid import (
     Chunk,

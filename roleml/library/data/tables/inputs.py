@@ -8,7 +8,8 @@ import numpy as np
 
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.schema import Input, moments
-from roleml.library.data.sources import Array, Quoting, blocks, key_of, name_of, some
+from roleml.library.data.sources import Array, Quoting, blocks
+from roleml.library.data.strings import key_of, name_of, some
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.tables.table import Table
 from roleml.library.data.targets import positions

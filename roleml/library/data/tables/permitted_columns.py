@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from roleml.library.data.options import ReadOptions
-from roleml.library.data.sources import Piece, key_of
+from roleml.library.data.sources import Piece
+from roleml.library.data.strings import key_of
 from roleml.library.data.tables.formats import grid_of
 from roleml.library.data.tables.grid import Grid
 from roleml.library.floors import floors, headings

@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.data.sources import key_of, name_of, normalise_whitespace, some
+from roleml.library.data.strings import key_of, name_of, normalise_whitespace, some
 from roleml.library.data.tables.formats import as_cell
 from roleml.library.data.tables.grid import Chunk, Grid
 from roleml.library.data.tables.table import Table
@@ -120,6 +120,6 @@ def rename_hints(table: Table, names: Sequence[str]) -> Iterator[str]:
         ]
         if deviating_files:
             yield (
-                f"the categories of {name!r} in {deviating_files[0]} are in no other file; if they mean the same, "
-                f"write 'rename: {{{name}: {{OLD: NEW}}}}'"
+                f"the categories of {name!r} in {deviating_files[0]} are in no other file; if they mean the "
+                f"same, write 'rename: {{{name}: {{OLD: NEW}}}}'"
             )

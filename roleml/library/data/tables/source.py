@@ -13,7 +13,8 @@ import numpy as np
 
 from roleml.library.data.folder_layout import PART_NAMES
 from roleml.library.data.options import PARTS, ReadOptions, listed
-from roleml.library.data.sources import LEFT_OUT, Array, Piece, Source, key_of, some
+from roleml.library.data.sources import LEFT_OUT, Array, Piece, Source
+from roleml.library.data.strings import key_of, some
 from roleml.library.data.tables.group_columns import groups_in, repeating_identifiers, times_in
 from roleml.library.data.tables.permitted_columns import permitted_grid
 from roleml.library.data.tables.renaming import rename, rename_hints
@@ -89,6 +90,7 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
             raise ValueError(f"{grids[0].name} has no column {name!r}, which {who}{hint}")
         return list(filter(None, matches.values()))
 
+    # 1. Find the columns that the options name.
     if options.by in ("file", "folder") and pieces[0].client:
         by = []
     else:
@@ -111,6 +113,8 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
         or files
         or resolve_columns("columns", options.columns)
     )
+
+    # 2. Fix the column types that need no guess. Later entries override earlier ones.
     kinds = {name: "category" for grid in grids for name in grid.categories}
     kinds |= {name: "category" for name in group if name not in chosen_inputs + time}
     for name, kind in (options.types or {}).items():
@@ -122,6 +126,8 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     if names == ["text"]:
         kinds["text"] = "text"
     kinds |= dict.fromkeys(by, "category")
+
+    # 3. Read the columns that are needed.
     splits = [name for name in names if key_of(name) in ("split", "part", "set", "subset")]
     withheld = {key_of(name) for grid in grids for name in grid.withheld} - set(map(key_of, names))
     to_ignore = [name for name in listed(options.ignore) if key_of(name) not in withheld]
@@ -152,6 +158,8 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     source.groups = groups_in(table, group)
     source.times = times_in(table, time)
     source.structure += unused
+
+    # 4. Guess the image files, the target and the inputs, unless the options name them.
     candidates = [
         name for name, each in table.columns.items() if each.filled and name not in source.structure
     ]

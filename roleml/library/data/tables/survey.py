@@ -11,7 +11,8 @@ from typing import Any
 import numpy as np
 
 from roleml.library.data.options import ReadOptions, listed
-from roleml.library.data.sources import Array, name_of, some
+from roleml.library.data.sources import Array
+from roleml.library.data.strings import name_of, some
 from roleml.library.data.tables.cells import (
     FEW_DISTINCT,
     Numbers,
@@ -257,7 +258,8 @@ class ColumnSurvey:
             problem = "numbers without a unit"
         raise ValueError(
             f"{where} of {self.grid.name} has {problem}, and the training had "
-            f"{repr(training_unit) if training_unit else 'no unit'}; convert the values to the form of the training"
+            f"{repr(training_unit) if training_unit else 'no unit'}; convert the values to the form of the "
+            "training"
         )
 
     def values(self, kind: str, cells: Any, lines: Sequence[int]) -> Array:
