@@ -28,64 +28,83 @@ COLORS = 8
 class _Axis:
     """A range of values with round numbers as ticks."""
 
-    def __init__(self, values: Iterable[float], number: int, *, whole: bool = False) -> None:
+    def __init__(self, values: Iterable[float], tick_count: int, *, whole: bool = False) -> None:
+        """Span the range of `values` with about `tick_count` ticks. With `whole`, the ticks are integers."""
         known = list(values)
-        self.low, self.high = min(known, default=0.0), max(known, default=1.0)
+        self.low = min(known, default=0.0)
+        self.high = max(known, default=1.0)
         if self.low == self.high:
-            around = 0.5 * max(1.0, abs(self.low))
-            self.low, self.high = self.low - around, self.high + around
-        step = _round_step((self.high - self.low) / number)
-        step = max(1.0, step) if whole else step
+            margin = 0.5 * max(1.0, abs(self.low))
+            self.low = self.low - margin
+            self.high = self.high + margin
+        step = _round_step((self.high - self.low) / tick_count)
+        if whole:
+            step = max(1.0, step)
         first = math.ceil(self.low / step)
         self.ticks = list(takewhile(lambda tick: tick <= self.high, (i * step for i in count(first))))
 
-    def share(self, value: float) -> float:
-        """Return the position of a value, from 0 to 1."""
+    def position(self, value: float) -> float:
+        """Return where a value lies on the axis, from 0 at its low end to 1 at its high end."""
         return (value - self.low) / (self.high - self.low)
 
 
-def _round_step(least: float) -> float:
-    power = 10.0 ** math.floor(math.log10(least))
-    return next(factor * power for factor in (1, 2, 5, 10) if factor * power >= least * 0.999)
+def _round_step(minimum: float) -> float:
+    """Round a distance between ticks up to 1, 2 or 5 times a power of ten."""
+    power = 10.0 ** math.floor(math.log10(minimum))
+    return next(factor * power for factor in (1, 2, 5, 10) if factor * power >= minimum * 0.999)
 
 
 def curve(data: Curve, chosen: float | None = None) -> str:
-    """Draw one value over the steps, with a mark at the `chosen` one."""
+    """Draw a metric over the steps of a run as an HTML figure, or return "" if it has no points.
+
+    A vertical line marks `chosen`, the step whose model the run has selected.
+    """
     if not data.series:
         return ""
-    named, outlines = data.series, [[*low, *reversed(high)] for low, high in data.bands.values()]
-    shown = [point for points in (*named.values(), *outlines) for point in points]
-    x = _Axis([*(step for step, _ in shown), *([] if chosen is None else [chosen])], 6, whole=True)
-    y = _Axis((value for _, value in shown), 4)
-    parts = [f'<path class="grid" d="M0 {_down(y, tick)}h{SIZE}"/>' for tick in y.ticks]
-    parts += [f'<polygon class="band" points="{_points(outline, x, y)}"/>' for outline in outlines]
-    keys = {name: f"c{i % COLORS}" for i, name in enumerate(named)}
-    parts += [
-        f'<polyline class="line {keys[name]}" points="{_points(points, x, y)}" data-name="{text(name)}"/>'
-        for name, points in named.items()
-    ]
-    ends = [
-        f'<i class="end {keys[name]}" style="left:{x.share(step):.2%};top:{1 - y.share(value):.2%}"></i>'
-        for name, (*_, (step, value)) in named.items()
-    ]
-    keys = (keys if data.last is None or data.bands else {}) | dict.fromkeys(data.bands, "band")
+    series = data.series
+    outlines = [[*low, *reversed(high)] for low, high in data.bands.values()]
+    all_points = [point for points in (*series.values(), *outlines) for point in points]
+    steps = [step for step, _ in all_points]
     if chosen is not None:
-        parts.append(f'<path class="chosen" d="M{SIZE * x.share(chosen):.1f} 0v{SIZE}"/>')
-        keys["chosen model"] = "chosen"
-    last = "" if data.last is None else f"<output><small>last</small> {number(data.last)}</output>"
-    legend = "".join(f'<li><i class="{kind}"></i>{text(name)}</li>' for name, kind in keys.items())
+        steps.append(chosen)
+    x = _Axis(steps, 6, whole=True)
+    y = _Axis((value for _, value in all_points), 4)
+    parts = [f'<path class="grid" d="M0 {_svg_y(y, tick)}h{SIZE}"/>' for tick in y.ticks]
+    parts += [f'<polygon class="band" points="{_svg_points(outline, x, y)}"/>' for outline in outlines]
+    css_classes = {name: f"c{i % COLORS}" for i, name in enumerate(series)}
+    ends = []
+    for name, points in series.items():
+        color = css_classes[name]
+        coordinates = _svg_points(points, x, y)
+        parts.append(f'<polyline class="line {color}" points="{coordinates}" data-name="{text(name)}"/>')
+        last_step, last_value = points[-1]
+        style = f"left:{x.position(last_step):.2%};top:{1 - y.position(last_value):.2%}"
+        ends.append(f'<i class="end {color}" style="{style}"></i>')
+    if data.last is not None and not data.bands:
+        css_classes = {}  # a single line needs no legend
+    css_classes |= dict.fromkeys(data.bands, "band")
+    if chosen is not None:
+        parts.append(f'<path class="chosen" d="M{SIZE * x.position(chosen):.1f} 0v{SIZE}"/>')
+        css_classes["chosen model"] = "chosen"
+    if data.last is None:
+        last = ""
+    else:
+        last = f"<output><small>last</small> {number(data.last)}</output>"
+    legend = "".join(
+        f'<li><i class="{css_class}"></i>{text(name)}</li>' for name, css_class in css_classes.items()
+    )
     if data.left_out:
         legend += f'<li class="bad">{counted(data.left_out, "value")} not finite</li>'
     return (
         f'<figure class="chart"><figcaption><span>{text(data.role)} <b>{text(data.name)}</b></span>{last}'
         f'</figcaption><div class="plot" data-range="{x.low} {x.high} {y.low} {y.high}">'
-        f"{_svg(parts)}{''.join(ends)}{_labels(y, 'top')}{_labels(x, 'left')}</div>"
+        f"{_svg(parts)}{''.join(ends)}{_tick_labels(y, 'top')}{_tick_labels(x, 'left')}</div>"
         f'<ul class="legend">{legend}</ul></figure>'
     )
 
 
 def timeline(spans: Sequence[Span]) -> str:
-    """Draw a row for each role instance, with a bar for each piece of work.
+    """Draw an HTML timeline with a row for each role instance, and a bar for each period of its work.
 
     If there are too many bars, only the last ones are shown.
     """
@@ -95,7 +114,10 @@ def timeline(spans: Sequence[Span]) -> str:
         bars.setdefault(str(span.source), []).append(span)
     busiest = sorted(bars, key=lambda row: -sum(span.seconds for span in bars[row]))[:MOST_ROWS]
     roles = in_order({bars[row][0].source.instance_name for row in busiest})
-    first = spans[0].begin if len(spans) == MOST_BARS else 0.0
+    if len(spans) == MOST_BARS:
+        first = spans[0].begin
+    else:
+        first = 0.0
     last = max(span.begin + span.seconds for span in spans)
     unit = unit_for(last)
     x = _Axis([first / unit.seconds, last / unit.seconds], 5)
@@ -103,7 +125,7 @@ def timeline(spans: Sequence[Span]) -> str:
     for row in in_order(busiest):
         source = bars[row][0].source
         edges = [
-            [SIZE * x.share(at / unit.seconds) for at in (span.begin, span.begin + span.seconds)]
+            [SIZE * x.position(at / unit.seconds) for at in (span.begin, span.begin + span.seconds)]
             for span in bars[row]
         ]
         work = "".join(f"M{begin:.1f} 0V{SIZE}H{max(end, begin + 0.8):.1f}V0z" for begin, end in edges)
@@ -111,7 +133,7 @@ def timeline(spans: Sequence[Span]) -> str:
         rows += [log_button(source.actor_name, row), _svg([f'<path class="bar {color}" d="{work}"/>'])]
     return (
         f'<div class="timeline">{"".join(rows)}<span></span>'
-        f'<div class="seconds">{_labels(x, "left", f" {unit.symbol}")}</div></div>'
+        f'<div class="seconds">{_tick_labels(x, "left", f" {unit.symbol}")}</div></div>'
     )
 
 
@@ -122,17 +144,19 @@ def log_button(actor: str, text: str | None = None) -> str:
 
 
 def number(value: float) -> str:
-    """Return a number with four digits, and large ones in full."""
-    return f"{value:,.0f}" if 1e4 <= abs(value) < 1e9 else f"{value:.4g}"
+    """Format a number with four significant digits, or in full from 10,000 to a billion."""
+    if 1e4 <= abs(value) < 1e9:
+        return f"{value:,.0f}"
+    return f"{value:.4g}"
 
 
 def text(value: object) -> str:
-    """Return any value as one line of text in HTML."""
+    """Convert any value to one line of printable text, escaped for HTML."""
     return escape(printable(str(value)))
 
 
 def lines(value: str) -> str:
-    """Return a text as HTML, with its line breaks."""
+    """Escape a text for HTML, keeping its line breaks."""
     return escape(printable(value, indent=""))
 
 
@@ -142,11 +166,20 @@ def table(
     numbers: frozenset[int] | set[int] | None = None,
     texts: frozenset[int] | set[int] = frozenset(),
 ) -> str:
-    """Return a table of HTML cells. `numbers` and `texts` are the columns with numbers and long texts."""
-    right = set(range(1, len(heads))) if numbers is None else numbers
+    """Return an HTML table from headings and cells that are HTML already.
+
+    Args:
+        numbers: the indices of the columns with numbers; by default, all but the first.
+        texts: the indices of the columns with long texts.
+    """
+    if numbers is None:
+        right: Iterable[int] = set(range(1, len(heads)))
+    else:
+        right = numbers
     classes = {**dict.fromkeys(right, ' class="number"'), **dict.fromkeys(texts, ' class="text"')}
 
     def row(cells: Sequence[str], tag: str) -> str:
+        """Return one HTML table row whose cells have the tag "td" or "th"."""
         marked = [f"<{tag}{classes.get(i, '')}>{cell}</{tag}>" for i, cell in enumerate(cells)]
         return f"<tr>{''.join(marked)}</tr>"
 
@@ -154,20 +187,27 @@ def table(
     return f'<div class="wide"><table><thead>{row(heads, "th")}</thead><tbody>{body}</tbody></table></div>'
 
 
-def _points(points: Points, x: _Axis, y: _Axis) -> str:
-    return " ".join(f"{SIZE * x.share(step):.1f},{_down(y, value)}" for step, value in points)
+def _svg_points(points: Points, x: _Axis, y: _Axis) -> str:
+    """Convert (step, value) points to the attribute `points` of an SVG line."""
+    return " ".join(f"{SIZE * x.position(step):.1f},{_svg_y(y, value)}" for step, value in points)
 
 
-def _down(y: _Axis, value: float) -> str:
-    return f"{SIZE * (1 - y.share(value)):.1f}"
+def _svg_y(y: _Axis, value: float) -> str:
+    """Return the SVG y coordinate of a value, which grows downwards."""
+    return f"{SIZE * (1 - y.position(value)):.1f}"
 
 
 def _svg(parts: Iterable[str]) -> str:
+    """Wrap SVG shapes in an `<svg>` that stretches to fill its container."""
     return f'<svg viewBox="0 0 {SIZE} {SIZE}" preserveAspectRatio="none">{"".join(parts)}</svg>'
 
 
-def _labels(axis: _Axis, side: str, unit: str = "") -> str:
-    places = [1 - axis.share(tick) if side == "top" else axis.share(tick) for tick in axis.ticks]
+def _tick_labels(axis: _Axis, side: str, unit: str = "") -> str:
+    """Return the HTML labels of an axis's ticks.
+
+    `side` is "left" for the x axis, and "top" for the y axis.
+    """
+    places = [1 - axis.position(tick) if side == "top" else axis.position(tick) for tick in axis.ticks]
     return "".join(
         f'<span class="{side}" style="{side}:{100 * place:.2f}%">{number(tick)}{unit}</span>'
         for place, tick in zip(places, axis.ticks, strict=True)

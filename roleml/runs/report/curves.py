@@ -37,7 +37,7 @@ Points = Sequence[tuple[float, float]]
 
 @dataclass(frozen=True)
 class Curve:
-    """The values with one name, logged by the roles with one name."""
+    """One metric over the steps of a run, as logged by all roles with one name, such as `trainer`."""
 
     role: str
     name: str
@@ -55,6 +55,7 @@ class Curve:
         """Return a curve with another name, whose values are divided by `size`."""
 
         def divided(points: Points) -> Points:
+            """Return (step, value) points with each value divided by `size`."""
             return [(step, value / size) for step, value in points]
 
         return replace(
@@ -68,7 +69,7 @@ class Curve:
 
 @dataclass(slots=True)
 class _Bin:
-    """The number of some values, the sums of their steps and of themselves, and their range."""
+    """Neighbouring points of a curve: their number, the sums of their steps and values, and their range."""
 
     number: int
     steps: float
@@ -81,30 +82,34 @@ class _Line:
     """Values by step. If there are too many steps, neighbours share a bin."""
 
     def __init__(self) -> None:
+        """Start an empty line, in which each step has its own bin."""
         self.bins: dict[float, _Bin] = {}
         self._width = 0.0
 
     def add(self, new: _Bin) -> None:
+        """Merge points into the bin of their step. If that makes too many bins, double the bins' width."""
         step = new.steps / new.number
         old = self.bins.setdefault(step // self._width if self._width else step, new)
         if old is not new:
             old.number += new.number
             old.steps += new.steps
             old.total += new.total
-            old.low, old.high = min(old.low, new.low), max(old.high, new.high)
+            old.low = min(old.low, new.low)
+            old.high = max(old.high, new.high)
         elif len(self.bins) > MOST_POINTS:
             self._width = 2 * (self._width or (max(self.bins) - min(self.bins)) / MOST_POINTS or 1.0)
-            bins, self.bins = self.bins, {}
-            for each in bins.values():
-                self.add(each)
+            bins = self.bins
+            self.bins = {}
+            for old_bin in bins.values():
+                self.add(old_bin)
 
     def points(self) -> tuple[Points, Points, Points]:
-        """Return the means, the lowest values and the highest ones."""
-        bins = [(each.steps / each.number, each) for _, each in sorted(self.bins.items())]
+        """Return three lists of (step, value): the mean, the minimum and the maximum of each bin."""
+        bins = [(group.steps / group.number, group) for _, group in sorted(self.bins.items())]
         return (
-            [(step, each.total / each.number) for step, each in bins],
-            [(step, each.low) for step, each in bins],
-            [(step, each.high) for step, each in bins],
+            [(step, group.total / group.number) for step, group in bins],
+            [(step, group.low) for step, group in bins],
+            [(step, group.high) for step, group in bins],
         )
 
 
@@ -112,6 +117,7 @@ class Values:
     """A collector of the values for one curve."""
 
     def __init__(self) -> None:
+        """Start collecting the values of one metric."""
         self._numbers: dict[str, int] = {}
         #: by actor, or one for all under the empty name
         self._lines: defaultdict[str, _Line] = defaultdict(_Line)
@@ -121,52 +127,63 @@ class Values:
         self.repeated = False
 
     def add(self, actor: str, step: float | None, value: float) -> None:
-        """Add a value. Without a step, the values of the actor are counted."""
-        number = self._numbers[actor] = self._numbers.get(actor, 0) + 1
-        self.repeated = self.repeated or number > 1
+        """Record a value of the metric that an actor has logged. Without a step, its values are numbered.
+
+        Once there are more than `MOST_SERIES` actors, their lines are merged into one.
+        """
+        count = self._numbers[actor] = self._numbers.get(actor, 0) + 1
+        self.repeated = self.repeated or count > 1
         self._last = value
-        crowded = len(self._numbers) > MOST_SERIES
-        if crowded and "" not in self._lines:
+        is_averaged = len(self._numbers) > MOST_SERIES
+        if is_averaged and "" not in self._lines:
             for name in list(self._lines):
-                for each in self._lines.pop(name).bins.values():
-                    self._lines[""].add(each)
+                for old_bin in self._lines.pop(name).bins.values():
+                    self._lines[""].add(old_bin)
         if abs(value) < MOST_DRAWN:
-            self._lines["" if crowded else actor].add(
-                _Bin(1, number if step is None else step, value, value, value)
-            )
+            if step is None:
+                step = count
+            line = self._lines["" if is_averaged else actor]
+            line.add(_Bin(1, step, value, value, value))
         else:
             self._left_out += 1
 
     def drop_after(self, actor: str, step: float) -> None:
-        """Forget the values of an actor after this step, unless they are part of a mean."""
-        if (line := self._lines.get(actor)) is not None:
-            line.bins = {key: each for key, each in line.bins.items() if each.steps / each.number <= step}
+        """Forget an actor's values after `step`, unless they are merged with those of other actors."""
+        line = self._lines.get(actor)
+        if line is not None:
+            line.bins = {key: group for key, group in line.bins.items() if group.steps / group.number <= step}
 
     def curve(self, role: str, name: str) -> Curve:
+        """Return the collected values as the curve of metric `name`: a line for each actor, or their mean."""
         lines = {actor: self._lines[actor].points() for actor in in_order(self._lines)}
         different = {value for _, low, high in lines.values() for _, value in (*low, *high)}
         edges = [(low, high) for _, low, high in lines.values() if low != high]
-        return Curve(
-            role,
-            name,
-            {actor or f"mean of {len(self._numbers)}": means for actor, (means, _, _) in lines.items()},
-            constant=different.pop() if len(different) == 1 and not self._left_out else None,
-            last=self._last if len(self._numbers) == 1 else None,
-            bands={"lowest to highest": edges[0]} if edges and len(lines) == 1 else {},
-            left_out=self._left_out,
-        )
+        series = {actor or f"mean of {len(self._numbers)}": means for actor, (means, _, _) in lines.items()}
+        constant = None
+        if len(different) == 1 and not self._left_out:
+            constant = different.pop()
+        last = None
+        if len(self._numbers) == 1:
+            last = self._last
+        bands = {}
+        if edges and len(lines) == 1:
+            bands = {"lowest to highest": edges[0]}
+        return Curve(role, name, series, constant=constant, last=last, bands=bands, left_out=self._left_out)
 
 
 def is_detail(name: str, names: Iterable[str]) -> bool:
-    """Tell whether a metric describes the spread of another one, as `clients.accuracy.q1` does."""
+    """Return True if a metric only describes the spread of another in `names`, as `accuracy.q1` does."""
     base, _, end = name.rpartition(".")
     return base in names and (name.endswith(ENDS) or (end in _DETAILS and f"{base}.q1" in names))
 
 
 def with_bands(curves: Mapping[str, Curve]) -> list[Curve]:
-    """Return the curves of one role, with a single one for each metric over clients."""
+    """Return a role's curves, with each metric's spread over the clients folded into that metric's curve.
+
+    For example, `accuracy.q1` and `accuracy.q3` become a band, and `accuracy.median` an additional line.
+    """
     lines = {name: points for name, each in curves.items() for points in each.series.values()}
-    found = []
+    combined = []
     for name, curve in curves.items():
         if is_detail(name, curves):
             continue
@@ -174,7 +191,7 @@ def with_bands(curves: Mapping[str, Curve]) -> list[Curve]:
             labels = {"mean": name, "median": f"{name}.median", "worst client": f"{name}.worst"}
             series = {label: lines[key] for label, key in labels.items() if key in lines}
             bands = {"middle half of the clients": (lines[f"{name}.q1"], lines[f"{name}.q3"])}
-            found.append(replace(curve, series=series, bands=bands, constant=None))
+            combined.append(replace(curve, series=series, bands=bands, constant=None))
         else:
-            found.append(curve)
-    return found
+            combined.append(curve)
+    return combined

@@ -18,7 +18,7 @@ from roleml.runs.compat import LossUnit
 from roleml.runs.folder import CONFIG, OUTCOME, RUN
 from roleml.runs.report.curves import Curve, in_order
 from roleml.runs.report.digest import Digest, Digester, Share, Span
-from roleml.runs.run import Run as Description
+from roleml.runs.run import Run as RunMetadata
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.units import duration
 from roleml.shared.usage import CommandError
@@ -59,25 +59,26 @@ class Run:
     warnings: Sequence[str] = ()
     #: the parts that are missing in the record
     gaps: Sequence[str] = ()
-    description: Description | None = None
+    description: RunMetadata | None = None
     digested: Digest | None = field(default=None, repr=False)
     #: parts of the page that only depend on `actors`; a `Reader` keeps them until those change
     drawn: dict[str, str] = field(default_factory=dict, repr=False, compare=False)
     #: the number of actors in the outcome of a simulation; some of them may have no report
     actor_count: int = 0
-    #: the figures, if the run is a study
+    #: the result, if the run has computed federated statistics
     statistics: Statistics | None = None
     #: the real duration of a complete run with the virtual clock, or of its last continuation
     real_seconds: float | None = None
 
     @staticmethod
     def read(folder: Path) -> Run:
-        """Read a folder with all of its entries. Raises the errors of `Reader.read`."""
+        """Read a run's folder, keeping all logged entries in memory. Raises OSError or ValueError."""
         run = Reader(folder).read()
         return replace(run, entries=read_record(folder / RECORD) if run.digest.times else [])
 
     @property
     def seconds(self) -> float:
+        """The duration of the run, in simulated seconds if it has a virtual clock."""
         return self.ended - self.began
 
     @property
@@ -87,33 +88,39 @@ class Run:
 
     @property
     def simulated(self) -> str:
-        """The time of a virtual clock. If the record has no end, that of its last line is a lower bound."""
-        return ("" if self.complete else "at least ") + duration(self.seconds)
+        """The simulated duration as text. It begins with "at least" if the recording has not ended."""
+        if self.complete:
+            return duration(self.seconds)
+        return f"at least {duration(self.seconds)}"
 
     @property
     def state(self) -> str:
-        """One of `finished`, `not finished`, `interrupted` and `failed`."""
-        told = self.description.state if self.description else "complete" if self.complete else "running"
-        return {"complete": "finished", "running": "not finished"}.get(told, told)
+        """The state of the run: "finished", "not finished", "interrupted" or "failed"."""
+        if self.description:
+            state = self.description.state
+        else:
+            state = "complete" if self.complete else "running"
+        return {"complete": "finished", "running": "not finished"}.get(state, state)
 
     @cached_property
     def digest(self) -> Digest:
+        """The curves, timeline and participation counts that summarise the run's logged entries."""
         return self.digested or Digester().add(self.entries)
 
     def curves(self) -> list[Curve]:
-        """Return a curve for each role name and each number that such roles logged more than once."""
+        """Return a curve for each role name and each metric that such a role has logged more than once."""
         return list(self.digest.curves)
 
     def spans(self) -> list[Span]:
-        """Return the last work that was logged with its duration. Times count from the start of the run."""
+        """Return the latest periods in which roles were working, with times from the start of the run."""
         return [Span(source, begin - self.began, seconds) for source, begin, seconds in self.digest.spans]
 
     def shares(self) -> list[Share]:
-        """Return the work of each role instance that logged a duration or was selected, the slowest first."""
+        """Return the working time and the rounds of each participating role instance, the slowest first."""
         return list(self.digest.shares)
 
     def links(self) -> list[Link]:
-        """Return the number of bytes between actors, the largest first."""
+        """Return the bytes that each actor has sent to each other one, the largest number first."""
         links = [
             Link(source, target, nbytes)
             for source, report in self.actors.items()
@@ -127,48 +134,52 @@ class Reader:
     """A reader of the folder of a run that may still grow. It reads each line once. Thread-safe."""
 
     def __init__(self, folder: Path) -> None:
+        """Prepare to read the run in `folder`. Nothing is read until `read` is called."""
         self._folder = folder
         self._lock = threading.Lock()
-        self._begin(None)
+        self._reset(None)
 
     def read(self) -> Run:
-        """Return the current data of the run.
+        """Read what was added to the run's folder since the last call, and return all data so far.
 
         Raises:
             OSError: the folder has no record, or it cannot be read.
             ValueError: a file in it is damaged.
         """
         with self._lock:
-            folder, record = self._folder, self._folder / RECORD
-            description = self._describe()  # first: the files of a run that has ended are complete
-            which = description and description.id
-            if (
-                which != self._which
-                or (record.stat().st_size if record.exists() else 0) < self._record.position
-            ):
-                self._begin(which)  # another run has the folder
-            told = self._read_actors()
-            logged = record.exists() or not (told or description)  # the first entry creates the file
+            folder = self._folder
+            record = self._folder / RECORD
+            description = self._read_metadata()  # first: the files of a run that has ended are complete
+            run_id = description and description.id
+            if record.exists():
+                record_bytes = record.stat().st_size
+            else:
+                record_bytes = 0
+            if run_id != self._run_id or record_bytes < self._record.position:
+                self._reset(run_id)  # another run has the folder
+            actors_file = self._read_actors()
+            logged = record.exists() or not (actors_file or description)  # the first entry creates the file
             entries: Iterable[Entry] = self._record.new() if logged else ()
             if description is not None:
                 unit = LossUnit(description)
-                description, entries = unit.converted(description), map(unit.converted_entry, entries)
+                description = unit.converted(description)
+                entries = map(unit.converted_entry, entries)
             digest = self._digester.add(entries)
             self._lines.extend(self._logs.new())
-            times = [*digest.times, *(told[key] for key in ("began", "ended") if key in told)]
+            times = [*digest.times, *(actors_file[key] for key in ("began", "ended") if key in actors_file)]
             if description and description.is_virtual:  # a run that has failed may have only its log
                 times += [VIRTUAL_EPOCH_S, *(line.time for line in self._lines)]
             times = times or [description.time if description else 0.0]
-            outcome = json.loads(_text(folder / OUTCOME) or "{}")
+            outcome = json.loads(_read_if_exists(folder / OUTCOME) or "{}")
             return Run(
                 folder,
                 (),
-                told.get("actors", {}),
+                actors_file.get("actors", {}),
                 min(times),
                 max(times),
-                _text(folder / CONFIG),
+                _read_if_exists(folder / CONFIG),
                 list(self._lines),
-                "ended" in told or not told,
+                "ended" in actors_file or not actors_file,
                 outcome.get("warnings", ()),
                 gaps_of(folder),
                 description,
@@ -180,31 +191,45 @@ class Reader:
                 outcome.get("real_seconds"),
             )
 
-    def _begin(self, which: object) -> None:
-        self._which = which
-        self._record, self._digester = RecordReader(self._folder / RECORD), Digester()
-        self._logs, self._lines = LogReader(self._folder / LOGS), deque[LogLine](maxlen=_KEPT_LINES)
-        self._told: dict[str, Any] = {}
-        self._told_stamp: object = None
+    def _reset(self, run_id: object) -> None:
+        """Forget all that was read, and start again at the beginning of the files of the run `run_id`."""
+        self._run_id = run_id
+        self._record = RecordReader(self._folder / RECORD)
+        self._digester = Digester()
+        self._logs = LogReader(self._folder / LOGS)
+        self._lines = deque[LogLine](maxlen=_KEPT_LINES)
+        self._actors_file: dict[str, Any] = {}
+        self._actors_stamp: object = None
         self._drawn: dict[str, str] = {}
 
-    def _describe(self) -> Description | None:
-        """Return the description. Without these files, a running run cannot be told from a dead one."""
+    def _read_metadata(self) -> RunMetadata | None:
+        """Return the run's id, state and settings, or None if it has neither `run.json` nor an outcome.
+
+        Without these files, a running run cannot be told from a dead one. Damaged ones raise ValueError.
+        """
         if not any((self._folder / name).exists() for name in (RUN, OUTCOME)):
             return None
         try:
-            return Description.read(self._folder)
+            return RunMetadata.read(self._folder)
         except CommandError as error:
             raise ValueError(str(error)) from error
 
     def _read_actors(self) -> dict[str, Any]:
+        """Return the content of the file with the actors' status reports, cached until it changes."""
         file = self._folder / ACTORS
-        status = file.stat() if file.exists() else None
+        status = None
+        if file.exists():
+            status = file.stat()
         stamp = status and (status.st_ino, status.st_mtime_ns, status.st_size)
-        if stamp != self._told_stamp:
-            self._told, self._told_stamp, self._drawn = json.loads(_text(file) or "{}"), stamp, {}
-        return self._told
+        if stamp != self._actors_stamp:
+            self._actors_file = json.loads(_read_if_exists(file) or "{}")
+            self._actors_stamp = stamp
+            self._drawn = {}
+        return self._actors_file
 
 
-def _text(file: Path) -> str | None:
-    return file.read_text(encoding="utf-8") if file.exists() else None
+def _read_if_exists(file: Path) -> str | None:
+    """Return the text of a file, or None if it does not exist."""
+    if not file.exists():
+        return None
+    return file.read_text(encoding="utf-8")

@@ -33,7 +33,7 @@ class Span(NamedTuple):
 
 @dataclass(frozen=True)
 class Share:
-    """The work of one role instance in a run."""
+    """The participation of one role instance in a run: how often and how long it has worked."""
 
     source: RoleInstanceID
     times: int
@@ -46,7 +46,10 @@ class Share:
 
     @property
     def mean_s(self) -> float:
-        return self.total_s / self.times if self.times else 0.0
+        """The mean duration of one piece of this role's work in seconds, or 0 if it has logged none."""
+        if self.times:
+            return self.total_s / self.times
+        return 0.0
 
 
 @dataclass(frozen=True)
@@ -70,8 +73,8 @@ class Digest:
 
 
 @dataclass
-class _Work:
-    """The counters for a `Share`."""
+class _Participation:
+    """The running counters of one role's working time, and of the rounds that it has missed."""
 
     times: int = 0
     total_s: float = 0.0
@@ -86,7 +89,12 @@ class _Work:
     awaited: list[tuple[float, float]] = field(default_factory=list)
 
     def add(self, time: float, seconds: float) -> None:
-        self.last_time, self.has_logged = time, True
+        """Count an entry that the role has logged at `time`, after working for `seconds`.
+
+        A round that was counted as missed no longer is, if the entry falls into it.
+        """
+        self.last_time = time
+        self.has_logged = True
         if seconds > 0:
             self.times += 1
             self.total_s += seconds
@@ -95,7 +103,8 @@ class _Work:
             self.missing -= sum(begin < time <= end for begin, end in self.awaited)
             self.awaited = [(begin, end) for begin, end in self.awaited if time <= begin]
 
-    def ask(self, begin: float, end: float) -> None:
+    def count_selection(self, begin: float, end: float) -> None:
+        """Count a round from `begin` to `end` that selected the role: as missed, if it has logged nothing."""
         self.asked += 1
         if self.last_time < begin or (self.last_time == begin and not self.has_logged):
             self.missing += 1
@@ -104,28 +113,34 @@ class _Work:
 
 
 class Digester:
-    """The maker of digests for a record that grows."""
+    """An incremental summary of a run's logged entries, for its report."""
 
     def __init__(self) -> None:
+        """Start with the empty summary of a run that has logged nothing."""
         self._values: defaultdict[str, defaultdict[str, Values]] = defaultdict(lambda: defaultdict(Values))
         self._spans: deque[Span] = deque(maxlen=MOST_BARS)
-        self._work: defaultdict[RoleInstanceID, _Work] = defaultdict(_Work)
+        self._work: defaultdict[RoleInstanceID, _Participation] = defaultdict(_Participation)
         self._tracker = Tracker()
         self._tested: Entry | None = None
-        self._began, self._ended = math.inf, -math.inf
+        self._began = math.inf
+        self._ended = -math.inf
         self._digest: Digest | None = None
 
     def add(self, entries: Iterable[Entry]) -> Digest:
-        """Add the next entries, and return the digest of all."""
+        """Process newly logged entries of a run, and return the summary of all entries so far."""
         for entry in entries:
             self._digest = None
             self._add(entry)
-        self._digest = self._digest or self._make()
+        self._digest = self._digest or self._build_digest()
         return self._digest
 
     def _add(self, entry: Entry) -> None:
-        (actor, role), step, seconds = entry.source, entry.step_number, entry.seconds
-        self._began, self._ended = min(self._began, entry.time - seconds), max(self._ended, entry.time)
+        """Update the curves, the timeline and the participation counts with one logged entry."""
+        (actor, role) = entry.source
+        step = entry.step_number
+        seconds = entry.seconds
+        self._began = min(self._began, entry.time - seconds)
+        self._ended = max(self._ended, entry.time)
         if CHOSEN_STEP in entry.values:
             self._tested = entry
             return
@@ -142,16 +157,18 @@ class Digester:
             self._spans.append(Span(entry.source, entry.time - seconds, seconds))
         work = self._work[entry.source]
         work.add(entry.time, seconds)
-        if participants := entry.participants:
+        participants = entry.participants
+        if participants:
             for member in participants:
-                self._work[member].ask(work.last_round_time, entry.time + LATE_S)
+                self._work[member].count_selection(work.last_round_time, entry.time + LATE_S)
             work.last_round_time = entry.time
 
-    def _make(self) -> Digest:
+    def _build_digest(self) -> Digest:
+        """Return a snapshot of the curves, the timeline and the participation counts so far."""
         curves = []
         for role, values in sorted(self._values.items()):
             curves += with_bands(
-                {name: each.curve(role, name) for name, each in values.items() if each.repeated}
+                {name: metric.curve(role, name) for name, metric in values.items() if metric.repeated}
             )
         shares = [
             Share(source, work.times, work.total_s, work.longest_s, work.missing, work.asked)

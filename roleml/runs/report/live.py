@@ -31,6 +31,7 @@ class LivePage:
     """
 
     def __init__(self, folder: Path) -> None:
+        """Bind a free local port for the report of the run in `folder`. Serving starts with `with`."""
         self._reader = Reader(folder.absolute())
         self._secret = secrets.token_urlsafe(16)
         self._server = _Server(self)
@@ -41,18 +42,21 @@ class LivePage:
 
     @property
     def url(self) -> str:
+        """The local address of the report, which includes its secret token."""
         return f"http://{self._server.host}/{self._secret}/"
 
     def __enter__(self) -> LivePage:
+        """Start serving the report in a background thread."""
         threading.Thread(target=self._server.serve_forever, name="roleml-page", daemon=True).start()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        """Give open browser tabs a few seconds to fetch the final report, and stop the server."""
         self._over = True
         with self._changed:
-            while self._is_expected():
+            while self._has_polling_tab():
                 self._changed.wait(0.1)
         self._server.shutdown()
         self._server.server_close()
@@ -65,7 +69,7 @@ class LivePage:
             webbrowser.open(self.url)
 
     def answer(self, path: str, host: str | None, send: Callable[[int, str], object]) -> None:
-        """Send the status and the content for a request."""
+        """Answer an HTTP GET with `send(status, body)`: the report, unless host or secret token is wrong."""
         _, secret, page, *_ = [*path.split("/"), "", ""]
         if host != self._server.host:  # another web site, whose name leads to this machine
             send(403, "wrong host")
@@ -74,7 +78,11 @@ class LivePage:
         else:
             self._send_page(page, send)
 
-    def _send_page(self, page: str, send: Callable[[int, str], object]) -> None:
+    def _send_page(self, tab_id: str, send: Callable[[int, str], object]) -> None:
+        """Render the current report, pass it to `send(status, body)`, and note if the tab will poll again.
+
+        `tab_id` identifies the browser tab. It is empty in a tab's first request.
+        """
         over = self._over
         try:
             run = self._reader.read()
@@ -82,30 +90,38 @@ class LivePage:
             send(500, str(error))
             return
         is_live = not over and run.state == "not finished"
-        live = (page or secrets.token_hex(4)) if is_live else None
+        live = None
+        if is_live:
+            live = tab_id or secrets.token_hex(4)
         send(200, html(run, live=live))
         with self._changed:
-            self._open.pop(page, None)
+            self._open.pop(tab_id, None)
             if live is not None:
                 self._open[live] = time.monotonic()
             self._changed.notify()
 
-    def _is_expected(self) -> bool:
+    def _has_polling_tab(self) -> bool:
+        """Return True if a browser tab has polled recently, and has not got the final report yet."""
         return any(time.monotonic() - seen_s < LAST_FETCH_S for seen_s in self._open.values())
 
 
 class _Server(ThreadingHTTPServer):
+    """The HTTP server of a live report, which only this machine can reach."""
+
     daemon_threads = True
 
     def __init__(self, page: LivePage) -> None:
+        """Listen on a free port of 127.0.0.1, for requests that `page` answers."""
         super().__init__(("127.0.0.1", 0), _Handler)
         self.page = page
 
     @property
     def host(self) -> str:
+        """The server's address and port, as a request's header `Host` must have them."""
         return f"127.0.0.1:{self.server_port}"
 
     def handle_error(self, request: Any, client_address: Any) -> None:
+        """Print the error of a request, unless the browser has only closed its connection."""
         if not isinstance(sys.exc_info()[1], ConnectionError):  # the browser was closed
             super().handle_error(request, client_address)
 
@@ -114,14 +130,16 @@ class _Handler(BaseHTTPRequestHandler):
     server: _Server
 
     def do_GET(self) -> None:  # the name in the standard library
+        """Let the `LivePage` answer a GET request."""
         self.server.page.answer(self.path, self.headers.get("Host"), self._send)
 
     def _send(self, status: int, content: str) -> None:
+        """Write an HTTP response with security headers: HTML for the status 200, and plain text otherwise."""
         body = content.encode("utf-8", "backslashreplace")
         self.send_response(status)
-        kind = "html" if status == 200 else "plain"
+        subtype = "html" if status == 200 else "plain"
         for name, value in {
-            "Content-Type": f"text/{kind}; charset=utf-8",
+            "Content-Type": f"text/{subtype}; charset=utf-8",
             "Content-Length": str(len(body)),
             "Content-Security-Policy": f"{POLICY}; frame-ancestors 'none'",
             "Cache-Control": "no-store",
@@ -132,4 +150,5 @@ class _Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body)
 
-    def log_message(self, format: str, *args: Any) -> None: ...
+    def log_message(self, format: str, *args: Any) -> None:
+        """Suppress the access log of the HTTP server."""

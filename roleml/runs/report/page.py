@@ -21,7 +21,7 @@ from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, curve, log_button, n
 from roleml.runs.report.data import Curve, Reader, Run, in_order
 from roleml.runs.report.result import result_of
 from roleml.runs.report.summary import by_class, summary
-from roleml.runs.statistics.page import body as figures
+from roleml.runs.statistics.page import body as statistics_html
 from roleml.runs.topology import Edge, Group, Topology
 from roleml.shared.printable import printable
 from roleml.shared.replacing import replace_text
@@ -29,9 +29,13 @@ from roleml.shared.units import SECOND, TimeUnit, ago, size, unit_for
 
 __all__ = ["PAGE", "POLICY", "html", "write"]
 
-MOST_CURVES, MOST_LINKS, MOST_SHARES, MOST_ACTORS = 12, 10, 50, 200
+MOST_CURVES = 12
+MOST_LINKS = 10
+MOST_SHARES = 50
+MOST_ACTORS = 200
 #: The maximum number of lines of all logs together, and of one of them.
-MOST_LINES, LONGEST_LOG = 6000, 500
+MOST_LINES = 6000
+LONGEST_LOG = 500
 
 HERE = files("roleml.runs.report")
 STYLE = HERE.joinpath("page.css").read_text(encoding="utf-8")
@@ -45,9 +49,9 @@ POLICY = (
 
 
 def write(folder: Path, file: Path | None = None) -> Path:
-    """Write the page of the run in `folder`, to that folder or to `file`. Return its path.
+    """Write the HTML report of the run in `folder`, into that folder or to `file`. Return its path.
 
-    The files of a study are written beside it.
+    For a run of federated statistics, their HTML, JSON and CSV files are written beside it.
 
     Raises:
         OSError, ValueError: see `Reader.read`.
@@ -61,33 +65,37 @@ def write(folder: Path, file: Path | None = None) -> Path:
 
 
 def html(run: Run, *, live: str | None = None, top: str = "") -> str:
-    """Return the page as HTML. With the name of a `live` page, it fetches the changes of the run.
+    """Render the report of a run as a self-contained HTML page.
 
-    `top` is HTML for the top of the page. It is not escaped.
+    Args:
+        live: an id for the browser tab, if the page should keep polling for changes of the run.
+        top: HTML for the top of the page. It is not escaped.
     """
     if not run.drawn:
         run.drawn.update(
-            roles=_section("Calls and events between roles", _roles(run)),
-            traffic=_section("Traffic between actors", _links(run)),
-            actors=_section("Actors", _actors(run)),
+            roles=_section("Calls and events between roles", _roles_html(run)),
+            traffic=_section("Traffic between actors", _traffic_html(run)),
+            actors=_section("Actors", _actors_html(run)),
         )
     result = result_of(run)
     parts = {
         "top": top,
         "summary": summary(run, result, live=live is not None),
-        "statistics": _section("Statistics", figures(run.statistics.study) if run.statistics else ""),
-        "baselines": _section("Alone or together", _baselines(run)),
-        "curves": _section("Curves", _curves(run, result.step)),
+        "statistics": _section("Statistics", statistics_html(run.statistics.study) if run.statistics else ""),
+        "baselines": _section("Alone or together", _baselines_html(run)),
+        "curves": _section("Curves", _curves_html(run, result.step)),
         "classes": _section("Classes", by_class(result)),
-        "timeline": _section("Timeline", _timeline(run)),
-        "participation": _section("Participation", _shares(run)),
+        "timeline": _section("Timeline", _timeline_html(run)),
+        "participation": _section("Participation", _participation_html(run)),
         **run.drawn,
-        "configuration": _section("Configuration and versions", _circumstances(run)),
+        "configuration": _section("Configuration and versions", _configuration_html(run)),
     }
     sections = [f'<section class="part" id="{name}">{body}</section>\n' for name, body in parts.items()]
-    logs = _logs(run, map(unescape, re.findall('popovertarget="log-([^"]*)', "".join(sections))))
+    logs = _log_panels(run, map(unescape, re.findall('popovertarget="log-([^"]*)', "".join(sections))))
     title = text(run.folder.absolute().name)
-    state = "" if live is None else f' data-live="{live}"'
+    state = ""
+    if live is not None:
+        state = f' data-live="{live}"'
     return (
         f'<!doctype html>\n<html lang="en"><head><meta charset="utf-8"><title>{title}</title>'
         '<meta name="viewport" content="width=device-width">'
@@ -98,101 +106,154 @@ def html(run: Run, *, live: str | None = None, top: str = "") -> str:
 
 
 def _section(title: str, body: str) -> str:
-    return f"<h2>{escape(title)}</h2>\n{body}\n" if body else ""
+    """Return the HTML `body` below a heading, or "" if it is empty."""
+    if not body:
+        return ""
+    return f"<h2>{escape(title)}</h2>\n{body}\n"
 
 
-def _baselines(run: Run) -> str:
-    if (found := baselines_in(run.description and run.description.result)) is None:
+def _baselines_html(run: Run) -> str:
+    """Render the table that compares the run with local-only and pooled training, or "" without those."""
+    baselines = baselines_in(run.description and run.description.result)
+    if baselines is None:
         return ""
     note = (
         "Alone: the model that a client has trained on its own data. Together: the result of this run. "
         "Pooled: a model trained on the data of all clients. The mean is over all samples."
     )
-    rows = [list(map(text, row)) for row in found.rows]
-    return f'<p>{text(found.verdict)}.</p>{table(found.heads, rows)}<p class="faint">{note}</p>'
+    rows = [list(map(text, row)) for row in baselines.rows]
+    return f'<p>{text(baselines.verdict)}.</p>{table(baselines.heads, rows)}<p class="faint">{note}</p>'
 
 
-def _curves(run: Run, chosen: int | None) -> str:
+def _curves_html(run: Run, chosen: int | None) -> str:
+    """Render the charts of a run's metrics, with a mark at `chosen`, the step of the selected model.
+
+    Metrics that are constant or never finite only get a note.
+    """
     curves = run.curves()
-    constant = {f"{each.role} {each.name}": each.constant for each in curves if each.constant is not None}
+    constant = {
+        f"{metric.role} {metric.name}": metric.constant for metric in curves if metric.constant is not None
+    }
     ordered = sorted(
-        (each for each in curves if each.constant is None and each.series),
-        key=lambda each: (each.name in OF_THE_WORK, each.role != run.digest.role),
+        (metric for metric in curves if metric.constant is None and metric.series),
+        key=lambda metric: (metric.name in OF_THE_WORK, metric.role != run.digest.role),
     )
     charts = "".join(
-        curve(_with_clock(run, each), chosen if each.role == run.digest.role else None)
-        for each in ordered[:MOST_CURVES]
+        curve(_with_time_unit(run, metric), chosen if metric.role == run.digest.role else None)
+        for metric in ordered[:MOST_CURVES]
     )
     notes = [f"{text(name)} was always {number(value)}." for name, value in constant.items()]
-    notes += [text(f"{each.role} {each.name} was never finite.") for each in curves if not each.series]
-    if (left := len(ordered) - MOST_CURVES) > 0:
-        notes.append(f"{left} more metrics are in the record.")
-    note = f'<p class="faint">{" ".join(notes[-MOST_CURVES:])}</p>' if notes else ""
-    return f'<div class="curves">{charts}</div>{note}' if charts or notes else ""
+    notes += [
+        text(f"{metric.role} {metric.name} was never finite.") for metric in curves if not metric.series
+    ]
+    omitted = len(ordered) - MOST_CURVES
+    if omitted > 0:
+        notes.append(f"{omitted} more metrics are in the record.")
+    note = ""
+    if notes:
+        note = f'<p class="faint">{" ".join(notes[-MOST_CURVES:])}</p>'
+    if charts or notes:
+        return f'<div class="curves">{charts}</div>{note}'
+    return ""
 
 
-def _with_clock(run: Run, data: Curve) -> Curve:
-    """Return a curve of simulated times in a fitting unit, or any other curve as it is."""
+def _with_time_unit(run: Run, data: Curve) -> Curve:
+    """Convert the curve of total simulated seconds to a unit such as hours. Return others unchanged."""
     if not run.is_virtual or data.name != TOTAL_SECONDS:
         return data
     unit = unit_for(max((value for points in data.series.values() for _, value in points), default=0))
     return data.in_units_of(unit.seconds, f"total simulated {unit.plural}")
 
 
-def _timeline(run: Run) -> str:
+def _timeline_html(run: Run) -> str:
+    """Render the timeline that shows when each role was working, or "" if no durations were logged."""
     spans = run.spans()
     if not spans:
         return ""
     notes = []
-    if (pieces := sum(share.times for share in run.shares())) > MOST_BARS:
+    pieces = sum(share.times for share in run.shares())
+    if pieces > MOST_BARS:
         notes.append(f"the last {MOST_BARS} of {pieces} pieces of work")
-    if (rows := len({span.source for span in spans})) > MOST_ROWS:
+    rows = len({span.source for span in spans})
+    if rows > MOST_ROWS:
         notes.append(f"the {MOST_ROWS} busiest of {rows} roles")
-    note = f" Shown: {', '.join(notes)}." if notes else ""
-    times = "simulated" if run.is_virtual else "from the clock of each machine"
+    note = ""
+    if notes:
+        note = f" Shown: {', '.join(notes)}."
+    if run.is_virtual:
+        times = "simulated"
+    else:
+        times = "from the clock of each machine"
     return (
         f'{timeline(spans)}<p class="faint">Each bar is work whose duration a role has logged. '
         f"Times are {times}. Click on a role to read its actor's log.{note}</p>"
     )
 
 
-def _shares(run: Run) -> str:
+def _participation_html(run: Run) -> str:
+    """Render the table of each role's working time, selected rounds and missed rounds, or "" if empty."""
     shares = run.shares()[:MOST_SHARES]
 
     def unit_of(seconds: Iterable[float]) -> TimeUnit:
-        return unit_for(max(seconds, default=0)) if run.is_virtual else SECOND
+        """Choose the unit for a column of durations. It is seconds unless the times are simulated."""
+        if run.is_virtual:
+            return unit_for(max(seconds, default=0))
+        return SECOND
 
-    once, total = unit_of(each.mean_s for each in shares), unit_of(each.total_s for each in shares)
-    rows = [
-        [
+    mean_unit = unit_of(share.mean_s for share in shares)
+    total_unit = unit_of(share.total_s for share in shares)
+    rows = []
+    for share in shares:
+        busy = ""
+        if run.seconds:
+            busy = f"{100 * share.total_s / run.seconds:.0f} %"
+        missing = ""
+        if share.asked:
+            missing = "0"
+        if share.missing:
+            missing = f'<span class="bad">{share.missing}</span>'
+        row = [
             log_button(share.source.actor_name, str(share.source)),
             str(share.times),
-            f"{share.mean_s / once.seconds:.3f}",
-            f"{share.longest_s / once.seconds:.3f}",
-            f"{share.total_s / total.seconds:.2f}",
-            f"{100 * share.total_s / run.seconds:.0f} %" if run.seconds else "",
-            str(share.asked) if share.asked else "",
-            f'<span class="bad">{share.missing}</span>' if share.missing else ("0" if share.asked else ""),
+            f"{share.mean_s / mean_unit.seconds:.3f}",
+            f"{share.longest_s / mean_unit.seconds:.3f}",
+            f"{share.total_s / total_unit.seconds:.2f}",
+            busy,
+            str(share.asked or ""),
+            missing,
         ]
-        for share in shares
-    ]
-    times = f"mean {once.symbol},longest {once.symbol},total {total.symbol}"
+        rows.append(row)
+    times = f"mean {mean_unit.symbol},longest {mean_unit.symbol},total {total_unit.symbol}"
     heads = f"role,times,{times},of the run,asked,missing".split(",")
-    clock = " Times are simulated." if run.is_virtual else ""
+    clock = ""
+    if run.is_virtual:
+        clock = " Times are simulated."
     note = (
         '<p class="faint">The slowest roles come first. Asked: number of rounds in which the '
         f"role was selected. Missing: number of these in which it logged nothing.{clock}</p>"
     )
-    return table(heads, rows) + note if rows else ""
+    if not rows:
+        return ""
+    return table(heads, rows) + note
 
 
-def _roles(run: Run) -> str:
+def _roles_html(run: Run) -> str:
+    """Render a card for each group of similar actors, with the calls and subscriptions of its roles."""
     topology = Topology.live({name: run.actors[name] for name in in_order(run.actors)})
     labels = {group.key: group.label for group in topology.groups}
 
-    def line(edge: Edge, here: str) -> str:
-        arrow, (key, role) = ("←", edge.source) if edge.kind == "event" else ("→", edge.target)
-        place = role if key == here else f"{labels[key]}/{role}"
+    def line(edge: Edge, group_key: str) -> str:
+        """Render a call or a subscription as a list item on the card of the actor group `group_key`."""
+        if edge.kind == "event":
+            arrow = "←"
+            (key, role) = edge.source
+        else:
+            arrow = "→"
+            (key, role) = edge.target
+        if key == group_key:
+            place = role
+        else:
+            place = f"{labels[key]}/{role}"
         return f"<li>{arrow} <b>{escape(', '.join(edge.labels))}</b> of {escape(place)}</li>"
 
     cards = []
@@ -200,17 +261,23 @@ def _roles(run: Run) -> str:
         lists = []
         for role, cls in {"": "", **group.roles}.items():  # some edges begin at the actor, not at a role
             edges = [edge for edge in topology.edges if _owner(edge) == (group.key, role)]
-            head = f"<li><b>{escape(role)}</b> {escape(cls)}</li>" if role else ""
+            head = ""
+            if role:
+                head = f"<li><b>{escape(role)}</b> {escape(cls)}</li>"
             lists.append(f"<ul>{head}{''.join(line(edge, group.key) for edge in edges)}</ul>")
         cards.append(f"<div><h3>{escape(group.label)}</h3>{''.join(lists)}</div>")
-    return f'<div class="roles">{"".join(cards)}</div>' if cards else ""
+    if not cards:
+        return ""
+    return f'<div class="roles">{"".join(cards)}</div>'
 
 
 def _callers_first(topology: Topology) -> list[Group]:
+    """Return the groups of actors, sorted so that callers come before those that they call."""
     depth = dict.fromkeys((group.key for group in topology.groups), 0)
     for _ in depth:  # a longer path would be a circle
         for edge in topology.edges:
-            (source, _), (target, _) = edge.source, edge.target
+            (source, _) = edge.source
+            (target, _) = edge.target
             if edge.kind == "call" and source != target:
                 depth[target] = min(len(depth), max(depth[target], depth[source] + 1))
     return sorted(topology.groups, key=lambda group: depth[group.key])
@@ -218,25 +285,30 @@ def _callers_first(topology: Topology) -> list[Group]:
 
 def _owner(edge: Edge) -> tuple[str, str]:
     """Return the role that an edge is listed under: the caller, or the listener."""
-    return edge.target if edge.kind == "event" else edge.source
+    if edge.kind == "event":
+        return edge.target
+    return edge.source
 
 
-def _links(run: Run) -> str:
+def _traffic_html(run: Run) -> str:
+    """Render the table of the pairs of actors with the most traffic, or "" if there was none."""
     links = run.links()
     if not links:
         return ""
-    most = links[0].nbytes
+    largest = links[0].nbytes
     rows = [
         [
             escape(link.source),
             escape(link.target),
             size(link.nbytes),
-            f'<div class="share" style="width:{100 * link.nbytes / most:.1f}%"></div>',
+            f'<div class="share" style="width:{100 * link.nbytes / largest:.1f}%"></div>',
         ]
         for link in links[:MOST_LINKS]
     ]
-    left = len(links) - MOST_LINKS
-    more = f" {left} smaller ones are not shown." if left > 0 else ""
+    omitted = len(links) - MOST_LINKS
+    more = ""
+    if omitted > 0:
+        more = f" {omitted} smaller ones are not shown."
     note = (
         '<p class="faint">Payloads of calls and replies, without headers and events. A payload '
         f"for several receivers counts for each of them, though it is uploaded once.{more}</p>"
@@ -244,7 +316,8 @@ def _links(run: Run) -> str:
     return table(["from", "to", "bytes", ""], rows, numbers={2}) + note
 
 
-def _actors(run: Run) -> str:
+def _actors_html(run: Run) -> str:
+    """Render the table of actors with their roles, host, uptime, sent bytes and failures, or "" if empty."""
     rows = []
     by_work = sorted(run.actors, key=lambda name: _importance(run.actors[name]), reverse=True)
     for name in in_order(by_work[:MOST_ACTORS]):
@@ -252,7 +325,9 @@ def _actors(run: Run) -> str:
         roles = [role for role in report["roles"] if role != "actor"]
         failures = sum(role.get("failures", 0) for role in report["roles"].values())
         failure = report.get("last_failure")
-        last = f"{failure['where']}: {failure['type']}: {failure['text']}" if failure else ""
+        last = ""
+        if failure:
+            last = f"{failure['where']}: {failure['type']}: {failure['text']}"
         rows.append(
             [
                 log_button(name),
@@ -270,35 +345,44 @@ def _actors(run: Run) -> str:
     if len(run.actors) > MOST_ACTORS:
         shown = f"{MOST_ACTORS} of {len(run.actors)} actors"
         note = f'<p class="faint">Shown: {shown}, those with failures and those that sent most.</p>'
-    return table(heads, rows, numbers={4, 5}, texts={6}) + note if rows else ""
+    if not rows:
+        return ""
+    return table(heads, rows, numbers={4, 5}, texts={6}) + note
 
 
 def _importance(report: Mapping[str, Any]) -> tuple[bool, int]:
+    """Return a sort key for an actor's status report: whether it had a failure, then its sent bytes."""
     return bool(report.get("last_failure")), report["sent"]["nbytes"]
 
 
-def _circumstances(run: Run) -> str:
+def _configuration_html(run: Run) -> str:
+    """Render the command, seed, commit, package versions and configuration file of a run."""
     facts: dict[str, object] = {}
-    if (told := run.description) is not None:
-        commit = told.code.get("commit")
+    metadata = run.description
+    if metadata is not None:
+        commit = metadata.code.get("commit")
         facts = {
-            "command": told.command,
-            "seed": told.seed,
-            "commit": f"{commit}, with changes" if told.code.get("changed") else commit,
-            "versions": ", ".join(f"{name} {version}" for name, version in told.versions.items()),
+            "command": metadata.command,
+            "seed": metadata.seed,
+            "commit": f"{commit}, with changes" if metadata.code.get("changed") else commit,
+            "versions": ", ".join(f"{name} {version}" for name, version in metadata.versions.items()),
         }
-    facts["RoleML of the actors"] = ", ".join(sorted({str(each["version"]) for each in run.actors.values()}))
+    facts["RoleML of the actors"] = ", ".join(
+        sorted({str(report["version"]) for report in run.actors.values()})
+    )
     items = [
         f"<dt>{name}</dt><dd>{text(fact)}</dd>" for name, fact in facts.items() if fact not in (None, "")
     ]
-    body = f"<dl>{''.join(items)}</dl>" if items else ""
+    body = ""
+    if items:
+        body = f"<dl>{''.join(items)}</dl>"
     if run.configuration is not None:
         body += f"<details><summary>config.yaml</summary><pre>{escape(run.configuration)}</pre></details>"
     return body
 
 
-def _logs(run: Run, actors: Iterable[str]) -> Iterator[str]:
-    """Yield a panel for each of these actors, with the end of its log. The actor's buttons open it."""
+def _log_panels(run: Run, actors: Iterable[str]) -> Iterator[str]:
+    """Yield an HTML pop-up for each of these actors, with the last lines of its log."""
     lines: dict[str, list[LogLine]] = {name: [] for name in actors}
     for line in run.logs:
         if line.actor in lines:
@@ -306,7 +390,9 @@ def _logs(run: Run, actors: Iterable[str]) -> Iterator[str]:
     longest = min(LONGEST_LOG, MOST_LINES // max(1, len(lines)) + 1)
     for name, log in lines.items():
         shown = "".join(_log_line(line, virtual=run.is_virtual) for line in log[-longest:])
-        note = "" if shown else "Nothing was recorded from this log."
+        note = ""
+        if not shown:
+            note = "Nothing was recorded from this log."
         if len(log) > longest:
             note = f"The last {longest} lines. {LOGS} has more."
         if shown and run.is_virtual:
@@ -319,7 +405,10 @@ def _logs(run: Run, actors: Iterable[str]) -> Iterator[str]:
 
 
 def _log_line(line: LogLine, *, virtual: bool) -> str:
-    at = log_time(line.time, virtual=virtual)
+    """Render a line of a log as an HTML list item. With `virtual`, its time is a simulated one."""
+    timestamp = log_time(line.time, virtual=virtual)
     message = escape(printable(line.text, indent="    "))
-    level = f"{line.level} " if line.level != "INFO" else ""
-    return f'<li class="{escape(line.level)}"><time>{at}</time>{escape(level)}{message}</li>'
+    level = ""
+    if line.level != "INFO":
+        level = f"{line.level} "
+    return f'<li class="{escape(line.level)}"><time>{timestamp}</time>{escape(level)}{message}</li>'

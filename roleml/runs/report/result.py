@@ -19,7 +19,7 @@ from roleml.shared.collections.nested import value_at
 __all__ = ["Result", "result_of"]
 
 #: The data of a coordinator's metrics by the start of their names, the most important first, and its element.
-_DATA = {
+_CAPTION_BY_PREFIX = {
     "test_": ("on the server's test data", "dataset"),
     "clients.test_": ("on the clients' test data", ""),
     "": ("on the server's test data", "dataset"),
@@ -29,9 +29,9 @@ _DATA = {
     "train_": ("on the clients' training data", ""),
 }
 #: the relative difference of two means of the same numbers with 32 bits
-_ROUNDING = 1e-5
+_TOLERANCE = 1e-5
 #: the captions of numbers that are not measured on data
-_APART = {"epsilon": "privacy", "clip_norm": "privacy", DISTANCE: "between the own models"}
+_OTHER_CAPTIONS = {"epsilon": "privacy", "clip_norm": "privacy", DISTANCE: "between the own models"}
 
 
 @dataclass(frozen=True)
@@ -47,29 +47,38 @@ class Result:
 
 
 def result_of(run: Run) -> Result:
-    """Return the numbers of the chosen model. Without such a model, return those of its last step."""
-    digest, progress = run.digest, run.digest.progress
+    """Return the headline metrics of a report: those of the selected model, or else of the last step."""
+    digest = run.digest
+    progress = run.digest.progress
     returned = run.description and run.description.result
-    returned = returned if isinstance(returned, Mapping) else {}
+    if not isinstance(returned, Mapping):
+        returned = {}
     # Only the library's coordinator is known to count from 0, and to test on its element `dataset`.
     federated = progress.unit == "round" and "bytes" in digest.names
     step = digest.tested.get(CHOSEN_STEP)
     is_stopped = run.description is not None and BEST_SO_FAR in run.description.details
     if step is None and (federated or is_stopped) and isinstance(returned.get("round"), int):
         step = returned["round"] + 1
-    complete = [each for each in progress.steps if each.number <= progress.done and each.metrics]
+    complete = [
+        candidate for candidate in progress.steps if candidate.number <= progress.done and candidate.metrics
+    ]
     last = next(iter(complete[-1:] or progress.steps[-1:]), None)
     if isinstance(step, int):
         values = {**(last.metrics if last and last.number == step else {}), **digest.tested}
         values |= {name: value for name, value in returned.items() if name in digest.names}
         title = f"The chosen model: {progress.unit} {step} of {progress.done:.0f}"
-        note = "" if digest.tested else "Test data have chosen this round, so its numbers may be too good."
+        note = ""
+        if not digest.tested:
+            note = "Test data have chosen this round, so its numbers may be too good."
         if is_stopped:
             title = title.replace("The chosen model", "The best model so far")
             note = "The run was stopped. Its model has not been tested on the test data."
-        return Result(title, _by_data(run, values), step, note)
+        return Result(title, _group_by_dataset(run, values), step, note)
     values = dict(last.metrics if last else {})
-    groups = _by_data(run, values) if federated else {f"logged by {digest.role}": values}
+    if federated:
+        groups = _group_by_dataset(run, values)
+    else:
+        groups = {f"logged by {digest.role}": values}
     groups["returned by the last command"] = {
         name: value
         for name, value in returned.items()
@@ -82,46 +91,68 @@ def result_of(run: Run) -> Result:
     )
 
 
-def _by_data(run: Run, values: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
-    is_short = run.description is not None and OPTIONS in run.description.details  # it has one source of data
-    captions = {
-        start: text + ("" if is_short else _dataset(run, element)) for start, (text, element) in _DATA.items()
+def _group_by_dataset(run: Run, values: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
+    """Group metrics under captions that name their data, such as "on the server's test data".
+
+    If the server and the clients have measured the same values, their two groups are joined.
+    """
+    captions = _captions_by_prefix(run, values)
+    groups: dict[str, dict[str, Any]] = {
+        caption: {} for caption in (*captions.values(), *_OTHER_CAPTIONS.values())
     }
-    roles = _at(run.description and run.description.settings, "roles")
-    classes = [_at(each, run.digest.role).get("class") for each in roles.values()]
-    if "script-coordinator" in classes:
-        captions["clients."] = "as the scripts have reported"
-    if "tree-server" in classes:  # it has no data
-        captions |= {start: captions["clients." + start] for start in ("test_", "val_", "")}
-    if DISTANCE in values:  # there is no server
-        captions = {start: text.replace("the server's", "all") for start, text in captions.items()}
-        if any(name.startswith(f"test_{MEAN_MODEL}") for name in values):
-            captions = {start: f"mean over the own models, {text}" for start, text in captions.items()}
-        captions[f"test_{OWN}"] = "mean over the own models, on test data"
-        captions[f"test_{MEAN_MODEL}"] = "the model that predicts (their averaged weights), on all test data"
-    groups: dict[str, dict[str, Any]] = {caption: {} for caption in (*captions.values(), *_APART.values())}
     for name, value in values.items():
         if name not in (*OF_THE_WORK, CHOSEN_STEP):
-            longest = max((each for each in captions if name.startswith(each)), key=len)
-            groups[_APART.get(name, captions[longest])][name] = value
-    for part in ("test_", "val_", ""):
-        server, clients = captions[part], captions[CLIENTS + part]
-        if server != clients and _are_equal(groups.get(server, {}), groups.get(clients, {})):
+            longest = max(filter(name.startswith, captions), key=len)
+            groups[_OTHER_CAPTIONS.get(name, captions[longest])][name] = value
+    for split in ("test_", "val_", ""):
+        server = captions[split]
+        clients = captions[CLIENTS + split]
+        if server != clients and _have_same_metrics(groups.get(server, {}), groups.get(clients, {})):
             joined = f"{server}, and the same {clients}"
             groups[server] = _with_spread(groups[server], groups.pop(clients))
-            groups = {joined if caption == server else caption: each for caption, each in groups.items()}
+            groups = {
+                joined if caption == server else caption: metrics for caption, metrics in groups.items()
+            }
     return groups
 
 
-def _are_equal(server: Mapping[str, Any], clients: Mapping[str, Any]) -> bool:
-    """Tell whether the clients' data together give the server's numbers, as they do in most simulations."""
-    own = {name.removeprefix(CLIENTS): each for name, each in clients.items() if not is_detail(name, clients)}
-    return bool(own) and all(name in server and _is_close(each, server[name]) for name, each in own.items())
+def _captions_by_prefix(run: Run, values: Mapping[str, Any]) -> dict[str, str]:
+    """Map prefixes of metric names, such as "val_", to captions that say on which data they are measured."""
+    has_one_source = run.description is not None and OPTIONS in run.description.details
+    captions = {}
+    for prefix, (text, element) in _CAPTION_BY_PREFIX.items():
+        captions[prefix] = text
+        if not has_one_source:
+            captions[prefix] += _dataset_suffix(run, element)
+    actors = _mapping_at(run.description and run.description.settings, "roles")
+    classes = [_mapping_at(roles, run.digest.role).get("class") for roles in actors.values()]
+    if "script-coordinator" in classes:
+        captions["clients."] = "as the scripts have reported"
+    if "tree-server" in classes:  # it has no data
+        captions |= {prefix: captions["clients." + prefix] for prefix in ("test_", "val_", "")}
+    if DISTANCE in values:  # there is no server
+        captions = {prefix: text.replace("the server's", "all") for prefix, text in captions.items()}
+        if any(name.startswith(f"test_{MEAN_MODEL}") for name in values):
+            captions = {prefix: f"mean over the own models, {text}" for prefix, text in captions.items()}
+        captions[f"test_{OWN}"] = "mean over the own models, on test data"
+        captions[f"test_{MEAN_MODEL}"] = "the model that predicts (their averaged weights), on all test data"
+    return captions
+
+
+def _have_same_metrics(server: Mapping[str, Any], clients: Mapping[str, Any]) -> bool:
+    """Return True if the metrics averaged over the clients equal the server's, as in most simulations."""
+    means = {
+        name.removeprefix(CLIENTS): value for name, value in clients.items() if not is_detail(name, clients)
+    }
+    return bool(means) and all(
+        name in server and _is_close(value, server[name]) for name, value in means.items()
+    )
 
 
 def _is_close(one: Any, other: Any) -> bool:
+    """Compare two values, or nested lists and mappings of them, allowing for float32 rounding."""
     if isinstance(one, float) and isinstance(other, float):
-        return math.isclose(one, other, rel_tol=_ROUNDING, abs_tol=_ROUNDING**2)
+        return math.isclose(one, other, rel_tol=_TOLERANCE, abs_tol=_TOLERANCE**2)
     if isinstance(one, Mapping) and isinstance(other, Mapping):
         return one.keys() == other.keys() and all(_is_close(one[name], other[name]) for name in one)
     if isinstance(one, list) and isinstance(other, list):
@@ -130,17 +161,25 @@ def _is_close(one: Any, other: Any) -> bool:
 
 
 def _with_spread(server: Mapping[str, Any], clients: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the server's metrics, plus those that only the clients have, such as `accuracy.worst`."""
     return {**{name.removeprefix(CLIENTS): value for name, value in clients.items()}, **server}
 
 
-def _dataset(run: Run, element: str) -> str:
-    """Describe a dataset of the leading role by its settings, as in `: digits, part test`."""
-    for roles in _at(run.description and run.description.settings, "roles").values():
-        if name := dataset_name(_at(roles, run.digest.role, "impl", element), "part"):
+def _dataset_suffix(run: Run, element: str) -> str:
+    """Return the end of a caption that names the coordinator's dataset, as in ": digits, part test".
+
+    `element` is "dataset" or "dataset_validation". The result is "" if it is not configured.
+    """
+    for roles in _mapping_at(run.description and run.description.settings, "roles").values():
+        name = dataset_name(_mapping_at(roles, run.digest.role, "impl", element), "part")
+        if name:
             return f": {name}"
     return ""
 
 
-def _at(settings: Any, *keys: str) -> Mapping[str, Any]:
-    found = value_at(settings, *keys)
-    return found if isinstance(found, Mapping) else {}
+def _mapping_at(settings: Any, *keys: str) -> Mapping[str, Any]:
+    """Return the mapping at `keys` in nested settings, or an empty one if there is none."""
+    value = value_at(settings, *keys)
+    if not isinstance(value, Mapping):
+        return {}
+    return value

@@ -25,46 +25,76 @@ _SOURCES = ("source", "folder", "file")
 
 
 def subject_of(run: Run | None) -> dict[str, str]:
-    """Return a text for those of `model`, `data` and `algorithm` that the run's settings name."""
+    """Describe a run's "model", "data", "architecture" and "algorithm" in a line each, where known."""
     if run is None:
         return {}
     options = run.details.get(OPTIONS)
-    found = _in_configuration(run.settings) if options is None else _in_options(options)
-    return {name: ", ".join(dict.fromkeys(texts)) for name, texts in found.items() if texts}
+    if options is None:
+        phrases = _phrases_from_roles(run.settings)
+    else:
+        phrases = _phrases_from_options(options)
+    return {name: ", ".join(dict.fromkeys(texts)) for name, texts in phrases.items() if texts}
 
 
-def _in_options(options: Mapping[str, Any]) -> dict[str, list[str]]:
-    found = {name: [shown(options[name])] if name in options else [] for name in _DETAILS}
-    for name, details in _DETAILS.items():
-        told = (each for each in details if each in options and (each, options[each]) != ("epochs", 1))
-        found[name] += [f"{each}={shown(options[each])}" for each in told]
-    return found
+def _phrases_from_options(options: Mapping[str, Any]) -> dict[str, list[str]]:
+    """Sort a training's main options, as phrases like "lr=0.1", under headings such as "algorithm"."""
+    phrases: dict[str, list[str]] = {heading: [] for heading in _DETAILS}
+    for heading, details in _DETAILS.items():
+        if heading in options:
+            phrases[heading].append(shown(options[heading]))
+        for name in details:
+            if name in options and (name, options[name]) != ("epochs", 1):
+                phrases[heading].append(f"{name}={shown(options[name])}")
+    return phrases
 
 
-def _in_configuration(config: Any) -> dict[str, list[str]]:
-    found: dict[str, list[str]] = {name: [] for name in _DETAILS}
-    for each in settings(config):
-        if each.names[-2:] == ("impl", "model"):
-            found["model"].append(_maker(each.value))
-        elif each.names[-2:] == ("impl", "dataset"):
-            found["data"].append(dataset_name(each.value))
-        elif each.names[-2:] == ("options", "algorithm"):
-            found["algorithm"].insert(0, shown(each.value))
-        elif each.names[-2:] in (("options", "optimizer"), ("options", "updates")) and each.value:
-            found["algorithm"].append(f"{each.names[-1]}={shown(each.value)}")
-    return {name: list(filter(None, texts)) for name, texts in found.items()}
+def _phrases_from_roles(config: Any) -> dict[str, list[str]]:
+    """Collect the names of the "model", "data" and "algorithm" from the roles of a run configuration."""
+    phrases: dict[str, list[str]] = {name: [] for name in _DETAILS}
+    for setting in settings(config):
+        if setting.names[-2:] == ("impl", "model"):
+            phrases["model"].append(_factory_name(setting.value))
+        elif setting.names[-2:] == ("impl", "dataset"):
+            phrases["data"].append(dataset_name(setting.value))
+        elif setting.names[-2:] == ("options", "algorithm"):
+            phrases["algorithm"].insert(0, shown(setting.value))
+        elif setting.names[-2:] in (("options", "optimizer"), ("options", "updates")) and setting.value:
+            phrases["algorithm"].append(f"{setting.names[-1]}={shown(setting.value)}")
+    return {name: list(filter(None, texts)) for name, texts in phrases.items()}
 
 
-def dataset_name(element: Any, *more: str) -> str:
-    """Describe a dataset by its settings, as in `data, source a.csv`. `more` are further arguments."""
-    given = element.get("constructor_args") if isinstance(element, Mapping) else None
-    given = given if isinstance(given, Mapping) else {}
-    told = [f"{key} {given[key]}" for key in (*_SOURCES, *more) if isinstance(given.get(key), str)]
-    return ", ".join([name, *told]) if (name := _maker(element)) else ""
+def dataset_name(element: Any, *extra_arguments: str) -> str:
+    """Describe a dataset's configuration, as in "data, source a.csv", or return "" if it names no class.
+
+    `extra_arguments` are the names of constructor arguments to show besides the source.
+    """
+    arguments = None
+    if isinstance(element, Mapping):
+        arguments = element.get("constructor_args")
+    if not isinstance(arguments, Mapping):
+        arguments = {}
+    phrases = [
+        f"{key} {arguments[key]}"
+        for key in (*_SOURCES, *extra_arguments)
+        if isinstance(arguments.get(key), str)
+    ]
+    name = _factory_name(element)
+    if name:
+        return ", ".join([name, *phrases])
+    return ""
 
 
-def _maker(element: Any) -> str:
-    """Return the name of the class or function that makes an element, without the library's modules."""
-    name = (element.get("constructor") or element.get("class")) if isinstance(element, Mapping) else element
-    name = name.get("type") if isinstance(name, Mapping) else name
-    return re.sub(r"^roleml\..*\.", "", name) if isinstance(name, str) else ""
+def _factory_name(element: Any) -> str:
+    """Return the class or function that a model's or dataset's configuration names, or "" if none.
+
+    The module path is removed from RoleML's own names.
+    """
+    if isinstance(element, Mapping):
+        name = element.get("constructor") or element.get("class")
+    else:
+        name = element
+    if isinstance(name, Mapping):
+        name = name.get("type")
+    if not isinstance(name, str):
+        return ""
+    return re.sub(r"^roleml\..*\.", "", name)

@@ -21,152 +21,202 @@ from roleml.shared.units import counted, duration, size
 
 __all__ = ["by_class", "summary"]
 
-MOST_TILES, MOST_CLASSES = 8, 50
-OPEN_WARNINGS, MOST_WARNINGS = 2, 100
+MOST_TILES = 8
+MOST_CLASSES = 50
+OPEN_WARNINGS = 2
+MOST_WARNINGS = 100
 
 
 def summary(run: Run, result: Result, *, live: bool) -> str:
-    """Return the top of the page."""
-    progress, state = run.digest.progress, "running" if live else run.state
+    """Render the top of a report: the run's state, model and data, headline metrics, and warnings.
+
+    With `live`, the run is shown as running, with a progress bar.
+    """
+    progress = run.digest.progress
+    state = "running" if live else run.state
     facts = [
-        f"run {run.description.id}" if run.description else "",
-        _began(run),
+        _start_time_text(run),
         progress.position,
-        *_durations(run, live=live),
+        *_duration_texts(run, live=live),
         counted(run.actor_count or len(run.actors or run.digest.actors), "actor"),
-        f"{size(sum(report['sent']['nbytes'] for report in run.actors.values()))} sent" if run.actors else "",
     ]
+    if run.description:
+        facts.insert(0, f"run {run.description.id}")
+    if run.actors:
+        sent_bytes = sum(report["sent"]["nbytes"] for report in run.actors.values())
+        facts.append(f"{size(sent_bytes)} sent")
     parts = [
         f'<div class="title"><h1>{text(run.folder.absolute().name)}</h1>',
         f'<span class="state {state}">{state}</span></div>',
         f'<p class="faint about">{"".join(f"<span>{text(fact)}</span> " for fact in facts if fact)}</p>',
     ]
-    subject = (f"<dt>{name}</dt><dd>{text(each)}</dd>" for name, each in subject_of(run.description).items())
-    if items := "".join(subject):
+    subject = (f"<dt>{name}</dt><dd>{text(line)}</dd>" for name, line in subject_of(run.description).items())
+    items = "".join(subject)
+    if items:
         parts.append(f'<dl class="subject">{items}</dl>')
     if live and progress.total:
         parts.append(
             f'<div class="progress"><i style="width:{progress.done / progress.total:.1%}"></i></div>'
         )
     reason = (run.description and run.description.reason) or "Its numbers are not final."
-    if state in ("failed", "interrupted"):
-        parts.append(_alarm("The run failed" if state == "failed" else "The run was interrupted", reason))
+    if state == "failed":
+        parts.append(_alarm("The run failed", reason))
+    elif state == "interrupted":
+        parts.append(_alarm("The run was interrupted", reason))
     if run.gaps:
         parts.append(_alarm("The record is not whole", "\n".join(run.gaps)))
-    return "".join([*parts, _result(result), _privacy(run), _warnings(run)])
+    return "".join([*parts, _result_html(result), _privacy_html(run), _warnings_html(run)])
 
 
-def _began(run: Run) -> str:
-    """Return the real date and time of the start."""
-    told = run.description
-    began = datetime.fromisoformat(told.began).timestamp() if told and told.is_virtual else run.began
+def _start_time_text(run: Run) -> str:
+    """Return "began" with the real local date and time of the run's start, even with a virtual clock."""
+    metadata = run.description
+    if metadata and metadata.is_virtual:
+        began = datetime.fromisoformat(metadata.began).timestamp()
+    else:
+        began = run.began
     return time.strftime("began %Y-%m-%d %H:%M:%S", time.localtime(began))
 
 
-def _durations(run: Run, *, live: bool) -> list[str]:
+def _duration_texts(run: Run, *, live: bool) -> list[str]:
+    """Return phrases for a run's real or simulated duration, and for the time left if it is `live`."""
     if run.description is None or not run.is_virtual:
-        left_s = run.digest.progress.left_s if live else None
-        return [f"duration {clock(run.seconds)}", "" if left_s is None else f"{clock(left_s)} left"]
-    real_s = None if run.description.resumed else run.real_seconds
-    return [f"{run.simulated} simulated" + ("" if real_s is None else f" in {duration(real_s)}")]
+        texts = [f"duration {clock(run.seconds)}"]
+        left_s = run.digest.progress.left_s
+        if live and left_s is not None:
+            texts.append(f"{clock(left_s)} left")
+        return texts
+    if run.description.resumed or run.real_seconds is None:
+        return [f"{run.simulated} simulated"]
+    return [f"{run.simulated} simulated in {duration(run.real_seconds)}"]
 
 
-def _privacy(run: Run) -> str:
-    """Return the guarantee of a model that continues an earlier one."""
-    if run.description is None or (whole := guarantee_in(run.description)) is None:
+def _privacy_html(run: Run) -> str:
+    """Render the combined differential-privacy guarantee of a run and those it started from, if any."""
+    if run.description is None:
         return ""
-    sentence = f"{str(whole)[0].upper()}{str(whole)[1:]}."
-    return (
-        _alarm("The model has no guarantee", sentence)
-        if whole.epsilon is None
-        else f"<p>{text(sentence)}</p>"
-    )
+    guarantee = guarantee_in(run.description)
+    if guarantee is None:
+        return ""
+    sentence = f"{str(guarantee)[0].upper()}{str(guarantee)[1:]}."
+    if guarantee.epsilon is None:
+        return _alarm("The model has no guarantee", sentence)
+    return f"<p>{text(sentence)}</p>"
 
 
 def _alarm(title: str, reason: str) -> str:
+    """Render a highlighted HTML box for a serious problem, such as a failed run."""
     return f'<div class="alarm"><h2>{title}</h2><pre>{lines(reason)}</pre></div>'
 
 
-def _result(result: Result) -> str:
-    groups = [
-        f'<div><h3>{text(caption)}</h3><ul class="facts">{"".join(tiles[:MOST_TILES])}</ul></div>'
-        for caption, values in result.groups.items()
-        if (tiles := list(_tiles(values)))
-    ]
-    note = f'<p class="faint">{result.note}</p>' if result.note else ""
-    return f'<h2>{text(result.title)}</h2><div class="result">{"".join(groups)}</div>{note}' if groups else ""
+def _result_html(result: Result) -> str:
+    """Render the headline metrics of a run as groups of tiles, or "" if there are none."""
+    groups = []
+    for caption, values in result.groups.items():
+        tiles = list(_tiles(values))[:MOST_TILES]
+        if tiles:
+            groups.append(f'<div><h3>{text(caption)}</h3><ul class="facts">{"".join(tiles)}</ul></div>')
+    note = ""
+    if result.note:
+        note = f'<p class="faint">{result.note}</p>'
+    if not groups:
+        return ""
+    return f'<h2>{text(result.title)}</h2><div class="result">{"".join(groups)}</div>{note}'
 
 
 def _tiles(values: Mapping[str, Any]) -> Iterable[str]:
+    """Yield an HTML tile for each numeric metric, with its confidence interval and worst client, if known."""
     for name, value in values.items():
-        if _shown(value) and not is_detail(name, values):
-            worst, count = _shown(values.get(f"{name}.worst")), _shown(values.get(f"{name}.count"))
-            spread = f"<small>worst of {count or 'all'}: {worst}</small>" if worst else ""
-            if all(ends := [_shown(values.get(name + end)) for end in ENDS]):
+        if _format_metric(value) and not is_detail(name, values):
+            worst = _format_metric(values.get(f"{name}.worst"))
+            count = _format_metric(values.get(f"{name}.count"))
+            spread = ""
+            if worst:
+                spread = f"<small>worst of {count or 'all'}: {worst}</small>"
+            ends = [_format_metric(values.get(name + end)) for end in ENDS]
+            if all(ends):
                 spread = f"<small>95% CI: {' to '.join(ends)}</small>{spread}"
             label = text(name).replace(MEAN_MODEL, f"{MEAN_MODEL}<wbr>")  # such names need two lines
-            yield f"<li><b>{_shown(value)}</b>{label}{spread}</li>"
+            yield f"<li><b>{_format_metric(value)}</b>{label}{spread}</li>"
 
 
-def _shown(value: Any) -> str:
-    """Return a number as text, or nothing for another value. `run.json` has strings for NaN and infinity."""
+def _format_metric(value: Any) -> str:
+    """Format a number, or return "" for any other value. "nan" and "inf" from `run.json` count as numbers."""
     if isinstance(value, int | float):
         return number(value)
-    return value if value in ("nan", "inf", "-inf") else ""
+    if value not in ("nan", "inf", "-inf"):
+        return ""
+    return str(value)
 
 
-def _warnings(run: Run) -> str:
-    """Return the warnings. Those in the log are preferred, since they have the place of an error."""
+def _warnings_html(run: Run) -> str:
+    """Render a run's warnings, with all but the first few folded away.
+
+    Their versions in the log are preferred, since those have the place of an error.
+    """
     logged = list(dict.fromkeys(line.text for line in run.logs if line.is_warning))[:MOST_WARNINGS]
-    others = [each for each in run.warnings if not any(line.startswith(each) for line in logged)]
-    shown = [
-        f'<p class="bad">{lines(each)}</p>' for each in (*others, *logged) if not each.startswith(NOT_WHOLE)
+    others = [warning for warning in run.warnings if not any(line.startswith(warning) for line in logged)]
+    paragraphs = [
+        f'<p class="bad">{lines(warning)}</p>'
+        for warning in (*others, *logged)
+        if not warning.startswith(NOT_WHOLE)
     ]
     visible = 0 if run.state == "failed" else OPEN_WARNINGS  # they would repeat the failure
-    if rest := shown[visible:]:
-        title = counted(len(rest), "more warning" if visible else "warning")
-        shown[visible:] = [f"<details><summary>{title}</summary>{''.join(rest)}</details>"]
-    return "".join(shown)
+    folded = paragraphs[visible:]
+    if folded:
+        title = counted(len(folded), "more warning" if visible else "warning")
+        paragraphs[visible:] = [f"<details><summary>{title}</summary>{''.join(folded)}</details>"]
+    return "".join(paragraphs)
 
 
 def by_class(result: Result) -> str:
-    """Return the confusion matrices of a result, and its tables with a row for each class."""
+    """Render the confusion matrices and per-class scores of a result as HTML, or "" if it has none."""
     parts = []
     for caption, values in result.groups.items():
         for name, value in values.items():
             if name.endswith("confusion") and isinstance(value, list) and _is_matrix(value):
-                parts.append(f"<div><h3>confusion matrix {text(caption)}</h3>{_confusion(value)}</div>")
+                parts.append(f"<div><h3>confusion matrix {text(caption)}</h3>{_confusion_html(value)}</div>")
             elif (
                 name.endswith("per_class") and isinstance(value, Mapping) and _is_matrix(list(value.values()))
             ):
                 rows = [
                     [str(i), *map(number, row)] for i, row in enumerate(zip(*value.values(), strict=True))
                 ]
-                shown = table(["class", *map(text, value)], rows[:MOST_CLASSES]) + _more(len(rows))
+                shown = table(["class", *map(text, value)], rows[:MOST_CLASSES]) + _omitted_classes_note(
+                    len(rows)
+                )
                 parts.append(f"<div><h3>each class {text(caption)}</h3>{shown}</div>")
-    return f'<div class="classes">{"".join(parts)}</div>' if parts else ""
+    if not parts:
+        return ""
+    return f'<div class="classes">{"".join(parts)}</div>'
 
 
 def _is_matrix(rows: Sequence[Any]) -> bool:
+    """Return True if `rows` are one or more lists of numbers, all of the same length."""
     numbers = all(isinstance(row, list) and all(isinstance(x, int | float) for x in row) for row in rows)
     return numbers and len({len(row) for row in rows}) == 1
 
 
-def _confusion(matrix: Sequence[Sequence[float]]) -> str:
+def _confusion_html(matrix: Sequence[Sequence[float]]) -> str:
+    """Render a confusion matrix as a table whose cells are shaded by their fraction of the row."""
     rows = []
-    for true, row in enumerate(matrix[:MOST_CLASSES]):
+    for true_class, row in enumerate(matrix[:MOST_CLASSES]):
         total = sum(row) or 1
         cells = [
-            f'<span class="cell" style="--share:{x / total:.0%}">{number(x)}</span>'
-            for x in row[:MOST_CLASSES]
+            f'<span class="cell" style="--share:{count / total:.0%}">{number(count)}</span>'
+            for count in row[:MOST_CLASSES]
         ]
-        rows.append([str(true), *cells])
+        rows.append([str(true_class), *cells])
     return (
         table(["", *map(str, range(len(rows[0]) - 1))], rows)
-        + f'<p class="faint">Rows are true classes, and columns are predicted ones.</p>{_more(len(matrix))}'
+        + '<p class="faint">Rows are true classes, and columns are predicted ones.</p>'
+        + _omitted_classes_note(len(matrix))
     )
 
 
-def _more(classes: int) -> str:
-    left = classes - MOST_CLASSES
-    return f'<p class="faint">{left} more classes are in the record.</p>' if left > 0 else ""
+def _omitted_classes_note(class_count: int) -> str:
+    """Render a note on how many classes a table leaves out, or "" if it shows all."""
+    omitted = class_count - MOST_CLASSES
+    if omitted > 0:
+        return f'<p class="faint">{omitted} more classes are in the record.</p>'
+    return ""

@@ -1,4 +1,4 @@
-"""The page of a study: who differs, and the distribution of each column at each client."""
+"""The HTML page of federated statistics: which clients differ, and each column's distribution at each."""
 
 from __future__ import annotations
 
@@ -13,13 +13,14 @@ __all__ = ["body", "page"]
 
 HERE = Path(__file__).parent
 #: the number of categories in a plot, and of clients in a table, beyond which only notable ones are shown
-CATEGORIES, CLIENTS = 12, 20
+MOST_CATEGORIES = 12
+MOST_CLIENTS = 20
 
 Column = Mapping[str, Any]
 
 
 def page(study: Mapping[str, Any]) -> str:
-    """Return the page as one file, without scripts."""
+    """Render federated statistics, the content of `statistics.json`, as an HTML page without scripts."""
     style = (HERE.parent / "report" / "page.css").read_text(encoding="utf-8")
     return f"""<!doctype html>
 <html lang="en"><head><meta charset="utf-8">
@@ -32,100 +33,144 @@ def page(study: Mapping[str, Any]) -> str:
 
 
 def body(study: Mapping[str, Any]) -> str:
-    """Return the figures as HTML, for a page with the style of the report."""
+    """Render the content of `statistics.json` as an HTML fragment, for a page with the report's styles."""
     columns = study["columns"]
-    rows = [each["all"]["count"] + each["all"]["missing"] for each in columns.values() if each["all"]]
-    found = [
-        f'<a href="#column{place}">{escape(name)}</a>: <b>{escape(client)}</b> {escape(text)}'
-        for place, (name, column) in enumerate(columns.items())
+    totals = [column["all"] for column in columns.values() if column["all"]]
+    rows = [total["count"] + total["missing"] for total in totals]
+    differences = [
+        f'<a href="#column{index}">{escape(name)}</a>: <b>{escape(client)}</b> {escape(text)}'
+        for index, (name, column) in enumerate(columns.items())
         for client, text in findings(column)
     ]
     compared = any(column["clients"] for column in columns.values())
-    nothing = (
-        "No client differs by more than chance explains." if compared else "No client shows its figures."
-    )
+    if compared:
+        placeholder = "No client differs by more than chance explains."
+    else:
+        placeholder = "No client shows its figures."
     facts = {
         "clients": len(study["clients"]),
         "rows": min(rows, default=None),
         "columns": len(columns),
-        "differences": len(found),
+        "differences": len(differences),
         "least count": study["min_count"],
     }
     return f"""<style>{(HERE / "page.css").read_text(encoding="utf-8")}</style>
-<ul class="facts">{_each("li", (f"<b>{shown(value)}</b>{name}" for name, value in facts.items()))}</ul>
+<ul class="facts">{_wrap_each("li", (f"<b>{shown(value)}</b>{name}" for name, value in facts.items()))}</ul>
 <p class="faint">{escape(" ".join(notes(study)))} Hatched bars are hidden, and have equal heights.</p>
-<h2>Who differs</h2><ul class="findings">{_each("li", found or [nothing])}</ul>
-{"".join(_section(place, *each) for place, each in enumerate(columns.items()))}"""
+<h2>Who differs</h2><ul class="findings">{_wrap_each("li", differences or [placeholder])}</ul>
+{"".join(_column_section(index, *each) for index, each in enumerate(columns.items()))}"""
 
 
-def _each(tag: str, contents: Iterable[str]) -> str:
+def _wrap_each(tag: str, contents: Iterable[str]) -> str:
+    """Wrap each piece of HTML in `<tag>`, and join them."""
     return "".join(f"<{tag}>{content}</{tag}>" for content in contents)
 
 
-def _section(place: int, name: str, column: Column) -> str:
+def _column_section(index: int, name: str, column: Column) -> str:
+    """Render the statistics of one data column: a row with a histogram for the total and for each client."""
     differing = {client for client, _ in findings(column)}
-    groups = [("all clients", "total", column["all"])] + [
-        (client, "differs" if client in differing else "alike", figures)
-        for number, (client, figures) in enumerate(column["clients"].items())
-        if number < CLIENTS or client in differing
-    ]
-    bins = _bins(column)
-    top = max((_share(each, at) for _, _, each in groups if "counts" in each for at in bins), default=0) or 1
-    rows = "".join(
-        f'<tr class="{kind}"><th scope="row">{escape(client)}{" ≠" if kind == "differs" else ""}</th>'
-        f"<td>{_bars(column, figures, bins, top)}</td>{_each('td', cells(column, figures).values())}</tr>"
-        for client, kind, figures in groups
+    groups = [("all clients", "total", column["all"])]
+    for number, (client, figures) in enumerate(column["clients"].items()):
+        if client in differing:
+            groups.append((f"{client} ≠", "differs", figures))
+        elif number < MOST_CLIENTS:
+            groups.append((client, "alike", figures))
+    bins = _bins_to_draw(column)
+    histograms = [figures for _, _, figures in groups if "counts" in figures]
+    tallest = max((_bin_fraction(figures, at) for figures in histograms for at in bins), default=0) or 1
+    rows = ""
+    for label, css_class, figures in groups:
+        bars = _histogram_html(column, figures, bins, tallest)
+        numbers = _wrap_each("td", cells(column, figures).values())
+        rows += f'<tr class="{css_class}"><th scope="row">{escape(label)}</th><td>{bars}</td>{numbers}</tr>'
+    head = _wrap_each("th", ["", _axis_html(column, bins), *map(escape, cells(column, column["all"]))])
+    is_truncated = (
+        len(groups) <= len(column["clients"]) or len(column.get("categories", ())) > MOST_CATEGORIES
     )
-    head = _each("th", ["", _axis(column, bins), *map(escape, cells(column, column["all"]))])
-    cut = len(groups) <= len(column["clients"]) or len(column.get("categories", ())) > CATEGORIES
-    more = '<p class="faint">statistics.json has all clients and categories.</p>' if cut else ""
+    more = ""
+    if is_truncated:
+        more = '<p class="faint">statistics.json has all clients and categories.</p>'
     return (
-        f'<section class="column {escape(column["kind"])}-kind" id="column{place}"><h2>{escape(name)}</h2>'
+        f'<section class="column {escape(column["kind"])}-kind" id="column{index}"><h2>{escape(name)}</h2>'
         f'<div class="wide"><table><thead><tr>{head}</tr></thead><tbody>{rows}</tbody></table></div>{more}'
         "</section>"
     )
 
 
-def _bins(column: Column) -> list[int]:
-    """Return the positions of the counts to draw."""
+def _bins_to_draw(column: Column) -> list[int]:
+    """Return the indices of the histogram bins to draw for a data column.
+
+    Of categories, these are only the most frequent ones, and those in which a client differs.
+    """
     counts = column["all"].get("counts", [])
     if column["kind"] != "category":
         return list(range(len(counts)))
-    used = sorted((at for at, count in enumerate(counts) if count != 0), key=lambda at: -(counts[at] or 0))
+    used = sorted(
+        (index for index, count in enumerate(counts) if count != 0), key=lambda index: -(counts[index] or 0)
+    )
     return sorted(
-        {*used[:CATEGORIES], *(each["bin"] for each in column["differences"] if each["in"] == "values")}
+        {
+            *used[:MOST_CATEGORIES],
+            *(difference["bin"] for difference in column["differences"] if difference["in"] == "values"),
+        }
     )
 
 
-def _share(figures: Mapping[str, Any], at: int) -> float:
-    """Return the share of the values in a bin. Hidden bins get equal parts of the rest."""
-    counts, size = figures["counts"], figures["count"]
-    if counts[at] is None:
+def _bin_fraction(figures: Mapping[str, Any], index: int) -> float:
+    """Return the fraction of a column's values that are in the histogram bin `index`.
+
+    Bins whose counts are hidden for privacy share the remaining values equally.
+    """
+    counts = figures["counts"]
+    size = figures["count"]
+    if counts[index] is None:
         return float(max(size - sum(filter(None, counts)), 0) / counts.count(None) / size)
-    return float(counts[at] / size)
+    return float(counts[index] / size)
 
 
-def _axis(column: Column, bins: Sequence[int]) -> str:
+def _axis_html(column: Column, bins: Sequence[int]) -> str:
+    """Render the labels above a data column's histograms: the names of categories, or some bin edges."""
     if column["kind"] == "category":
         names = [escape(name) for name in labels(column)]
-        spans = "".join(f'<span title="{names[at]}">{names[at]}</span>' for at in bins)
+        spans = "".join(f'<span title="{names[index]}">{names[index]}</span>' for index in bins)
         return f'<div class="names">{spans}</div>'
+    most_ticks = 7
+    usable_width = 0.9  # a later label would run into the next heading
+    if column["kind"] == "date":
+        most_ticks = 4
+        usable_width = 0.8
     ticks = "".join(
-        f'<span style="left:{at / len(bins):.1%}">{shown(column["edges"][at], column)}</span>'
-        for at in bins[:: 1 + len(bins) // (4 if column["kind"] == "date" else 7)]
-        if at <= (0.8 if column["kind"] == "date" else 0.9) * len(bins)  # else it runs into the next heading
+        f'<span style="left:{index / len(bins):.1%}">{shown(column["edges"][index], column)}</span>'
+        for index in bins[:: 1 + len(bins) // most_ticks]
+        if index <= usable_width * len(bins)
     )
     return f'<div class="ticks">{ticks}</div>'
 
 
-def _bars(column: Column, figures: Mapping[str, Any], bins: Sequence[int], top: float) -> str:
+def _histogram_html(column: Column, figures: Mapping[str, Any], bins: Sequence[int], tallest: float) -> str:
+    """Render the histogram of a data column for one client, or for all.
+
+    Args:
+        figures: the statistics of that client, with the `counts` of the bins.
+        bins: the indices of the bins to draw.
+        tallest: the fraction of the values at which a bar has the full height.
+    """
     if "counts" not in figures:
         return f'<div class="bars faint">{"no values" if figures.get("count") == 0 else "hidden"}</div>'
-    names, bars = labels(column), []
-    for at in bins:
-        count, share = figures["counts"][at], _share(figures, at)
-        text = "hidden" if count is None else f"{count:,} rows, {share:.1%}"
-        bar = f'<i class="{"hatched" if count is None else ""}" style="height:{share / top:.1%}"></i>'
-        number = shown(count) if column["kind"] == "category" else ""
-        bars.append(f'<span title="{escape(names[at])}: {text}">{bar}{number}</span>')
+    names = labels(column)
+    bars = []
+    for index in bins:
+        count = figures["counts"][index]
+        share = _bin_fraction(figures, index)
+        if count is None:
+            text = "hidden"
+            css_class = "hatched"
+        else:
+            text = f"{count:,} rows, {share:.1%}"
+            css_class = ""
+        bar = f'<i class="{css_class}" style="height:{share / tallest:.1%}"></i>'
+        number = ""
+        if column["kind"] == "category":
+            number = shown(count)
+        bars.append(f'<span title="{escape(names[index])}: {text}">{bar}{number}</span>')
     return f'<div class="bars">{"".join(bars)}</div>'
