@@ -26,24 +26,31 @@ from roleml.runs.run import Run, set_aside
 from roleml.runs.saved_progress import HOW_TO_SAVE, SavedProgress, saved_progress
 from roleml.runs.settings import replaced
 
-__all__ = ["Start", "is_in_run", "move_back", "with_checkpoint_warnings"]
+__all__ = ["StartingPoint", "is_in_run", "move_back", "with_checkpoint_warnings"]
 
 logger = logging.getLogger("roleml.simulation")
 
 #: the settings that a short form derives from the data and the model, besides the options that it assumes
-_DERIVED = {
+_DERIVED_SETTINGS = {
     *"shape dtype task outputs features classes scale standard trial skip_frozen ignore_index schema".split(),
     *"inputs in_features n_features num_features input_dim num_classes n_classes".split(),
     *"copies changing out_features output_dim output_size channels in_channels num_channels".split(),
 }
 
 
-class Start:
-    """An experiment with a definite seed, and the checkpoints from which it starts."""
+class StartingPoint:
+    """The state from which an experiment starts: a definite seed, and any checkpoints that it resumes."""
 
     def __init__(self, experiment: Experiment, run_folder: Path | None, seed: int | None = None) -> None:
+        """Look for the experiment's checkpoints, and replace the random seed -1 by a definite one.
+
+        That seed is `seed`, or else the one stored with the checkpoints, or else a new one.
+
+        Raises:
+            CheckpointError: there are checkpoints, but the experiment does not ask to resume.
+        """
         actor = experiment.saving_actor
-        #: the folder of the checkpoints, and its note if the experiment resumes
+        #: the folder of the checkpoints; `saved` has the settings that are stored there
         self.folder = experiment.checkpoint_folder(run_folder)
         self.saved: Saved | None = None
         self.resumes = False
@@ -57,44 +64,68 @@ class Start:
                     f"there is a checkpoint in {self.folder}: continue from it with --resume or "
                     "'resume: true', or delete it to start again"
                 )
-            self.saved = Saved.read(self.folder) if self.resumes else None
-        self._decisions = Decisions.read(self.folder) if self.folder and self.resumes else Decisions()
+            if self.resumes:
+                self.saved = Saved.read(self.folder)
+            else:
+                self.saved = None
+        if self.folder and self.resumes:
+            self._decisions = Decisions.read(self.folder)
+        else:
+            self._decisions = Decisions()
         if -1 in (experiment.seed, experiment.actor.get("seed")):
             if seed is None:
-                seed = secrets.randbits(31) if self.saved is None else self.saved.seed
+                if self.saved is None:
+                    seed = secrets.randbits(31)
+                else:
+                    seed = self.saved.seed
             section = {key: value for key, value in experiment.actor.items() if (key, value) != ("seed", -1)}
             config = replaced(experiment.config, ("experiment", "actor"), section)
             experiment = experiment.with_config(replaced(config, ("experiment", "seed"), seed))
         self.experiment = experiment
-        self._seeds_objects = not self.resumes if self.saved is None else self.saved.seeds_objects
+        if self.saved is None:
+            self._seeds_objects = not self.resumes
+        else:
+            self._seeds_objects = self.saved.seeds_objects
         #: the experiment in which objects have the seed of the run
-        self.seeded = experiment.with_run_seed() if self._seeds_objects else experiment
+        if self._seeds_objects:
+            self.seeded = experiment.with_run_seed()
+        else:
+            self.seeded = experiment
 
-    def describe(self) -> Saved:
-        """Return the note for the checkpoints. Raises CommandError if they have other settings."""
+    def settings_to_store(self) -> Saved:
+        """Return the experiment's settings and seed, in the form that is stored beside its checkpoints.
+
+        Raises:
+            CommandError: the experiment resumes checkpoints that were made with other settings.
+        """
         complete = with_all_defaults(_without_decisions(self.seeded.config))
-        if (checksum := data_checksum(self.seeded.config)) is not None:
+        checksum = data_checksum(self.seeded.config)
+        if checksum is not None:
             complete[DATA_CHECKSUM] = checksum
-        given = plain(_without_decisions(self.experiment.config))
-        now = Saved(given, plain(complete), self.experiment.seed, self._seeds_objects)
+        as_written = plain(_without_decisions(self.experiment.config))
+        current = Saved(as_written, plain(complete), self.experiment.seed, self._seeds_objects)
         if self.saved is not None and self.folder is not None:
             if self._decisions.has_first_guesses:
-                self.decided()  # it refuses with a more exact reason than the settings can give
-            self.saved.require_same(now, self.folder, derived=self._derived_settings())
-        return now
+                self.experiment_with_stored_split()  # refuses with a more exact reason than the settings can
+            self.saved.require_same(current, self.folder, derived=self._derived_settings())
+        return current
 
-    def decided(self) -> Experiment:
-        """Return the `seeded` experiment, whose datasets have the schema and the parts of the checkpoints.
+    def experiment_with_stored_split(self) -> Experiment:
+        """Return the seeded experiment, whose datasets keep the schema and split of the run that it resumes.
 
         Raises:
             CommandError: the data cannot be read as the run of the checkpoints has read them.
         """
         experiment = self.seeded
-        reading = experiment.description.data if self.resumes else None
+        reading = None
+        if self.resumes:
+            reading = experiment.description.data
         if reading is None or self.folder is None:
             return experiment
         # 5c1518a read the data of a short form in the caller's program, and all others in the actors
-        passes_before = None if experiment.short is None else 0
+        passes_before = None
+        if experiment.short is not None:
+            passes_before = 0
         try:
             decided = self._decisions.applied_to(reading, passes_before=passes_before)
         except ValueError as error:
@@ -106,19 +137,23 @@ class Start:
         return experiment.with_stored_decisions(decided[STORED_DECISIONS])
 
     def _derived_settings(self) -> Collection[str]:
-        """Return the names of the settings that RoleML has derived, unless the user has changed an option."""
-        short = self.experiment.short
-        if short is None:
+        """Return the names of the settings that RoleML has derived from the data, such as `shape`.
+
+        There are none for handwritten roles, or if the user has changed options of the data or the model
+        since the checkpoints were made.
+        """
+        user_config = self.experiment.short
+        if user_config is None:
             return ()
-        section = short[form_of(short).name]
+        section = user_config[form_of(user_config).name]
         if not self._decisions.were_made_for(section):
             return ()
         written = {name for name, value in section.items() if value is not None}
         written.update(section.get("model_args") or ())
-        return {*_DERIVED, *(self.experiment.description.assumed or ())} - written
+        return {*_DERIVED_SETTINGS, *(self.experiment.description.assumed or ())} - written
 
     def progress(self) -> SavedProgress:
-        """Find out which roles continue from the checkpoints."""
+        """Read the checkpoints, and return which roles can continue from saved state."""
         if self.folder is None or not self.resumes:
             return SavedProgress()
         configs = self.experiment.actor_configs()
@@ -131,64 +166,84 @@ class Start:
         return [self.folder / NOTE, self.folder / DECISIONS, *self.folder.glob(f"*{SUFFIX}")]
 
     def after(self) -> list[str]:
-        """Return the commands that have led to the state with which a new run begins."""
+        """Return the Conductor commands of the earlier runs that have produced the checkpoints.
+
+        Where those are unknown, the entry is "a checkpoint".
+        """
         if self.saved is None:
             return ["a checkpoint"]
         last = [" ".join(words) for words in commands_of(self.saved.settings)]
         return [*self.saved.after, *(last or ["a checkpoint"])]
 
-    def own_folder(self, now: Saved, wanted: Path | None) -> Path | None:
-        """Return the folder of the run to continue, unless the command or the `wanted` folder is new."""
+    def folder_to_continue(self, current: Saved, wanted: Path | None) -> Path | None:
+        """Return the folder of the run that has made the checkpoints, if this experiment continues that run.
+
+        Return None if there is no such run, if the `current` settings have other commands, or if the user has
+        asked for another folder, `wanted`.
+        """
         run = None
         if self.saved is not None and self.folder is not None:
             run = self.saved.find_run(self.folder)
         elif self.resumes and wanted is not None and holds_run(wanted) and not (wanted / RUN).exists():
             run = Run.read(wanted)  # both are of an earlier version
-        if run is None or commands_of(run.settings) != commands_of(now.settings):
+        if run is None or commands_of(run.settings) != commands_of(current.settings):
             return None
-        own = run.folder.resolve()
-        return run.folder if wanted is None or wanted.resolve() in (own, own.with_suffix("")) else None
+        its_folder = run.folder.resolve()
+        if wanted is None or wanted.resolve() in (its_folder, its_folder.with_suffix("")):
+            return run.folder
+        return None
 
 
 def _without_decisions(config: Any) -> Any:
-    """Return a configuration without the stored decisions of its datasets, which are not settings."""
+    """Return a configuration without the stored schema and split of its datasets, for comparing settings."""
     if type(config) is dict:
-        return {key: _without_decisions(each) for key, each in config.items() if key != STORED_DECISIONS}
+        return {key: _without_decisions(value) for key, value in config.items() if key != STORED_DECISIONS}
     if type(config) is list:
         return list(map(_without_decisions, config))
     return config
 
 
 def is_in_run(value: Any) -> bool:
-    """Tell whether a value of a configuration is a path in the folder of the run."""
+    """Return True if a configuration value is a path that begins with `$run/`, the folder of the run."""
     return isinstance(value, str) and value.startswith(IN_RUN)
 
 
-def move_back(own: Path, folder: Path, keep: Collection[Path]) -> Path | None:
-    """Move a run back to the folder that a later run has taken. Return the new place of that run."""
+def move_back(archive: Path, folder: Path, keep: Collection[Path]) -> Path | None:
+    """Move a run from `archive` back to its original `folder`, which a later run has taken meanwhile.
+
+    The later run is moved aside, except for the files in `keep`. Return its new folder, or None if there was
+    no run to move.
+    """
     with locked(folder):
         earlier = set_aside(folder, keep)
-        (own / LOCK).unlink(missing_ok=True)
-        for entry in list(own.iterdir()):
+        (archive / LOCK).unlink(missing_ok=True)
+        for entry in list(archive.iterdir()):
             entry.replace(folder / entry.name)
-        own.rmdir()
+        archive.rmdir()
     return earlier
 
 
-def with_checkpoint_warnings(outcome: Outcome, experiment: Experiment, of_start: str | None) -> Outcome:
-    """Add the warnings about its checkpoints to the outcome of an experiment, and log the new ones."""
+def with_checkpoint_warnings(outcome: Outcome, experiment: Experiment, resume_warning: str | None) -> Outcome:
+    """Return `outcome` with warnings if no checkpoint was saved, or if resuming has changed a final result.
+
+    These are also logged. `resume_warning`, which was logged when the run began, is put first.
+    """
     run = outcome.run
-    found, folder = [], experiment.checkpoint_folder(None if run is None else run.folder)
+    warnings = []
+    folder = experiment.checkpoint_folder(None if run is None else run.folder)
     if folder is not None and not any(folder.glob(f"*{SUFFIX}")):
-        found.append(
+        warnings.append(
             f"no role has saved a checkpoint, so resume would begin again. To continue a role, {HOW_TO_SAVE}"
         )
     if run is not None and run.repeats():
-        found.append(
+        warnings.append(
             "this run was complete with the same settings, and resume has changed its result. If it has "
             "trained again, let the Conductor's command call its task with key=self.key_of(...)"
         )
-    for text in found:
+    for text in warnings:
         logger.warning("%s", text)
-    found = [of_start, *found] if of_start else found
-    return replace(outcome, warnings=[*found, *outcome.warnings]) if found else outcome
+    if resume_warning:
+        warnings = [resume_warning, *warnings]
+    if warnings:
+        return replace(outcome, warnings=[*warnings, *outcome.warnings])
+    return outcome

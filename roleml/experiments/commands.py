@@ -13,7 +13,14 @@ from roleml.core.builders.errors import Problem, WrongTypeError
 from roleml.core.context import Context
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.experiments.outcome import Outcome
-from roleml.experiments.unfinished import Ask, Wait, await_runs, check_finished, running, settled
+from roleml.experiments.unfinished import (
+    Ask,
+    Wait,
+    await_last_reports,
+    await_runs,
+    check_finished,
+    running_roles,
+)
 from roleml.library.compat import declared
 from roleml.library.conductor.base import Conductor
 from roleml.messaging.stats import Sent
@@ -24,7 +31,7 @@ logger = logging.getLogger("roleml.simulation")
 
 
 def conductor_of(actor: BaseActor) -> Conductor:
-    """Return the Conductor of an actor, which gets its commands from the caller, not the standard input.
+    """Return the Conductor role of an actor, set up to take commands from the caller instead of stdin.
 
     Raises:
         ConfigError: the role with that name is not a Conductor.
@@ -49,32 +56,37 @@ def conduct(
     actors: Collection[str] = (),
     wait: Wait | None = None,
 ) -> Outcome:
-    """Execute the commands, through the Conductor of a running actor. Raises the errors of commands.
+    """Execute an experiment's commands on its running Conductor, and return the result and statistics.
+
+    Without configured commands, they are read from the standard input. Errors of commands propagate.
 
     Args:
         roles: the number of deployed roles. Without it, the Conductor deploys them first.
         sent: returns the traffic after the last command.
         begin: called before the first command.
         ask: returns the reports of `actors`, whose `run()` is awaited if there is no command.
-        wait: see `await_runs`.
+        wait: blocks until such a `run()` may have returned. Without it, the actors are polled.
     """
-    third: Any = roles
-    if callable(third):  # the signature of the first release, without `roles`
-        roles, sent, begin = None, third, sent or begin
+    third_argument: Any = roles
+    if callable(third_argument):  # the signature of the first release, without `roles`
+        roles, sent, begin = None, third_argument, sent or begin
     if roles is None:
         conductor.take_charge()
-        roles = sum(map(len, (conductor.deploy(experiment.run_spec()).get("roles") or {}).values()))
+        deployed = conductor.deploy(experiment.run_spec()).get("roles") or {}
+        roles = sum(map(len, deployed.values()))
     if begin is not None:
         begin()
-    began_s, result = time.monotonic(), None
+    began_s = time.monotonic()
+    result = None
     conductor.resumes = experiment.commands is not None
 
-    def say(text: str) -> None:
+    def print_info(text: str) -> None:
+        """Print a message for the user to the standard error."""
         print(f"[info] {text}", file=sys.stderr, flush=True)  # noqa: T201
 
     if experiment.commands is None:
-        if ask is not None and sys.stdin.isatty() and (names := running(ask(actors))):
-            say(f"run() of {names} has begun; press Ctrl-D to wait for it instead of typing commands")
+        if ask is not None and sys.stdin.isatty() and (names := running_roles(ask(actors))):
+            print_info(f"run() of {names} has begun; press Ctrl-D to wait for it instead of typing commands")
         conductor.cli.on_eof = lambda: None  # the end of the input is the end of the experiment
         conductor.cli.ends_at_failure = conductor.cli.lines is None and not sys.stdin.isatty()
         conductor.cli.skips_mistyped = True  # as in released versions
@@ -83,10 +95,11 @@ def conduct(
             raise conductor.cli.failure
     for line in experiment.commands or ():
         value = conductor.cli.execute(line)
-        result = value if value is not None else result
-    commanded = conductor.cli.has_run_command
-    if ask is not None and not commanded:
-        has_work = await_runs(ask, actors, say, wait) or not declared(conductor, "only_runs_commands")
+        if value is not None:
+            result = value
+    has_run_command = conductor.cli.has_run_command
+    if ask is not None and not has_run_command:
+        has_work = await_runs(ask, actors, print_info, wait) or not declared(conductor, "only_runs_commands")
         if not has_work and experiment.commands is None:
             logger.warning(
                 "the roles were deployed, but nothing ran: there was no command, and no role has run(); "
@@ -95,6 +108,6 @@ def conduct(
     seconds = time.monotonic() - began_s
     messages, nbytes = (0, 0) if sent is None else sent()
     nbytes = max(0, nbytes - Conductor.measured_bytes.of(conductor))
-    if ask is not None and commanded:  # its messages are not those of the experiment
-        check_finished(settled(ask, actors))
+    if ask is not None and has_run_command:  # its messages are not those of the experiment
+        check_finished(await_last_reports(ask, actors))
     return Outcome(result, seconds, len(experiment.actor_names) + 1, roles, nbytes, messages)

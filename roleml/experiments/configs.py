@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Hashable, Iterator, Mapping
+from collections.abc import Container, Hashable, Iterable, Iterator, Mapping
 from itertools import filterfalse
 from typing import Any
 
@@ -30,9 +30,14 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
     """
 
     def __init__(self, spec: Mapping[str, Any], shared: Mapping[str, Any], conductor: Any) -> None:
-        self._shared, self._conductor = shared, conductor
+        """Keep the sections of the run configuration `spec`, and work out the order in which actors start."""
+        self._shared = shared
+        self._conductor = conductor
         profiles = spec.get("profiles") or ()
-        self._addresses = profiles if isinstance(profiles, Mapping) else dict(addresses_in(profiles))
+        if isinstance(profiles, Mapping):
+            self._addresses = profiles
+        else:
+            self._addresses = dict(addresses_in(profiles))
         self._roles, self._connections, self._relationships, self._links = (
             spec.get(key) or {} for key in ("roles", "connections", "relationships", "relationship_links")
         )
@@ -44,19 +49,25 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
         self._names = [*self._first, *filterfalse(sizes.__contains__, rest), *last]
 
     def __iter__(self) -> Iterator[str]:
+        """Iterate over the names of the actors, in the order in which they start."""
         return iter(self._names)
 
     def __len__(self) -> int:
+        """Return the number of actors, including the Conductor's."""
         return len(self._names)
 
     def __getitem__(self, name: str) -> dict[str, Any]:
+        """Build the configuration of the actor `name`. Raises KeyError if there is no such actor."""
         return self.of(name)
 
     def of(self, name: str, unknown: Container[str] = ()) -> dict[str, Any]:
-        """Return the configuration of an actor. The `unknown` actors are not among its contacts."""
+        """Build the configuration of the actor `name`, leaving the `unknown` actors out of its contacts."""
         if name not in self:
             raise KeyError(name)
-        contacts = self._addresses if name == CONDUCTOR else self._connections.get(name) or ()
+        if name == CONDUCTOR:
+            contacts: Iterable[str] = self._addresses
+        else:
+            contacts = self._connections.get(name) or ()
         relationships, links = self.relationships_of(name)
         return {
             **self._shared,
@@ -70,35 +81,48 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
         }
 
     def roles_of(self, name: str) -> dict[str, Any]:
-        """Return the roles of an actor."""
-        return {
-            **({CONDUCTOR: self._conductor} if name == CONDUCTOR else {}),
-            **(self._roles.get(name) or {}),
-        }
+        """Return the configurations of the roles of the actor `name`, by role name."""
+        roles = {}
+        if name == CONDUCTOR:
+            roles[CONDUCTOR] = self._conductor
+        roles.update(self._roles.get(name) or {})
+        return roles
 
     def __contains__(self, name: object) -> bool:
+        """Return True if an actor has this name, without building its configuration."""
         return name in self._addresses or name in self._first
 
     def relationships_of(self, name: str) -> tuple[dict[str, list[RoleInstanceID]], dict[str, str] | None]:
-        """Return the relationships of an actor, and their links."""
+        """Return the members of each relationship of the actor `name`, and its aliases of relationships."""
         relationships = {"manager": [MANAGER]}
         for relationship, members in (self._relationships.get(name) or {}).items():
             relationships.setdefault(relationship, []).extend(members_of(relationship, members, name))
         return relationships, self._links.get(name)
 
     def alike(self) -> list[list[str]]:
-        """Return groups of actors that differ only in members, contacts, and arguments of their elements."""
+        """Group the names of actors that have the same roles, as all clients usually have.
+
+        Actors in a group differ only in their contacts, the members of their relationships, and the arguments
+        of their models and datasets. There are no groups if the roles did not come from a template.
+        """
         if not isinstance(self._roles, RolesByActor):
             return []
         groups: dict[Hashable, list[str]] = {}
         for name in self._names:
             if name != CONDUCTOR:
-                kind = self._roles.kind_of(name)
+                signature = self._roles.kind_of(name)
                 if name in self._relationships or name in self._links:
-                    kind = kind, *self._relationships.get(name, ()), *self._links.get(name, {}).items()
-                groups.setdefault(kind, []).append(name)
+                    signature = (
+                        signature,
+                        *self._relationships.get(name, ()),
+                        *self._links.get(name, {}).items(),
+                    )
+                groups.setdefault(signature, []).append(name)
         return list(groups.values())
 
     def _number_of_members(self, name: str) -> int:
-        own = self._relationships.get(name)
-        return sum(1 if isinstance(each, str) else len(each) for each in own.values()) if own else 0
+        """Count the members of all relationships of the actor `name`."""
+        relationships = self._relationships.get(name)
+        if relationships:
+            return sum(1 if isinstance(members, str) else len(members) for members in relationships.values())
+        return 0

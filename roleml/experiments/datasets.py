@@ -15,78 +15,100 @@ if TYPE_CHECKING:
 __all__ = ["data_of", "first_lines", "other_datasets"]
 
 _READERS = [name for short in ("data", "table", "images") for name in (short, SHORT_NAMES[short])]
-_DEFAULT = "roleml.library.data.views.DatasetViewFactory"
+_DEFAULT_CONSTRUCTOR = "roleml.library.data.views.DatasetViewFactory"
 _MOST_LISTED = 40
 
 
 class _Dataset(NamedTuple):
+    """A dataset in a configuration. Its name is like "client1/trainer dataset"."""
+
     name: str
     constructor: Any
     arguments: Mapping[str, Any]
 
 
 def data_of(experiment: Experiment, most: int = _MOST_LISTED) -> list[Data]:
-    """Read the first different data of the constructors `data`, `table` and `images`.
+    """Load up to `most` distinct data sources that an experiment's roles read with RoleML's own readers.
+
+    These are the constructors `data`, `table` and `images`.
 
     Actors in this process then get them without reading again. Raises the errors of `read`.
     """
-    found: dict[str, Data] = {}
+    by_source: dict[str, Data] = {}
     with importing_from([experiment.path.parent]):
-        for _, constructor, arguments in _datasets(experiment):
+        for _, constructor, arguments in _configured_datasets(experiment):
             name = str([arguments.get(key) for key in ("source", "file", "folder")])
-            if constructor in _READERS and name not in found and len(found) < most:
-                found[name] = as_definition(constructor)(**arguments).dataset.data
-    return list(found.values())
+            if constructor in _READERS and name not in by_source and len(by_source) < most:
+                by_source[name] = as_definition(constructor)(**arguments).dataset.data
+    return list(by_source.values())
 
 
 def other_datasets(experiment: Experiment) -> list[tuple[str, str]]:
-    """Make the first datasets of other constructors, and return the name and the samples of each."""
+    """Build the datasets that do not use RoleML's readers, and return a name and a summary for each.
+
+    An example is `("client1/trainer dataset", "600 samples")`. After 40 datasets, a last row counts the rest.
+    """
     from roleml.library.data.counting import count_samples
     from roleml.library.data.partition import describe_labels
 
     lines = []
     with importing_from([experiment.path.parent]):
-        others = [each for each in _datasets(experiment) if each.constructor not in _READERS]
+        others = [config for config in _configured_datasets(experiment) if config.constructor not in _READERS]
         for name, constructor, arguments in others[:_MOST_LISTED]:
-            made = as_definition(constructor)(**arguments)
-            labels, size = getattr(getattr(made, "dataset", made), "y", None), count_samples(made)
-            counted = "a stream, which is counted in training" if size is None else f"{size} samples"
-            lines.append((name, counted if labels is None else describe_labels(labels)))
-    left = len(others) - _MOST_LISTED
-    return lines + [(f"and {left:,} more", "")] * (left > 0)
+            dataset = as_definition(constructor)(**arguments)
+            labels = getattr(getattr(dataset, "dataset", dataset), "y", None)
+            size = count_samples(dataset)
+            if size is None:
+                size_text = "a stream, which is counted in training"
+            else:
+                size_text = f"{size} samples"
+            lines.append((name, size_text if labels is None else describe_labels(labels)))
+    omitted = len(others) - _MOST_LISTED
+    if omitted > 0:
+        lines.append((f"and {omitted:,} more", ""))
+    return lines
 
 
 def first_lines(experiment: Experiment) -> Iterator[str]:
-    """Yield what was understood of the data, for the beginning of a run."""
+    """Yield the lines that summarise an experiment's data, to be printed when its run begins.
+
+    There are none if the roles do not use RoleML's readers, or if the data cannot be read here.
+    """
     if not _mentions_reader(experiment.config):
         return
     from roleml.library.data.description import aligned
 
     try:
-        found = data_of(experiment, most=3)
+        sources = data_of(experiment, most=3)
     except (OSError, ValueError, TypeError, ImportError):
         return  # the role reports the error with its position, and other clients may have their data
-    for data in found:
+    for data in sources:
         yield from aligned(data.describe())
 
 
 def _mentions_reader(value: Any) -> bool:
+    """Return True if a configuration uses the constructor `data`, `table` or `images` at any depth."""
     if isinstance(value, Mapping):
         return value.get("constructor") in _READERS or any(map(_mentions_reader, value.values()))
     return isinstance(value, list) and any(map(_mentions_reader, value))
 
 
-def _datasets(experiment: Experiment) -> list[_Dataset]:
-    """Return the datasets of all roles. Those of clients come first, since they have the division."""
-    found = []
+def _configured_datasets(experiment: Experiment) -> list[_Dataset]:
+    """List the datasets in an experiment's roles. Those of clients come first, as they show the partition."""
+    datasets = []
     for actor, config in experiment.with_run_seed().complete_configs().items():
         for role, spec in (config.get("roles") or {}).items():
-            elements = spec.get("impl") if isinstance(spec, Mapping) else None
-            for name, given in (elements or {}).items():
-                impl = given if isinstance(given, Mapping) else {"constructor": given}
+            elements = None
+            if isinstance(spec, Mapping):
+                elements = spec.get("impl")
+            for name, element in (elements or {}).items():
+                if isinstance(element, Mapping):
+                    impl = element
+                else:
+                    impl = {"constructor": element}
                 if name.startswith("dataset") and "impl" not in impl:
-                    constructor = impl.get("constructor") or impl.get("class") or _DEFAULT
-                    found.append(
+                    constructor = impl.get("constructor") or impl.get("class") or _DEFAULT_CONSTRUCTOR
+                    datasets.append(
                         _Dataset(f"{actor}/{role} {name}", constructor, impl.get("constructor_args") or {})
                     )
-    return sorted(found, key=lambda each: "client" not in each.arguments)
+    return sorted(datasets, key=lambda dataset: "client" not in dataset.arguments)

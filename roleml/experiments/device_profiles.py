@@ -83,36 +83,42 @@ ONLINE = ("online", "mean_on_s", "mean_off_s")
 RUNNING = ("running", "mean_running_s", "mean_crashed_s")
 
 
-class _Entry(Either):
-    """The name of a profile, or the keys of a device, which may depend on each other."""
+class _DeviceEntry(Either):
+    """The validator for a simulated device: the name of a profile, or a mapping of its properties."""
 
     def check(self, value: Any, path: KeyPath, problems: Problems) -> None:
+        """Validate a simulated device, including keys that need or exclude each other. Add to `problems`."""
         super().check(value, path, problems)
         if not isinstance(value, Mapping):
             return
         for keys in (ONLINE, RUNNING):
-            _check_times(value, keys, path, problems)
-        given = without_empty(value)
-        if "trace" in given and (others := [key for key in ONLINE if key in given]):
+            _check_schedule(value, keys, path, problems)
+        device = without_empty(value)
+        if "trace" in device and (others := [key for key in ONLINE if key in device]):
             problems.add((*path, "trace"), f"{others[0]!r} also says when the device is online; remove one")
         for key, needed in (("trace_period_s", "trace"), ("random_start", "mean_on_s")):
-            if given.get(key) and needed not in given:
+            if device.get(key) and needed not in device:
                 problems.add((*path, key), f"{key!r} has no effect without {needed!r}")
 
 
-def _check_times(
+def _check_schedule(
     device: Mapping[str, Any], keys: tuple[str, str, str], path: KeyPath, problems: Problems
 ) -> None:
+    """Add a problem if a device has both fixed intervals and mean durations, or only one of two means.
+
+    `keys` names the three, as in `("online", "mean_on_s", "mean_off_s")`.
+    """
     times, *means = keys
-    given = [key for key in keys if device.get(key) is not None]
-    if len(given) > 1 and times in given:
+    present = [key for key in keys if device.get(key) is not None]
+    if len(present) > 1 and times in present:
         problems.add((*path, times), "give either the times, or their means to draw random times from")
-    elif len(given) == 1 and times not in given:
-        (other,) = set(means) - set(given)
-        problems.add((*path, given[0]), f"{given[0]!r} needs {other!r}, too: the two alternate")
+    elif len(present) == 1 and times not in present:
+        (other,) = set(means) - set(present)
+        problems.add((*path, present[0]), f"{present[0]!r} needs {other!r}, too: the two alternate")
 
 
 def _check_pattern(text: str) -> None:
+    """Raise ValueError if `text` is not a valid regular expression."""
     try:
         re.compile(text)
     except re.error as e:
@@ -126,7 +132,7 @@ _RATE = NumberOrRange(Number("a rate in Mbit/s", 0, above=True))
 _MILLISECONDS = NumberOrRange(Number("a time in milliseconds", 0))
 
 #: a number, or a range from which one is drawn
-_Drawn = float | Sequence[float]
+_NumberOrRange = float | Sequence[float]
 
 
 @dataclass(frozen=True)
@@ -134,7 +140,7 @@ class DeviceOptions:
     """An entry of the section `devices`."""
 
     speed: Annotated[
-        _Drawn,
+        _NumberOrRange,
         Field(
             NumberOrRange(Number("a share", 0, above=True)),
             "with 0.25, training takes four times 'seconds_per_sample'; without that key, each handler takes "
@@ -142,19 +148,19 @@ class DeviceOptions:
         ),
     ] = 1.0
     seconds: Annotated[
-        Mapping[str, _Drawn],
+        Mapping[str, _NumberOrRange],
         Field(
             MappingOf(Text("a channel"), NumberOrRange(_SECONDS), "channels to seconds"),
             "the minimum duration of the handler of each channel, in seconds",
         ),
     ] = field(default_factory=dict)
-    up_mbps: Annotated[_Drawn | None, Field(_RATE, "the upload rate, in Mbit/s")] = None
-    down_mbps: Annotated[_Drawn | None, Field(_RATE, "the download rate, in Mbit/s")] = None
+    up_mbps: Annotated[_NumberOrRange | None, Field(_RATE, "the upload rate, in Mbit/s")] = None
+    down_mbps: Annotated[_NumberOrRange | None, Field(_RATE, "the download rate, in Mbit/s")] = None
     latency_ms: Annotated[
-        _Drawn, Field(_MILLISECONDS, "the one-way delay between the device and the broker, in ms")
+        _NumberOrRange, Field(_MILLISECONDS, "the one-way delay between the device and the broker, in ms")
     ] = 0
     jitter_ms: Annotated[
-        _Drawn, Field(_MILLISECONDS, "the maximum random delay that is added to the latency, in ms")
+        _NumberOrRange, Field(_MILLISECONDS, "the maximum random delay that is added to the latency, in ms")
     ] = 0
     online: Annotated[
         Sequence[Any] | None,
@@ -187,7 +193,7 @@ class DeviceOptions:
         None
     )
     seconds_per_sample: Annotated[
-        _Drawn | None,
+        _NumberOrRange | None,
         Field(
             NumberOrRange(_SECONDS), "the time to train on one sample for one epoch at speed 1, in seconds"
         ),
@@ -207,57 +213,88 @@ DEVICE = Record.of(DeviceOptions, "device", "a device")
 
 #: the section `devices`: patterns of actor names to devices; the first match is used
 DEVICES = MappingOf(
-    Name("a pattern of actor names", _check_pattern), _Entry((_PROFILE, DEVICE)), "patterns to devices"
+    Name("a pattern of actor names", _check_pattern), _DeviceEntry((_PROFILE, DEVICE)), "patterns to devices"
 )
 
 
 def keys_of(entry: Any) -> dict[str, Any]:
-    """Return the keys that a valid entry of `devices` sets, with those of its profile."""
-    given = {"profile": entry} if isinstance(entry, str) else without_empty(entry or {})
-    return {**PROFILES[given["profile"].lower()], **given} if "profile" in given else given
+    """Return the properties of a simulated device, with the defaults of its profile filled in.
+
+    `entry` is a valid value in the section `devices`: a profile such as "phone", a mapping, or None.
+    """
+    if isinstance(entry, str):
+        properties = {"profile": entry}
+    else:
+        properties = without_empty(entry or {})
+    if "profile" in properties:
+        return {**PROFILES[properties["profile"].lower()], **properties}
+    return properties
 
 
 def absolute_traces(devices: Any, folder: Path, marks: Marks | None = None) -> Any:
-    """Return a section `devices`, which may have errors, with the absolute path of each trace.
+    """Return a section `devices` in which the paths of availability traces (CSV files) are absolute.
+
+    Invalid entries are left as they are.
 
     A relative path starts at the file that names it, or at `folder` if `marks` do not know that file.
     """
     if not isinstance(devices, Mapping):
         return devices
-    found = dict(devices)
+    resolved = dict(devices)
     for pattern, entry in devices.items():
         if isinstance(entry, Mapping) and isinstance(trace := entry.get("trace"), str | os.PathLike):
-            file = marks[pattern, "trace"].file if marks is not None and (pattern, "trace") in marks else ""
-            start = Path(file).parent if os.path.isfile(file) else folder
-            found[pattern] = {**entry, "trace": os.path.abspath(start / os.path.expanduser(trace))}
-    return found
+            file = ""
+            if marks is not None and (pattern, "trace") in marks:
+                file = marks[pattern, "trace"].file
+            if os.path.isfile(file):
+                start = Path(file).parent
+            else:
+                start = folder
+            resolved[pattern] = {**entry, "trace": os.path.abspath(start / os.path.expanduser(trace))}
+    return resolved
 
 
 def with_absolute_traces(config: Any, folder: Path, marks: Marks | None) -> Any:
-    """Work like `absolute_traces` for a configuration. One without a relative trace is returned as it is."""
-    section = config.get("experiment") if isinstance(config, Mapping) else None
+    """Return a run configuration in which the paths of the devices' availability traces are absolute.
+
+    They start at the YAML file that names them, or else at `folder`.
+    """
+    section = None
+    if isinstance(config, Mapping):
+        section = config.get("experiment")
     if not isinstance(section, Mapping):
         return config
-    devices = absolute_traces(section.get("devices"), folder, _of_devices(marks))
+    devices = absolute_traces(section.get("devices"), folder, _device_marks(marks))
     if devices == section.get("devices"):
         return config
     return {**config, "experiment": {**section, "devices": devices}}
 
 
-def _of_devices(marks: Marks | None) -> Marks | None:
-    return None if marks is None else marks.below(("experiment", "devices"))
+def _device_marks(marks: Marks | None) -> Marks | None:
+    """Return the file positions of the keys below `experiment.devices`, or None without `marks`."""
+    if marks is None:
+        return None
+    return marks.below(("experiment", "devices"))
 
 
 def check_simulated(section: Mapping[str, Any], marks: Marks | None, problems: Problems) -> None:
-    """Add the errors of the traces, and the devices that do not fit a valid section `experiment`."""
-    devices = absolute_traces(section.get("devices") or {}, Path(), _of_devices(marks))
+    """Check the simulated devices of a section `experiment`, and add the errors to `problems`.
+
+    Availability traces must be readable. `speed` without `seconds_per_sample` works neither on the virtual
+    clock nor with stacked models.
+    """
+    devices = absolute_traces(section.get("devices") or {}, Path(), _device_marks(marks))
     for pattern, entry in devices.items():
-        device, path = keys_of(entry), ("experiment", "devices", pattern)
+        device = keys_of(entry)
+        path = ("experiment", "devices", pattern)
         if "trace" in device:
             _check_trace(device, path, problems)
         if "speed" not in device or "seconds_per_sample" in device:
             continue
-        slowest = device["speed"][0] if isinstance(device["speed"], Sequence) else device["speed"]
+        if isinstance(device["speed"], Sequence):
+            slowest = device["speed"][0]
+        else:
+            slowest = device["speed"]
         if str(section.get("clock")).lower() == "virtual" and slowest < 1:
             problems.add(
                 (*path, "speed"),
@@ -275,10 +312,14 @@ def check_simulated(section: Mapping[str, Any], marks: Marks | None, problems: P
 
 
 def _check_trace(device: Mapping[str, Any], path: KeyPath, problems: Problems) -> None:
+    """Add a problem if a device's availability trace cannot be read, or lasts longer than its period."""
     try:
         trace = read_trace(device["trace"])
     except (OSError, ValueError) as error:
-        text = explain(error) if isinstance(error, OSError) else str(error)
+        if isinstance(error, OSError):
+            text = explain(error)
+        else:
+            text = str(error)
         problems.add((*path, "trace"), text, at_value=True, cause=error)
         return
     if trace.end_s > device.get("trace_period_s", trace.end_s):

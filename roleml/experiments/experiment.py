@@ -1,7 +1,8 @@
 """An experiment: a configuration of several actors, and the settings to run it.
 
-It is a run configuration, which a Conductor deploys and controls by commands; the short form of one; or a
-list of actors that configure themselves, as for `roleml batch`.
+The configuration has one of three forms. A *run configuration* lists roles, which a Conductor deploys and
+controls by commands. The *short form* has a section `federated` or `statistics`, from which those roles are
+generated. A *list of actors* has no Conductor, as for `roleml batch`.
 """
 
 from __future__ import annotations
@@ -105,6 +106,11 @@ class Experiment:
         actor: Mapping[str, Any] | None = None,
         short: Mapping[str, Any] | None = None,
     ) -> None:
+        """Check the structure of `config`, and keep it. No data are read.
+
+        `conductor`, `commands`, `seed`, `devices` and `actor` replace those keys of its section `experiment`.
+        The other arguments are described at the attributes of the same names.
+        """
         refuse_misplaced(config, marks)
         config = with_absolute_traces(config, path.parent, marks)
         settings = {
@@ -114,27 +120,32 @@ class Experiment:
             "devices": absolute_traces(devices, path.parent),
             "actor": actor,
         }
-        if pending := is_short(config):
+        pending = is_short(config)
+        if pending:
             check_options(config, marks)
-            config = _own_copy(config)  # the caller may change it before it is expanded
-            short, usual = config, {"experiment": run_section(config[form_of(config).name], path.parent)}
-            usual["experiment"] = without_replaced_stack(usual["experiment"], config.get("experiment"))
-            section = changed(usual, {"experiment": config.get("experiment")})["experiment"]
+            config = _copy_containers(config)  # the caller may change it before it is expanded
+            short = config
+            defaults = run_section(config[form_of(config).name], path.parent)
+            defaults = without_replaced_stack(defaults, config.get("experiment"))
+            merged = changed({"experiment": defaults}, {"experiment": config.get("experiment")})
+            section = merged["experiment"]
             section = _with_values(section, settings)
         else:
             if isinstance(config, Mapping) and without_empty(settings):
                 config = {**config, "experiment": _with_values(config.get("experiment") or {}, settings)}
-            _check_form(config, marks)
-            vars(self)["config"], section = config, config.get("experiment") or {}
+            _check_structure(config, marks)
+            vars(self)["config"] = config
+            section = config.get("experiment") or {}
         check_section(section, marks)
         vars(self).update(path=path, marks=marks, short=short, _short_section=section, _pending=pending)
 
     def __repr__(self) -> str:
+        """Show the path and the configuration, without reading any data."""
         return f"Experiment(path={self.path!r}, config={vars(self).get('config', self.short)!r})"
 
     @staticmethod
     def load(path: str | os.PathLike[str]) -> Experiment:
-        """Read a run configuration (a template or a reproducible one), or a list of actors.
+        """Read an experiment from a YAML file with a run configuration or a list of actors.
 
         Raises:
             FileNotFoundError, YAMLError: see `roleml.shared.yaml_files.load_yaml`.
@@ -146,33 +157,40 @@ class Experiment:
         return Experiment(Path(path).absolute(), config, marks)
 
     def _expand(self) -> Mapping[str, Any]:
+        """Generate the full configuration from the `federated` or `statistics` section, reading the data."""
         from roleml.experiments.short_form.expansion import compile_plan, planning  # needs NumPy
 
         assert self.short is not None
         with planning(self.short, self.path.parent, self.marks, decisions=self.decisions()) as plan:
             expanded = self.expanded_to(compile_plan(plan, self.short))
-        _check_form(expanded.config, self.marks)
+        _check_structure(expanded.config, self.marks)
         vars(self)["_description"] = expanded.description
         return expanded.config
 
     @property
     def description(self) -> Description:
-        """The model, the data and the method. For a short form, this reads the data, as `config` does."""
+        """The run's model, data options and options of the rounds. Like `config`, this may read the data."""
         config = self.config
         return vars(self).get("_description") or Description.of_handwritten(config)
 
     def decisions(self, run_folder: Path | None = None) -> Decisions | None:
-        """Return the decisions of the run or sweep that this experiment continues, or None for a new run."""
+        """Return the stored guesses about data and model of the run being resumed, or None for a new run.
+
+        `run_folder` is needed if the checkpoints are inside it.
+        """
         if self._decisions is not None:
             return self._decisions
         return decisions_to_continue(self.checkpoint_folder(run_folder), self.saving_actor)
 
     def with_decisions(self, decisions: Decisions) -> Experiment:
-        """Return an experiment whose short form is expanded with these decisions, instead of new guesses."""
+        """Return a copy that reuses an earlier run's guesses about data and model when it generates roles."""
         return self._with(_decisions=decisions)
 
     def with_stored_decisions(self, decisions: str) -> Experiment:
-        """Return an experiment in which all datasets that read the described data get stored decisions."""
+        """Return a copy in which all datasets of the run's data use a stored schema and train/test split.
+
+        `decisions` is their serialised form, from `decisions_as_text`.
+        """
         description = self.description
         assert description.data is not None
         config = self.config
@@ -184,13 +202,22 @@ class Experiment:
 
     @property
     def saving_actor(self) -> Mapping[str, Any]:
-        """The keys of the first actor that has checkpoints. They are empty if no actor has any."""
-        profiles = [{}] if self.conducted else self.config["profiles"]
-        actors = [{**self.actor, **each} for each in profiles]
-        return next((each for each in actors if each.get("checkpoint") is not None), {})
+        """The configuration of the first actor that has the key `checkpoint`, or an empty mapping."""
+        if self.conducted:
+            profiles: Sequence[Mapping[str, Any]] = [{}]
+        else:
+            profiles = self.config["profiles"]
+        for profile in profiles:
+            actor = {**self.actor, **profile}
+            if actor.get("checkpoint") is not None:
+                return actor
+        return {}
 
     def checkpoint_folder(self, run_folder: Path | None) -> Path | None:
-        """Return the folder of the checkpoints, unless it is in the folder of a run that has none yet."""
+        """Return the absolute path of the folder of checkpoints, or None if the experiment saves none.
+
+        It is also None if the path begins with `$run/`, and `run_folder` is None.
+        """
         actor = self.saving_actor
         if not actor:
             return None
@@ -206,54 +233,65 @@ class Experiment:
         return other
 
     def _with_section(self, section: Mapping[str, Any]) -> Experiment:
+        """Check `section`, and return a copy that has it as its configuration's section `experiment`."""
         check_section(section, self.marks)
         if not self.is_expanded:
             return self._with(_short_section=section)
         return self.with_config({**self.config, "experiment": section})
 
     def with_config(self, config: Mapping[str, Any]) -> Experiment:
-        """Return an experiment with another complete configuration, whose form is known to be right."""
+        """Return a copy with another full configuration, which is not checked."""
         return self._with(config=config)
 
     def expanded_to(self, compiled: Compiled) -> Experiment:
-        """Return an experiment with its compiled short form, and with its own settings."""
+        """Return a copy with the roles that were generated from its `federated` or `statistics` section.
+
+        The copy keeps this experiment's settings, such as its seed.
+        """
         config = {**compiled.config, "experiment": self._section}
         return self._with(config=config, _description=compiled.description)
 
     def verbatim(self, key: Sequence[Any], folder: Path) -> Path:
-        """Return a folder as it has to be written at a key of the configuration, which may have templates."""
+        """Escape `folder` so that it is not expanded as a template at the configuration's key path `key`."""
         if key[-1] == "log_file_path":
             return Path(str(folder).replace("$", "$$"))
         has_templates = key[0] == "roles" and self.config.get("fixed") is not True
-        return Path(escaped(str(folder))) if has_templates else folder
+        if has_templates:
+            return Path(escaped(str(folder)))
+        return folder
 
     def with_run_seed(self) -> Experiment:
-        """Return an experiment whose models and data have the seed of the run: see `with_run_seed`."""
+        """Return a copy whose models and datasets get the run's seed, unless they have their own."""
         if not self.seed:
             return self
-        config, compiled = with_run_seed(self.config, self.seed), vars(self).get("_description")
-        return self.with_config(config)._with(_description=compiled and compiled.with_seed(self.seed))
+        config = with_run_seed(self.config, self.seed)
+        description = vars(self).get("_description")
+        return self.with_config(config)._with(_description=description and description.with_seed(self.seed))
 
     def as_validated(self, description: Description | None = None) -> Experiment:
-        """Return an experiment that does not need another validation, with the description that it found."""
+        """Return a copy that is marked as validated. A `description` replaces the current one."""
         return self._with(_pending=False, _description=description or vars(self).get("_description"))
 
     @property
     def is_expanded(self) -> bool:
-        """False for a short form, until its `config` is made."""
+        """True if `config` exists. For a `federated` or `statistics` section, it is made on first use."""
         return "config" in vars(self)
 
     @property
     def needs_validation(self) -> bool:
-        """True if the configuration comes from a short form, and was not validated after its last change."""
+        """True if the roles are generated from options that were not validated after their last change."""
         return self._pending
 
     @property
     def _section(self) -> Mapping[str, Any]:
-        return (self.config.get("experiment") or {}) if self.is_expanded else self._short_section
+        """The section `experiment` of the configuration. Reading it does not generate any roles."""
+        if self.is_expanded:
+            return self.config.get("experiment") or {}
+        return self._short_section
 
     @property
     def _options(self) -> ExperimentOptions:
+        """The section `experiment` of the configuration as a typed object, with its defaults."""
         return ExperimentOptions(**without_empty(self._section))
 
     @property
@@ -268,18 +306,23 @@ class Experiment:
 
     @property
     def seed(self) -> int:
+        """The seed for everything random in the run. With -1, one is drawn when the run begins."""
         return self._options.seed
 
     @property
     def track(self) -> list[str]:
-        """The names of the trackers that get the run."""
+        """The names of the experiment trackers to which the run is logged, such as "mlflow"."""
         names = self._options.track
-        return [names] if isinstance(names, str) else list(dict.fromkeys(names))
+        if isinstance(names, str):
+            return [names]
+        return list(dict.fromkeys(names))
 
     @property
     def name(self) -> str:
         """The name of the configuration file, or of its folder if the file is called `config`."""
-        return self.path.parent.name if self.path.stem == "config" else self.path.stem
+        if self.path.stem == "config":
+            return self.path.parent.name
+        return self.path.stem
 
     @property
     def workers(self) -> int:
@@ -288,7 +331,7 @@ class Experiment:
 
     @property
     def remote_workers(self) -> int:
-        """The number of further workers, which join through the broker."""
+        """The number of additional worker processes on other machines, which join through the broker."""
         return self._options.remote_workers
 
     @property
@@ -298,42 +341,49 @@ class Experiment:
 
     @property
     def batch(self) -> int:
-        """The old name of `stack`."""
+        """The old name of `stack`: the number of clients' models that are trained as one computation."""
         return self._options.stack
 
     @property
     def separate_actors(self) -> bool:
-        """True if no group trainer may stand for the clients."""
+        """True if each simulated client must be its own actor, instead of sharing a faster group trainer."""
         return self._options.separate_actors
 
     @property
     def devices(self) -> Mapping[str, Any]:
+        """The simulated devices (speed, network, availability), by patterns of actor names."""
         return self._options.devices
 
     @property
     def clock(self) -> str:
-        """`real` or `virtual`."""
+        """The clock of the simulation: "real", or "virtual" if waiting takes no real time."""
         return self._options.clock.lower()
 
     @property
     def seeded_noise(self) -> bool:
-        """True if the noise for privacy follows the seed."""
+        """True if the noise for differential privacy follows the seed: repeatable, but not private."""
         return self._options.seeded_noise
 
     @property
     def max_busy_s(self) -> float:
+        """With the virtual clock: the real seconds after which computing or blocking ends the run."""
         return self._options.max_busy_s
 
     @property
     def idle_models_mb(self) -> float:
+        """The memory that the models of idle simulated clients may use, in MB."""
         return self._options.idle_models_mb
 
     @property
     def sources(self) -> list[str]:
-        """The folders of the application: those configured as `src`, and that of the configuration."""
-        profiles = () if self.conducted else self.config["profiles"]
-        given = [each.get("src") for each in (*profiles, self.actor)]
-        return [*(os.path.abspath(each) for each in given if each is not None), str(self.path.parent)]
+        """The folders from which the user's code is imported: each `src`, and that of the configuration."""
+        if self.conducted:
+            profiles = ()
+        else:
+            profiles = self.config["profiles"]
+        folders = [actor.get("src") for actor in (*profiles, self.actor)]
+        absolute = [os.path.abspath(folder) for folder in folders if folder is not None]
+        return [*absolute, str(self.path.parent)]
 
     @property
     def actor(self) -> Mapping[str, Any]:
@@ -416,7 +466,7 @@ class Experiment:
         return name == "experiment.stack" and "batch" in self._section
 
     def _means_run_seed(self, name: str) -> bool:
-        """Tell whether a setting is the seed of the run, which the configuration does not need to have."""
+        """Return True if a `--set` name means the run's seed, and the configuration has no such key yet."""
         if self.short or name not in ("seed", "experiment.seed"):
             return False
         try:
@@ -426,22 +476,24 @@ class Experiment:
         return False
 
     def _with_settings(self, settings: Mapping[str, Any]) -> Experiment:
-        """Change the options of the short form first. After other settings, that form no longer holds."""
-        result, rest, form = self, dict(settings), form_of(self.short or {})
-        names = {name: name.removeprefix(f"{form.name}.") for name in settings} if self.short else {}
-        own = {short: rest.pop(name) for name, short in names.items() if short in form.fields}
-        for name, short in names.items():
-            key, _, inner = short.partition(".")
-            value = own.get(key, (self.short or {})[form.name].get(key))
-            if inner and key in form.fields and (new := with_part(key, value, inner, rest[name])) is not None:
-                own[key] = new
-                del rest[name]
-        if own and self.short:
-            section = {key: value for key, value in self._section.items() if key not in own}
-            section = without_replaced_stack(section, own)
-            config = {**self.short, form.name: {**self.short[form.name], **own}, "experiment": section}
-            result = replace(self, config=config)._with(_decisions=self._decisions)
-        return replace(result, config=with_settings(result, rest), short=None) if rest else result
+        """Return a copy with `--set` overrides, such as `{"trainer.lr": 0.1}`.
+
+        Options of a `federated` or `statistics` section are changed first. Any other name changes the
+        generated roles. The copy then forgets that section, which no longer describes them.
+        """
+        result = self
+        remaining = dict(settings)
+        if self.short:
+            options, remaining = _separate_section_options(self.short, settings)
+            if options:
+                name = form_of(self.short).name
+                section = {key: value for key, value in self._section.items() if key not in options}
+                section = without_replaced_stack(section, options)
+                config = {**self.short, name: {**self.short[name], **options}, "experiment": section}
+                result = replace(self, config=config)._with(_decisions=self._decisions)
+        if remaining:
+            result = replace(result, config=with_settings(result, remaining), short=None)
+        return result
 
     def reseeded(self, number: int) -> Experiment:
         """Return an experiment in which each `seed` is higher by this number. A random one, -1, stays.
@@ -452,13 +504,17 @@ class Experiment:
         result = self
         if number and self.written_seeds():  # otherwise, the modules of the application are not needed
             with importing_from(self.sources):
-                result = replace(self, config=_reseeded(with_shared_seeds(self.config), number))
-        return result.changed(seed=_higher(self.seed, number))
+                result = replace(self, config=_shift_all_seeds(with_shared_seeds(self.config), number))
+        return result.changed(seed=_shift_seed(self.seed, number))
 
     def written_seeds(self) -> list[str]:
-        """Return the names of the seeds that the configuration gives to actors, roles and elements."""
-        seeds = (each for each in settings_in(self.config) if each.path[-1] == "seed" and each.value != -1)
-        names = (".".join(each.plain) for each in seeds if each.path != ("experiment", "seed"))
+        """Return the dotted names of the fixed seeds in the configuration, other than the run's own."""
+        seeds = (
+            setting
+            for setting in settings_in(self.config)
+            if setting.path[-1] == "seed" and setting.value != -1
+        )
+        names = (".".join(setting.plain) for setting in seeds if setting.path != ("experiment", "seed"))
         return list(dict.fromkeys(names))
 
     def quieter(self) -> Experiment:
@@ -470,7 +526,7 @@ class Experiment:
         return self.with_defaults(src=str(self.path.parent))
 
     def without_actors(self) -> Experiment:
-        """Return an experiment that only has the settings, and that can be sent to another process."""
+        """Return a copy with only the section `experiment`, which can be sent to a worker process."""
         section = {key: value for key, value in self._section.items() if key not in ("conductor", "commands")}
         return replace(self, config={"experiment": section}, marks=None, short=None)
 
@@ -487,7 +543,7 @@ class Experiment:
     def actor_names(self) -> list[str]:
         """The names of all actors except the Conductor's, in the order of the profiles."""
         if not self.conducted:
-            return [each["name"] for each in self.config["profiles"]]
+            return [profile["name"] for profile in self.config["profiles"]]
         keys = ("profiles", "profiles_separate", "profiles_individual")
         return [name for key in keys for name, _ in addresses_in(self.config.get(key)) if name != CONDUCTOR]
 
@@ -509,26 +565,33 @@ class Experiment:
         return dict(self.configs(warn))
 
     def actor_configs(self) -> dict[str, dict[str, Any]]:
-        """Work like :meth:`complete_configs`, but leave the random generators as they are."""
+        """Return the configuration of each actor by name, without changing the global random generators."""
         with rng_state.seeded(""):
             return self.complete_configs()
 
     def configs(self, warn: Callable[[str], object]) -> Mapping[str, dict[str, Any]]:
-        """Work like :meth:`complete_configs`, but make those of a Conductor only when they are read."""
+        """Return the configuration of each actor by name, built lazily if a Conductor deploys them.
+
+        `warn` gets the warnings from expanding the template, such as a pattern that matches no actor.
+        """
         if not self.conducted:
-            return {each["name"]: {**self._shared, **each} for each in self.config["profiles"]}
+            return {
+                profile["name"]: {**self._shared_actor_keys, **profile} for profile in self.config["profiles"]
+            }
         spec = self.config
         if spec.get("fixed") is not True:
             random.seed(self.seed)
             spec = outline(spec, CONDUCTOR, warn)
-        return DeployedConfigs(spec, self._shared, self.conductor)
+        return DeployedConfigs(spec, self._shared_actor_keys, self.conductor)
 
     def actor_config(self, name: str) -> dict[str, Any]:
         """Return the configuration with which an actor starts, before the Conductor deploys its roles."""
         if not self.conducted:
             return self.complete_configs()[name]
-        config = {**self._shared, "name": name, "relationships": {"manager": [MANAGER]}}
-        return {**config, "roles": {CONDUCTOR: self.conductor}} if name == CONDUCTOR else config
+        config = {**self._shared_actor_keys, "name": name, "relationships": {"manager": [MANAGER]}}
+        if name == CONDUCTOR:
+            return {**config, "roles": {CONDUCTOR: self.conductor}}
+        return config
 
     def conductor_deploys(self) -> bool:
         """Return True if the class of the Conductor overrides `deploy`, so only it knows what to deploy."""
@@ -542,11 +605,38 @@ class Experiment:
         return cls is not None and not declared(cls, "deploys_as_configured")
 
     @property
-    def _shared(self) -> dict[str, Any]:
+    def _shared_actor_keys(self) -> dict[str, Any]:
+        """The configuration keys that every actor gets, such as `src` and `seed`."""
         return {"src": str(self.path.parent), **shared_keys(self._section)}
 
 
-def _check_form(config: Any, marks: Marks | None) -> None:
+def _separate_section_options(
+    config: Mapping[str, Any], settings: Mapping[str, Any]
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Divide `--set` overrides into new options for the `federated` or `statistics` section, and the rest.
+
+    A dotted name, such as `model_args.hidden`, changes one key inside the option's value in `config`.
+    """
+    form = form_of(config)
+    options = {}
+    remaining = dict(settings)
+    for name in settings:
+        option = name.removeprefix(f"{form.name}.")
+        if option in form.fields:
+            options[option] = remaining.pop(name)
+    for name in settings:
+        option, _, inner_key = name.removeprefix(f"{form.name}.").partition(".")
+        if inner_key and option in form.fields:
+            old_value = options.get(option, config[form.name].get(option))
+            new_value = with_part(option, old_value, inner_key, remaining[name])
+            if new_value is not None:
+                options[option] = new_value
+                del remaining[name]
+    return options, remaining
+
+
+def _check_structure(config: Any, marks: Marks | None) -> None:
+    """Raise ConfigError if a run configuration or list of actors has unknown keys or wrong types."""
     if configures_actors(config):
         check_list(config, marks)
     elif isinstance(config, Mapping) and config.get("fixed") is True:
@@ -555,31 +645,42 @@ def _check_form(config: Any, marks: Marks | None) -> None:
         validate_run_spec_template(config, marks)
 
 
-def _own_copy(config: Any) -> Any:
+def _copy_containers(config: Any) -> Any:
     """Copy the dicts and lists of a configuration, but not its objects, such as data."""
     if type(config) is dict:
-        return {key: _own_copy(value) for key, value in config.items()}
-    return [_own_copy(each) for each in config] if type(config) is list else config
+        return {key: _copy_containers(value) for key, value in config.items()}
+    if type(config) is list:
+        return [_copy_containers(item) for item in config]
+    return config
 
 
 def _with_values(section: Any, values: Mapping[str, Any]) -> Any:
-    """Return a section `experiment` with other values. `None` leaves one unchanged."""
-    given = {key: list(value) if key == "commands" else value for key, value in without_empty(values).items()}
-    return {**without_replaced_stack(section, given), **given} if given else section
+    """Return a section `experiment` updated with those `values` that are not None."""
+    changes = dict(without_empty(values))
+    if "commands" in changes:
+        changes["commands"] = list(changes["commands"])
+    if changes:
+        return {**without_replaced_stack(section, changes), **changes}
+    return section
 
 
-def _reseeded(config: Any, number: int) -> Any:
+def _shift_all_seeds(config: Any, offset: int) -> Any:
+    """Return a configuration in which `offset` is added to the value of each key `seed`, at any depth."""
     if isinstance(config, Mapping):
         return {
-            key: _higher(value, number) if key == "seed" else _reseeded(value, number)
+            key: _shift_seed(value, offset) if key == "seed" else _shift_all_seeds(value, offset)
             for key, value in config.items()
         }
-    return [_reseeded(each, number) for each in config] if isinstance(config, list) else config
+    if isinstance(config, list):
+        return [_shift_all_seeds(item, offset) for item in config]
+    return config
 
 
-def _higher(seed: Any, number: int) -> Any:
-    """Return a higher seed, or a template such as `$c[100-109]` with higher values."""
+def _shift_seed(seed: Any, offset: int) -> Any:
+    """Add `offset` to a seed, or to the seeds in a template such as `$c[100-109]`. The seed -1 stays."""
     if isinstance(seed, str):
         bounds = 2 if seed.startswith(("$r[", "^[")) else 0  # its other numbers are a step and a count
-        return re.sub(r"\d+", lambda found: str(int(found[0]) + number), seed, count=bounds)
-    return seed + number if isinstance(seed, int) and seed != -1 else seed
+        return re.sub(r"\d+", lambda digits: str(int(digits[0]) + offset), seed, count=bounds)
+    if isinstance(seed, int) and seed != -1:
+        return seed + offset
+    return seed

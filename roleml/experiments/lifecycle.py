@@ -1,8 +1,8 @@
-"""The lifecycle of a run, from its folder to its saved model. Every entrance takes these steps:
+"""The lifecycle of a run, from its folder to its saved model. Every way to start one takes these steps:
 
 1. `validation.py` refuses wrong options.
 2. `open_run` creates or continues the folder. On this machine, `begin_run` decides which of the two.
-3. The entrance executes the actors: in a simulation, in processes, or on standing devices.
+3. The caller executes the actors: in a simulation, in processes, or on standing devices.
 4. `end_run` stores the result and the description of the model: see `saved_model.py`.
 
 `as_run` takes all steps for a run on this machine. The hub calls steps 2 and 4 itself, because the submitter
@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.experiments.checkpoints import (
-    Start,
+    StartingPoint,
     is_in_run,
     move_back,
     with_checkpoint_warnings,
@@ -55,19 +55,21 @@ Execute = Callable[[Experiment, Path | None], Outcome]
 
 
 def as_run(experiment: Experiment, record: Path | Run | None, execute: Execute) -> Outcome:
-    """Execute an experiment with its seeds, and end its run. Raises the errors of `begin_run` and `execute`.
+    """Validate an experiment, run its actors with `execute`, and store the outcome in the run's folder.
 
-    `record` is a folder, or the result of `begin_run`. Without it, there is a run only if the experiment
-    needs a folder.
+    `record` is that folder, or the result of `begin_run`. With None, nothing is stored, unless trackers or
+    `$run/` paths need a folder. Errors of `begin_run` and `execute` propagate.
     """
     if not isinstance(record, Run):
-        folder = Path(record) if record is not None else None
+        folder = None
+        if record is not None:
+            folder = Path(record)
         experiment = require_valid(experiment, folder)
         if folder is None and not experiment.track and not _paths_in_run(experiment.config):
-            return _without_run(experiment, execute)
+            return _execute_unrecorded(experiment, execute)
         record = begin_run(experiment, folder)
     with record as run, ExitStack() as stack:
-        experiment = _prepared(experiment, run)
+        experiment = _prepare_for_actors(experiment, run)
         if experiment.track:
             shared = _shared_roles(experiment)
             experiment, models = with_model_files(experiment, run.folder, shared)
@@ -84,7 +86,9 @@ def as_run(experiment: Experiment, record: Path | Run | None, execute: Execute) 
 
 
 def begin_run(experiment: Experiment, folder: Path | None = None) -> Run:
-    """Begin the run of an experiment in `folder` or in `runs/`, or continue the run of its checkpoints.
+    """Create the folder for an experiment's run, or reopen that of the run whose checkpoints it resumes.
+
+    Without `folder`, a new run gets one below `runs/`.
 
     Raises:
         ConfigError: the experiment was not validated yet, and its options do not fit.
@@ -96,40 +100,53 @@ def begin_run(experiment: Experiment, folder: Path | None = None) -> Run:
     experiment = require_valid(experiment, folder)
     require_trackers(experiment.track)
     with importing_from(experiment.sources):
-        start = Start(experiment, folder)
-        now, keep = start.describe(), start.files()
-        start.decided()  # refuses before the run's folder is touched
-        if not _is_of_a_run(experiment.config):
+        start = StartingPoint(experiment, folder)
+        current = start.settings_to_store()
+        keep = start.files()
+        start.experiment_with_stored_split()  # refuses before the run's folder is touched
+        if not _is_saved_by_roleml(experiment.config):
             keep.append(experiment.path)
         if folder is not None:
             _refuse_other_config(folder, experiment)
         code = own_code(experiment.sources, experiment.config)
-        own, progress, earlier = start.own_folder(now, folder), start.progress(), None
+        continued_folder = start.folder_to_continue(current, folder)
+        progress = start.progress()
+        displaced_run = None
         if not progress.continues:
-            own = None
-        if own is not None and folder is not None and own.resolve() != folder.resolve():
-            own, earlier = folder, move_back(own, folder, keep)
-        of_losses = {} if own is None else LossUnit(Run.read(own)).details_for_continuing()
+            continued_folder = None
+        if (
+            continued_folder is not None
+            and folder is not None
+            and continued_folder.resolve() != folder.resolve()
+        ):
+            displaced_run = move_back(continued_folder, folder, keep)
+            continued_folder = folder
+        loss_details = {}
+        if continued_folder is not None:
+            loss_details = LossUnit(Run.read(continued_folder)).details_for_continuing()
 
         def add_details(run: Run) -> None:
-            run.earlier = run.earlier or earlier
-            run.details.update(of_losses)
+            """Record in the run's metadata where its checkpoints are, and what it has resumed."""
+            run.earlier = run.earlier or displaced_run
+            run.details.update(loss_details)
             run.details.pop(RESUME_WARNING, None)
-            if (warning := progress.warning()) is not None:
+            warning = progress.warning()
+            if warning is not None:
                 run.details[RESUME_WARNING] = warning
-            if (checkpoints := experiment.checkpoint_folder(run.folder)) is not None:
+            checkpoints = experiment.checkpoint_folder(run.folder)
+            if checkpoints is not None:
                 run.details["checkpoint"] = os.path.relpath(checkpoints, run.folder.parent)
-            if start.resumes and own is None:
+            if start.resumes and continued_folder is None:
                 run.details["starts_from"] = (start.saved and start.saved.run) or "a checkpoint"
                 run.details["after"] = start.after()
 
         return open_run(
             start.experiment,
-            own or folder,
-            now.settings,
-            _repeatable(start.experiment),
+            continued_folder or folder,
+            current.settings,
+            _config_to_repeat(start.experiment),
             add_details,
-            continues=own is not None,
+            continues=continued_folder is not None,
             modules=code,
             keep=keep,
         )
@@ -151,26 +168,30 @@ def open_run(
     Args:
         settings: the configuration with all defaults, by which runs are compared.
         config: the configuration that repeats the run.
-        add_details: adds the facts that only the entrance knows, before the run is saved.
-        modules, keep: see `Run.begin`.
+        add_details: adds the caller's own metadata to the run, before it is saved.
+        modules: the user's source files, to be stored with the run.
+        keep: files that stay in place when an earlier run is moved out of the folder.
     """
     sources = experiment.sources
     if continues and folder is not None:
         run = Run.resume(folder, settings=settings, sources=sources, modules=modules)
     else:
-        name, seed = experiment.name, experiment.seed
+        name = experiment.name
+        seed = experiment.seed
         run = Run.begin(
             folder, name=name, settings=settings, seed=seed, sources=sources, modules=modules, keep=keep
         )
     with ExitStack() as on_error:
         on_error.push(run)
         add_details(run)
-        if (options := short_options(experiment.short)) is not None:
+        options = short_options(experiment.short)
+        if options is not None:
             run.details[OPTIONS] = options
         else:
             run.details.pop(OPTIONS, None)  # a run may continue with other settings
         run.save()
-        if (file := run.folder / CONFIG).resolve() not in [path.resolve() for path in keep]:
+        file = run.folder / CONFIG
+        if file.resolve() not in [path.resolve() for path in keep]:
             try:
                 save_yaml(file, config)
             except YAMLError:
@@ -182,7 +203,10 @@ def open_run(
 def end_run(
     experiment: Experiment, run: Run, outcome: Outcome, description: Mapping[str, Any] | None
 ) -> None:
-    """Store the outcome of a run whose actors have stopped, and the result of `describe_model`."""
+    """Write the outcome of a finished run into its folder, and `predictor.json` if there is a model.
+
+    `description` is the content of that file, from `describe_model`, or None.
+    """
     run.result = outcome.result
     (run.folder / PREDICTOR).unlink(missing_ok=True)  # it describes an earlier model
     if description is not None:
@@ -190,50 +214,64 @@ def end_run(
     replace_text(run.folder / OUTCOME, replace(outcome, run=run).to_json() + "\n")
 
 
-def _without_run(experiment: Experiment, execute: Execute) -> Outcome:
+def _execute_unrecorded(experiment: Experiment, execute: Execute) -> Outcome:
+    """Run an experiment with `execute`, without a run folder. Checkpoints are still used."""
     with importing_from(experiment.sources):
-        warning = Start(experiment, None).progress().warning()
+        warning = StartingPoint(experiment, None).progress().warning()
     if warning is not None:
         logger.warning("%s", warning)
-    return with_checkpoint_warnings(execute(_prepared(experiment, None), None), experiment, warning)
+    return with_checkpoint_warnings(execute(_prepare_for_actors(experiment, None), None), experiment, warning)
 
 
-def _is_of_a_run(config: Any) -> bool:
-    """Tell whether RoleML has saved a configuration: see `Experiment.portable`."""
-    return any(each.path == ("experiment", "actor", "src") for each in settings(config))
+def _is_saved_by_roleml(config: Any) -> bool:
+    """Return True if a configuration looks like the copy in a run's folder: it has `experiment.actor.src`."""
+    return any(setting.path == ("experiment", "actor", "src") for setting in settings(config))
 
 
 def _refuse_other_config(folder: Path, experiment: Experiment) -> None:
-    """Raise CommandError if the configuration of a run would replace another file of the user."""
+    """Raise CommandError if saving the run's `config.yaml` in `folder` would overwrite a user's own file."""
     file = folder / CONFIG
     if file.is_file() and file.resolve() != experiment.path.resolve():
         with reading(file):
-            if not _is_of_a_run(load_yaml(file)) and not (holds_run(folder) and not (folder / RUN).exists()):
+            if not _is_saved_by_roleml(load_yaml(file)) and not (
+                holds_run(folder) and not (folder / RUN).exists()
+            ):
                 raise CommandError(f"the run would replace your file {file}; choose another folder for it")
 
 
-def _prepared(experiment: Experiment, run: Run | None) -> Experiment:
-    """Return the experiment that the actors get. Store its settings and decisions beside its checkpoints."""
+def _prepare_for_actors(experiment: Experiment, run: Run | None) -> Experiment:
+    """Return the experiment as its actors get it: with a definite seed, and `$run/` paths resolved.
+
+    If it has checkpoints, this also writes its settings and its guesses about the data beside them.
+    """
     with importing_from(experiment.sources):
-        start = Start(experiment, None) if run is None else Start(experiment, run.folder, run.seed)
-        decided = start.seeded
+        if run is None:
+            start = StartingPoint(experiment, None)
+        else:
+            start = StartingPoint(experiment, run.folder, run.seed)
+        prepared = start.seeded
         if start.folder is not None:
-            now = start.describe()
-            decided = start.decided()
+            current = start.settings_to_store()
+            prepared = start.experiment_with_stored_split()
             if run is not None:
                 parent = os.path.relpath(run.folder.parent, start.folder)
-                now = replace(now, run=run.id, parent=parent, after=run.details.get("after", ()))
-            Decisions.of_run(decided.description, decided.short).write(start.folder)
-            now.write(start.folder)  # last, since it tells whether an earlier version has begun the run
-    config = decided.config
+                current = replace(current, run=run.id, parent=parent, after=run.details.get("after", ()))
+            Decisions.of_run(prepared.description, prepared.short).write(start.folder)
+            current.write(start.folder)  # last, since it tells whether an earlier version has begun the run
+    config = prepared.config
     if run is not None:
         for path, name in _paths_in_run(config).items():
             config = replaced(config, path, str(experiment.verbatim(path, run.folder) / name))
-    return decided.with_config(config)
+    return prepared.with_config(config)
 
 
 def _paths_in_run(config: Any) -> dict[Any, str]:
-    return {each.path: each.value.removeprefix(IN_RUN) for each in settings(config) if is_in_run(each.value)}
+    """Find the values like "$run/model.npz" in a configuration. Map their key paths to "model.npz"."""
+    return {
+        setting.path: setting.value.removeprefix(IN_RUN)
+        for setting in settings(config)
+        if is_in_run(setting.value)
+    }
 
 
 def _shared_roles(experiment: Experiment) -> set[str]:
@@ -243,12 +281,12 @@ def _shared_roles(experiment: Experiment) -> set[str]:
     return {role for role, number in roles.items() if number > 1}
 
 
-def _repeatable(experiment: Experiment) -> Mapping[str, Any]:
+def _config_to_repeat(experiment: Experiment) -> Mapping[str, Any]:
     """Return a configuration that repeats the run from its beginning, without the run's checkpoints."""
     config = experiment.portable().config
-    for each in settings(config):
-        is_actor = each.path == ("experiment", "actor") or each.path[:-1] == ("profiles",)
-        if is_actor and each.value.keys() & {"checkpoint", "resume"}:
-            keys = {key: value for key, value in each.value.items() if key != "resume"}
-            config = replaced(config, each.path, {**keys, "checkpoint": f"{IN_RUN}checkpoints"})
+    for setting in settings(config):
+        is_actor = setting.path == ("experiment", "actor") or setting.path[:-1] == ("profiles",)
+        if is_actor and setting.value.keys() & {"checkpoint", "resume"}:
+            keys = {key: value for key, value in setting.value.items() if key != "resume"}
+            config = replaced(config, setting.path, {**keys, "checkpoint": f"{IN_RUN}checkpoints"})
     return config

@@ -61,15 +61,17 @@ class Outcome:
 
     @property
     def total_bytes(self) -> int | None:
-        """The bytes that were sent for the learning, if a role logs them: see `Cost`."""
+        """The last logged value of the metric `total_bytes`, the training's traffic, if any."""
         rows: Iterable[Mapping[str, Any]] = self.metrics
         if not rows and self.run is not None and (record := self.run.folder / RECORD).exists():
             rows = (entry.values for entry in RecordReader(record).new())
-        found = [row[TOTAL_BYTES] for row in rows if isinstance(row.get(TOTAL_BYTES), int)]
-        return found[-1] if found else None
+        totals = [row[TOTAL_BYTES] for row in rows if isinstance(row.get(TOTAL_BYTES), int)]
+        if not totals:
+            return None
+        return int(totals[-1])
 
     def to_json(self) -> str:
-        """Return everything except the metrics, as one line of JSON. Of the run, it has the id."""
+        """Return the outcome as one line of JSON, without the metrics, and with the run as its id."""
         content = {**vars(self), "metrics": None, "run": None if self.run is None else self.run.id}
         if self.real_seconds is None:
             del content["real_seconds"]
@@ -79,44 +81,59 @@ class Outcome:
             return json.dumps(plain(content))
 
     def summary(self) -> str:
-        """Return lines with the statistics, the result, and the first warnings."""
-        learning = "" if (nbytes := self.total_bytes) is None else f"{size(nbytes)} for the learning, "
+        """Return a few lines for the console: duration, traffic, the result, and the first warnings."""
+        nbytes = self.total_bytes
+        if (nbytes) is None:
+            learning = ""
+        else:
+            learning = f"{size(nbytes)} for the learning, "
         lines = [
             f"{self.roles} roles on {self.actors} actors, {self.took}, {learning}"
             f"{self.bytes_sent / 1e6:.1f} MB in {self.messages_sent} messages through the broker"
         ]
         if isinstance(self.result, Mapping):
-            shown = {key: each for key, each in self.result.items() if not isinstance(each, Mapping | list)}
-            shown = {key: each for key, each in shown.items() if not str(key).endswith(ENDS)}
+            shown = {
+                key: value for key, value in self.result.items() if not isinstance(value, Mapping | list)
+            }
+            shown = {key: value for key, value in shown.items() if not str(key).endswith(ENDS)}
             if "round" in shown and self.run is not None:  # the library's key counts from 0
                 shown["round"] = result_of(Reader(self.run.folder).read()).step or shown["round"]
-            lines.append(printable(", ".join(f"{key} {_shown(value)}" for key, value in shown.items())))
+            lines.append(
+                printable(", ".join(f"{key} {_format_value(value)}" for key, value in shown.items()))
+            )
         elif self.result is not None:
             lines.append(printable(str(self.result), indent=""))
         if self.why_separate:
             lines.append(printable(f"each client was a separate actor, since {self.why_separate}"))
         lines += [f"warning: {printable(text)}" for text in self.warnings[:MOST_WARNINGS]]
-        if (left := len(self.warnings) - MOST_WARNINGS) > 0:
+        left = len(self.warnings) - MOST_WARNINGS
+        if left > 0:
             lines.append(f"and {left} more warnings in the log")
         return "\n  ".join(lines)
 
     def _repr_html_(self) -> str:
+        """Return the summary and the main curves as HTML, for a notebook."""
         return run_as_html(self.summary(), None if self.run is None else self.run.folder)
 
 
 def total(sent: Iterable[tuple[int, int]]) -> Sent:
-    """Return the sum of what several actors have sent."""
-    messages, nbytes = 0, 0
-    for each in sent:
-        messages, nbytes = messages + each[0], nbytes + each[1]
+    """Add up the `(messages, bytes)` that several actors have sent."""
+    messages = 0
+    nbytes = 0
+    for actor_messages, actor_bytes in sent:
+        messages += actor_messages
+        nbytes += actor_bytes
     return Sent(messages, nbytes)
 
 
 def total_in(reports: Mapping[str, Any]) -> Sent:
-    """Return the sum of what the actors have sent that have answered `reports_of`."""
+    """Add up the sent messages and bytes in actors' status reports, skipping actors that did not answer."""
     sent = (report["sent"] for report in reports.values() if isinstance(report, dict))
-    return total((each["messages"], each["nbytes"]) for each in sent)
+    return total((counts["messages"], counts["nbytes"]) for counts in sent)
 
 
-def _shown(value: Any) -> str:
-    return f"{value:.4f}" if isinstance(value, float) else str(value)
+def _format_value(value: Any) -> str:
+    """Format a float with four decimals, and any other value with `str`."""
+    if isinstance(value, float):
+        return f"{value:.4f}"
+    return str(value)

@@ -26,14 +26,14 @@ __all__ = ["describe_model", "save_predictor", "saved_in", "with_model_files"]
 logger = logging.getLogger("roleml.simulation")
 
 #: the errors of a model that has no `scores`, or refuses made-up samples
-_OF_MODELS = (
+_MODEL_ERRORS = (
     *(ArithmeticError, AssertionError, AttributeError, ImportError, LookupError),
     *(OSError, RuntimeError, TypeError, ValueError),
 )
 
 
 def saved_in(folder: Path, element: str | Mapping[str, Any]) -> dict[str, Any]:
-    """Return the configuration of an element `model` that is saved in a folder, as `model.npz`.
+    """Return a model's configuration, `element`, with a serializer that writes `model.npz` into `folder`.
 
     An element that is only a name is imported, to tell a class from a function.
     """
@@ -44,13 +44,23 @@ def saved_in(folder: Path, element: str | Mapping[str, Any]) -> dict[str, Any]:
 def with_model_files(
     experiment: Experiment, folder: Path, shared: Collection[str]
 ) -> tuple[Experiment, list[Path]]:
-    """Return the files that elements are saved to. Without any, let the model of the server be saved.
+    """Make sure that an experiment saves a model. Return the experiment, and the files that it will save.
 
-    The server is the first role with a model that is not among the `shared` roles of several actors.
+    If no role saves anything, the server's model is saved in `folder`. The server is the first role with a
+    model whose name is not in `shared`, the roles that several actors have.
     """
-    known, workdir = list(settings(experiment.config)), experiment.actor.get("workdir") or ""
-    files = [each.value for each in known if each.path[-1] == "serializer_destination" and each.value]
-    models = [each for each in known if each.path[-2:] == ("impl", "model") and each.path[-3] not in shared]
+    all_settings = list(settings(experiment.config))
+    workdir = experiment.actor.get("workdir") or ""
+    files = [
+        setting.value
+        for setting in all_settings
+        if setting.path[-1] == "serializer_destination" and setting.value
+    ]
+    models = [
+        setting
+        for setting in all_settings
+        if setting.path[-2:] == ("impl", "model") and setting.path[-3] not in shared
+    ]
     if not files and models and isinstance(element := models[0].value, str | Mapping):
         folder = experiment.verbatim(models[0].path, folder)
         if isinstance(element, Mapping) and "serializer" in element:
@@ -64,20 +74,28 @@ def with_model_files(
 
 
 def describe_model(experiment: Experiment, *, read: bool = True) -> dict[str, Any] | None:
-    """Describe the model and the data of an experiment that has the roles of the short form.
+    """Return the content of `predictor.json`: how to rebuild the run's model and preprocess new samples.
+
+    Return None if the run saves no model, or if its data are unknown or cannot be read here.
 
     Without `read`, the data are not read, so they are only described if they have the option `schema`.
     """
-    found = experiment.description
-    if found.model is None or found.model.file is None or found.data is None:
+    training = experiment.description
+    if training.model is None or training.model.file is None or training.data is None:
         return None
     from roleml.library.prediction.saved import predictor_description  # needs NumPy
 
     try:
         with importing_from(experiment.sources):
-            return predictor_description(found.model.element, found.data, found.method.algorithm, read=read)
+            return predictor_description(
+                training.model.element, training.data, training.method.algorithm, read=read
+            )
     except (OSError, ValueError, TypeError, ImportError) as error:  # the run itself is complete
-        level = logging.WARNING if experiment.short else logging.INFO  # its actors may have other folders
+        # its actors may have other folders
+        if experiment.short:
+            level = logging.WARNING
+        else:
+            level = logging.INFO
         logger.log(level, "'roleml predict' cannot use this run, as its data cannot be read here: %s", error)
         return None
 
@@ -85,8 +103,13 @@ def describe_model(experiment: Experiment, *, read: bool = True) -> dict[str, An
 def save_predictor(
     experiment: Experiment, folder: Path, description: Mapping[str, Any] | None = None
 ) -> None:
-    """Write the description of a run's model, with its short form and the fingerprint of its weights."""
-    if (description := description or describe_model(experiment)) is None:
+    """Write `predictor.json` into a run's folder, so that `roleml predict` can use the saved model.
+
+    It has `description`, by default that of `describe_model`, the user's options, and a fingerprint of the
+    model. Nothing is written if the model cannot be described.
+    """
+    description = description or describe_model(experiment)
+    if description is None:
         return
     from roleml.library.prediction.saved import model_fingerprint  # needs NumPy
 
@@ -95,8 +118,10 @@ def save_predictor(
         content["test_checksum"] = "mixed"  # no later run has this one
     try:
         with importing_from(experiment.sources):
-            model = experiment.description.model if experiment.short else None
+            model = None
+            if experiment.short:
+                model = experiment.description.model
             content["fingerprint"] = model and model_fingerprint(model.element, description, folder)
-    except _OF_MODELS as error:
+    except _MODEL_ERRORS as error:
         logger.info("'roleml predict' cannot check that it gets the model of this run: %r", error)
     replace_text(folder / PREDICTOR, json.dumps(content, indent=1, default=plain) + "\n")

@@ -12,7 +12,15 @@ from roleml.shared.deadline import Deadline
 from roleml.shared.errors import RoleMLError
 from roleml.shared.units import some_of
 
-__all__ = ["Ask", "RunEndedError", "Wait", "await_runs", "check_finished", "running", "settled"]
+__all__ = [
+    "Ask",
+    "RunEndedError",
+    "Wait",
+    "await_last_reports",
+    "await_runs",
+    "check_finished",
+    "running_roles",
+]
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -24,7 +32,8 @@ Wait = Callable[[Collection[tuple[str, str]]], object]
 #: The time for work to end after the last command.
 GRACE_S = 1.0
 #: The pause between two questions is a tenth of the time so far, within these limits.
-_SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.01, 1.0
+_SHORTEST_PAUSE_S = 0.01
+_LONGEST_PAUSE_S = 1.0
 _IF_ENDLESS = ". If run() only returns at stop(), give the experiment a command that waits for the work"
 
 
@@ -34,7 +43,9 @@ class RunEndedError(RoleMLError, RuntimeError):
     code = "RML-D003"
 
 
-class _Run(NamedTuple):
+class _RunState(NamedTuple):
+    """The state of one role's `run()` method, as its actor has reported it."""
+
     actor: str
     role: str
     running: bool
@@ -43,67 +54,92 @@ class _Run(NamedTuple):
     error: str | None
 
     def __str__(self) -> str:
+        """Return "actor/role"."""
         return f"{self.actor}/{self.role}"
 
 
 def await_runs(
     ask: Ask, actors: Collection[str], say: Callable[[str], object], wait: Wait | None = None
 ) -> bool:
-    """Wait until `run()` of all roles has returned. Return true if any role but the Conductor has one.
+    """Wait until `run()` of all roles has returned. Return True if any role but the Conductor has one.
 
-    Without `wait`, this asks at intervals.
+    Args:
+        ask: returns the status reports of the named actors.
+        say: shows the user what is being waited for.
+        wait: blocks until such a `run()` may have returned. Without it, the actors are polled.
 
     Raises:
         RunEndedError: `run()` of a role has failed, or the process of an awaited one has ended.
     """
-    deadline, any_run, told = Deadline(), False, set[str]()
+    deadline = Deadline()
+    any_run = False
+    shown_hints = set[str]()
     while True:
         reports = ask(actors)
-        runs = _runs(reports)
-        any_run |= any((each.actor, each.role) != MANAGER for each in runs)
+        runs = _run_states(reports)
+        any_run |= any((run.actor, run.role) != MANAGER for run in runs)
         for name, error in reports.items():
             if isinstance(error, Exception):
                 raise RunEndedError(f"actor {name} has ended before run() of its roles: {error}")
         silent = {name for name, report in reports.items() if report is None}
-        if not (actors := silent | {each.actor for each in runs if each.running}):
+        actors = silent | {run.actor for run in runs if run.running}
+        if not actors:
             return any_run
-        if names := running(reports):
-            endless = all(each.stops for each in runs if each.running)
-            if (hint := _IF_ENDLESS if endless else "") not in told:
+        names = running_roles(reports)
+        if names:
+            endless = all(run.stops for run in runs if run.running)
+            hint = ""
+            if endless:
+                hint = _IF_ENDLESS
+            if hint not in shown_hints:
                 say(f"waiting for run() of {names}; Ctrl-C stops the run{hint}")
-                told.add(hint)
+                shown_hints.add(hint)
         deadline.report(logger, "waiting for run() of %s", names or some_of(sorted(actors)))
         if wait is None or silent:
             _pause(deadline)
         else:
-            wait([(each.actor, each.role) for each in runs if each.running])
+            wait([(run.actor, run.role) for run in runs if run.running])
 
 
-def settled(ask: Ask, actors: Collection[str]) -> Mapping[str, Any]:
-    """Return the reports after the last command, once the work that is about to end has ended."""
+def await_last_reports(ask: Ask, actors: Collection[str]) -> Mapping[str, Any]:
+    """Poll the actors' status reports with `ask` until no work is unfinished, for at most `GRACE_S`.
+
+    Return the last reports. This gives work that is about to end a moment after the last command.
+    """
     deadline = Deadline(GRACE_S)
     while True:
         reports = ask(actors)
-        runs = _cut_off(_runs(reports))
-        if deadline.exhausted or not (runs or _tasks(reports)):
+        runs = _unfinished_runs(_run_states(reports))
+        if deadline.exhausted or not (runs or _unfinished_tasks(reports)):
             return reports
         _pause(deadline)
 
 
-def running(reports: Mapping[str, Any]) -> str:
-    """Name the roles other than the Conductor whose `run()` has not returned. Raises as `check_finished`."""
-    return some_of([str(run) for run in _runs(reports) if run.running and (run.actor, run.role) != MANAGER])
+def running_roles(reports: Mapping[str, Any]) -> str:
+    """Return a text that lists the roles whose `run()` is still running, given the actors' status reports.
+
+    The Conductor is left out. Raises RunEndedError if a `run()` has failed.
+    """
+    return some_of(
+        [str(run) for run in _run_states(reports) if run.running and (run.actor, run.role) != MANAGER]
+    )
 
 
 def check_finished(reports: Mapping[str, Any]) -> None:
-    """Warn of the work that the end of the last command cuts off. Raises RunEndedError for a failed run()."""
-    if cut_off := _cut_off(_runs(reports)):
+    """Log a warning if the actors' status reports show unfinished work after an experiment's last command.
+
+    Raises:
+        RunEndedError: `run()` of a role has failed.
+    """
+    cut_off = _unfinished_runs(_run_states(reports))
+    if cut_off:
         logger.warning(
             "the run ends with its last command, before run() of %s has returned; remove the commands to "
             "wait for it, or give the role a stop() if it is meant to be stopped",
             some_of(cut_off),
         )
-    if tasks := _tasks(reports):
+    tasks = _unfinished_tasks(reports)
+    if tasks:
         logger.warning(
             "the run ends with its last command, before the task %s has finished; let the command wait "
             "for it with result()",
@@ -111,31 +147,43 @@ def check_finished(reports: Mapping[str, Any]) -> None:
         )
 
 
-def _runs(reports: Mapping[str, Any]) -> list[_Run]:
-    """Return the state of each `run()`. Raises RunEndedError if one has failed."""
-    runs = [
-        _Run(actor, role, bool(run.get("running")), bool(run.get("stops")), run.get("error"))
-        for actor, report in reports.items()
-        if isinstance(report, dict)
-        for role, told in report["roles"].items()
-        if isinstance(run := told.get("run"), dict)
-    ]
-    for each in runs:
-        if each.error is not None:
-            raise RunEndedError(f"run() of {each} failed: {each.error}")
+def _run_states(reports: Mapping[str, Any]) -> list[_RunState]:
+    """Return the state of each role's `run()` in actors' status reports.
+
+    Raises RunEndedError if one failed.
+    """
+    runs = []
+    for actor, report in reports.items():
+        if not isinstance(report, dict):
+            continue
+        for role, role_report in report["roles"].items():
+            status = role_report.get("run")
+            if not isinstance(status, dict):
+                continue
+            run = _RunState(
+                actor, role, bool(status.get("running")), bool(status.get("stops")), status.get("error")
+            )
+            if run.error is not None:
+                raise RunEndedError(f"run() of {run} failed: {run.error}")
+            runs.append(run)
     return runs
 
 
-def _cut_off(runs: Collection[_Run]) -> list[str]:
-    return [str(each) for each in runs if each.running and not each.stops]
+def _unfinished_runs(runs: Collection[_RunState]) -> list[str]:
+    """Return "actor/role" for each role whose `run()` is still running, and which has no `stop()`."""
+    return [str(run) for run in runs if run.running and not run.stops]
 
 
-def _tasks(reports: Mapping[str, Any]) -> list[str]:
-    """Return the unfinished tasks that the Conductor has called."""
+def _unfinished_tasks(reports: Mapping[str, Any]) -> list[str]:
+    """Return the targets of the tasks that the Conductor still awaits, given the actors' status reports."""
     report = reports.get(CONDUCTOR)
-    pending = report.get("waiting_for", ()) if isinstance(report, dict) else ()
-    return [each["target"] for each in pending if each["kind"] == "task" and each.get("role") == MANAGER[1]]
+    if isinstance(report, dict):
+        pending = report.get("waiting_for", ())
+    else:
+        pending = ()
+    return [call["target"] for call in pending if call["kind"] == "task" and call.get("role") == MANAGER[1]]
 
 
 def _pause(deadline: Deadline) -> None:
+    """Sleep between two polls: for a tenth of the time waited so far, but between 10 ms and 1 s."""
     time.sleep(min(max(_SHORTEST_PAUSE_S, deadline.waited_s / 10), _LONGEST_PAUSE_S))

@@ -1,4 +1,4 @@
-"""The validation of a short form, which every entrance passes once before its run begins.
+"""The validation of a `federated` or `statistics` section, which happens once before its run begins.
 
 It reads the data, expands the options, checks that the roles fit together, and tries the model. A complete
 configuration is not validated here: `Experiment` checks its form, and the actors check their roles.
@@ -27,13 +27,15 @@ __all__ = ["Validated", "require_valid", "validate", "validate_for_devices"]
 
 logger = logging.getLogger("roleml.federated")
 
-#: A cohort of this size is large enough for every merger and step. No check has more devices than the second.
-_LARGE_COHORT, _MOST_DEVICES = 100, 1000
+#: A cohort of this size is large enough for every merger and step.
+_LARGE_COHORT = 100
+#: the largest number of devices that a check assumes
+_MOST_DEVICES = 1000
 
 
 @dataclass(frozen=True)
 class Validated:
-    """An experiment in the short form that can run, and the facts that its validation has found."""
+    """An experiment whose `federated` or `statistics` section is valid, and what its validation has found."""
 
     experiment: Experiment
     plan: Plan
@@ -47,14 +49,16 @@ class Validated:
     warnings: Sequence[str] = ()
 
     def log_warnings(self) -> None:
-        """Log the `warnings` and the notes on leaks, for an entrance that prints no summary."""
+        """Log the warnings about data, model and train/test leakage, for callers that print no summary."""
         for text in self.warnings:
             logger.warning("%s", text)
         _log_leaks(self.plan.data)
 
 
 def validate(experiment: Experiment, output: Path | None = None) -> Validated:
-    """Validate an experiment in the short form. `output` is the folder that the user has named.
+    """Validate a `federated` or `statistics` section: read the data, generate the roles, and try the model.
+
+    `output` is the folder that the user has named for the run.
 
     Raises:
         ConfigError: options do not fit each other, the data or the model.
@@ -67,7 +71,8 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
     from roleml.library.algorithms import make_algorithm
 
     assert experiment.short is not None
-    short, name = experiment.short, form_of(experiment.short).name
+    short = experiment.short
+    name = form_of(experiment.short).name
     decisions = experiment.decisions(output)
     if decisions is not None:
         experiment = experiment.with_decisions(decisions)
@@ -77,21 +82,28 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
     with planning(short, experiment.path.parent, experiment.marks, decisions=decisions) as plan:
         if not experiment.is_expanded:
             experiment = experiment.expanded_to(compile_plan(plan, short))
-        found = _check_roles(experiment, experiment.short)
-        model, partial, warnings = None, False, plan.warnings
-        described = replace(experiment.description, changes_test=plan.changes_test)
+        check_warnings = _check_roles(experiment, experiment.short)
+        model = None
+        partial = False
+        warnings = plan.warnings
+        description = replace(experiment.description, changes_test=plan.changes_test)
         if not uses_columns(short):
-            model = try_model(plan, described, None if short.get("roles") else plan.data, output)
+            sample = None
+            if not short.get("roles"):
+                sample = plan.data
+            model = try_model(plan, description, sample, output)
             if not short.get("roles"):  # else the clients may have other models
                 check_stack(plan, model, has_actors=bool(experiment.devices or experiment.separate_actors))
-            partial = make_algorithm(described.method.algorithm).partial is True
-            warnings = [*warnings, *label_warnings(plan, described, model)]
-            warnings += loss_warnings(plan, described, model)
-    return Validated(experiment.as_validated(described), plan, model, partial, found, warnings)
+            partial = make_algorithm(description.method.algorithm).partial is True
+            warnings = [*warnings, *label_warnings(plan, description, model)]
+            warnings += loss_warnings(plan, description, model)
+    return Validated(experiment.as_validated(description), plan, model, partial, check_warnings, warnings)
 
 
 def validate_for_devices(experiment: Experiment, sample: Data | None) -> Experiment:
-    """Validate a short form that was compiled for standing devices. Raises as `validate`.
+    """Check the generated roles and the model of a run for real devices, and return it marked as valid.
+
+    It raises ConfigError for mistakes.
 
     The number of devices is not known yet, so an option is only refused if more devices would not help.
     `sample` has the submitter's data, if there are any.
@@ -99,23 +111,33 @@ def validate_for_devices(experiment: Experiment, sample: Data | None) -> Experim
     from roleml.experiments.checks.trial import try_model_on_cpu
     from roleml.experiments.short_form.expansion import planning
 
-    short, described = experiment.short, experiment.description
+    short = experiment.short
+    description = experiment.description
     try:
         _check_roles(experiment, short)
     except ConfigError:
-        share = described.method.clients if isinstance(described.method.clients, float) else 1.0
-        many = min(math.ceil(_LARGE_COHORT / share), _MOST_DEVICES) if share > 0 else _LARGE_COHORT
-        config = replaced(experiment.config, ("profiles", 0, "count"), many)
+        if isinstance(description.method.clients, float):
+            fraction = description.method.clients
+        else:
+            fraction = 1.0
+        if fraction > 0:
+            device_count = min(math.ceil(_LARGE_COHORT / fraction), _MOST_DEVICES)
+        else:
+            device_count = _LARGE_COHORT
+        config = replaced(experiment.config, ("profiles", 0, "count"), device_count)
         _check_roles(experiment.with_config(config), short)
     if short is not None:
         with planning(short, experiment.path.parent, experiment.marks, tries=False) as plan:
-            try_model_on_cpu(plan, described, None if short.get("roles") else sample)
+            try_model_on_cpu(plan, description, None if short.get("roles") else sample)
     _log_leaks(sample)
     return experiment.as_validated()
 
 
 def require_valid(experiment: Experiment, output: Path | None = None) -> Experiment:
-    """Return an experiment of any form, validated unless it is already. Raises as `validate`."""
+    """Validate an experiment if it still needs that, log the warnings, and return it marked as valid.
+
+    `output` is the folder that the user has named for the run. Raises ConfigError for mistakes.
+    """
     if not experiment.needs_validation:
         return experiment
     if experiment.short is None:  # settings have changed its roles, so its options no longer describe them
@@ -127,16 +149,19 @@ def require_valid(experiment: Experiment, output: Path | None = None) -> Experim
 
 
 def _log_leaks(data: Data | None) -> None:
-    """Log the notes on leaks, which an entrance without a summary would not show."""
+    """Log each warning about leakage between the training and the held-out data once."""
     for note in data.leaks if data else ():
         warn_once(logger, note)
 
 
 def _check_roles(experiment: Experiment, short: Mapping[str, Any] | None) -> list[str]:
-    """Raise ConfigError for the errors that `roleml check` finds, and return its warnings."""
+    """Raise ConfigError for the errors that `roleml check` finds in an experiment, and return its warnings.
+
+    `short` is the configuration with the `federated` section at which the errors should point, or None.
+    """
     from roleml.experiments.checks.files import check_config
 
     findings = check_config(experiment.config, experiment.marks, experiment.path.parent, short=short).findings
     if findings.errors:
         raise ConfigError(*findings.errors)
-    return [each.text for each in findings.warnings]
+    return [warning.text for warning in findings.warnings]

@@ -47,7 +47,7 @@ class Confused(rml.Role):
     def nobody(self, _): pass
 
     @rml.EventHandler("trainer", "trained", conditions={"loss__lt": 0.1, "loss__gt": 0.5}, expand=True)
-    def find_contradiction(self, _): pass
+    def never(self, _): pass
 
     @rml.MemberHandler("traner")
     def on_traner(self, member, change): pass
