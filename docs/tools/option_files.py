@@ -63,7 +63,7 @@ TRAINING_EXAMPLES = {
     HelpGroup.PRIVACY: 'federated.train("mlp", "digits", rounds=2, clients=50, epsilon=8, clip=0.5)',
     HelpGroup.READING: 'federated.train("mlp", "digits", rounds=2, task="classification", normalize=True)',
     HelpGroup.TABLES: """
-        federated.train("mlp", "examples/clinics", rounds=2, target="readmitted", ignore=["glucose"])
+        federated.train("mlp", "examples/clinics", rounds=2, target="readmitted", ignore=["glucose", "bmi"])
         """,
     HelpGroup.IMAGES: """
         from pathlib import Path

@@ -1,4 +1,4 @@
-"""The form of an experiment: the keys of its section `experiment`, and of a list of actors."""
+"""The keys of a run configuration's section `experiment` and of a list of actors, and their validation."""
 
 from __future__ import annotations
 
@@ -166,7 +166,9 @@ _NO_COMMANDS = "remove this key: these actors already have their roles, so there
 def value_of(section: Mapping[str, Any], key: str) -> Any:
     """Return the value of a key of the section `experiment`, or its default."""
     value = section.get(key)
-    return SECTION.fields[key].default if value is None else value
+    if value is None:
+        return SECTION.fields[key].default
+    return value
 
 
 def without_replaced_stack(section: Mapping[str, Any], changes: Any) -> dict[str, Any]:
@@ -194,25 +196,34 @@ def shared_keys(section: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def with_all_defaults(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings that a run records: with the defaults of `experiment`, and of all objects."""
+    """Return a run configuration with the defaults of `experiment` and of all constructors filled in."""
     section = vars(ExperimentOptions(**without_empty(config.get("experiment") or {})))
     return dict(with_defaults({**config, "experiment": section}))
 
 
 def configures_actors(config: Any) -> bool:
-    """Tell whether the profiles contain more than the actors' names, counts and addresses."""
-    profiles = config.get("profiles") if isinstance(config, Mapping) else None
+    """Return True if a configuration's `profiles` define whole actors, as with their own `roles`.
+
+    Otherwise, they have only names, counts and addresses, and a Conductor deploys the roles.
+    """
+    if isinstance(config, Mapping):
+        profiles = config.get("profiles")
+    else:
+        profiles = None
     return isinstance(profiles, Sequence) and any(
         isinstance(each, Mapping) and not each.keys() <= {"name", "count", "address"} for each in profiles
     )
 
 
 def check_list(config: Mapping[str, Any], marks: Marks | None) -> None:
-    """Raise ConfigError for errors in a list of actors, except in the section `experiment`."""
+    """Validate a configuration whose `profiles` define whole actors. Raises ConfigError with all errors.
+
+    The values in `experiment` are left to `check_section`. `marks` has the YAML positions for the messages.
+    """
     problems = Problems(marks)
     LIST.check(config, (), problems)
     problems.raise_if_any()
-    for position, name in repeated(each["name"] for each in config["profiles"]):
+    for position, name in repeated(profile["name"] for profile in config["profiles"]):
         text = f"there are two actors named {name!r}; rename one of them"
         problems.add(("profiles", position, "name"), text)
     section = config.get("experiment")
@@ -223,7 +234,7 @@ def check_list(config: Mapping[str, Any], marks: Marks | None) -> None:
 
 
 def check_section(section: Any, marks: Marks | None) -> None:
-    """Raise ConfigError for errors in the section `experiment`."""
+    """Validate the section `experiment`. Raises ConfigError, with the YAML positions from `marks`."""
     problems = Problems(marks)
     SECTION.check(section, ("experiment",), problems)
     problems.raise_if_any()
@@ -234,21 +245,22 @@ def check_section(section: Any, marks: Marks | None) -> None:
         )
     check_simulated(section, marks, problems)
     _check_clock(section, problems)
-    own = ("name", "roles", "relationships")
+    per_actor_keys = ("name", "roles", "relationships")
     for key, value in (section.get("actor") or {}).items():
-        if key in ACTOR.fields and key not in own:
+        if key in ACTOR.fields and key not in per_actor_keys:
             if value is not None:
                 ACTOR.fields[key].kind.check(value, ("experiment", "actor", key), problems)
         else:
-            usual = [name for name in ACTOR.usual if name not in own]
+            shareable = [name for name in ACTOR.usual if name not in per_actor_keys]
             problems.add(
                 ("experiment", "actor", key),
-                f"{key!r} is not a key that all actors can share{did_you_mean(key, usual)}",
+                f"{key!r} is not a key that all actors can share{did_you_mean(key, shareable)}",
             )
     problems.raise_if_any()
 
 
 def _check_clock(section: Mapping[str, Any], problems: Problems) -> None:
+    """Add a problem for each key of `experiment` that does not work with its clock, real or virtual."""
     if str(value_of(section, "clock")).lower() != "virtual":
         for key in ("seeded_noise", "max_busy_s"):
             if value_of(section, key) != SECTION.fields[key].default:

@@ -49,36 +49,52 @@ def load(
     folder = find_folder(run)
     if folder.is_file():  # the model
         folder = folder.parent
-    description, folder = _last_complete(folder)
-    with importing_from([Path.cwd()] if isinstance(model, str) or "transforms" in options else []):
+    description, folder = _find_last_complete_model(folder)
+    may_name_user_code = isinstance(model, str) or "transforms" in options
+    import_folders = [Path.cwd()] if may_name_user_code else []
+    with importing_from(import_folders):
         return predictor_of(folder, description, model, model_args, **options)
 
 
-def _last_complete(folder: Path) -> tuple[dict[str, Any], Path]:
-    """Return the description of a run's model, and the folder with the model, as of its last complete end."""
+def _find_last_complete_model(folder: Path) -> tuple[dict[str, Any], Path]:
+    """Return the content of a run's `predictor.json`, and the folder that has its model file.
+
+    If a complete run was resumed and has not completed again, use the backup of its earlier model, and log a
+    warning.
+    """
     try:
         run = Run.read(folder)
     except CommandError:  # the model and its description are enough
         return description_in(folder), folder
-    if run.state == "complete" or (earlier := run.earlier_files) is None:
+    earlier = run.earlier_files
+    if run.state == "complete" or earlier is None:
         description = description_in(folder)
         if run.state != "complete":  # an earlier version has continued it
             logger.warning(
                 "the run in %s is not complete, but %s; its model may be untested", folder, run.state
             )
         return description, folder
-    kept = folder / earlier.name  # it exists during the continuation, and after a kill
-    description = description_in(kept if (kept / PREDICTOR).exists() else folder)
+    backup = folder / earlier.name  # it exists during the continuation, and after a kill
+    description = description_in(backup if (backup / PREDICTOR).exists() else folder)
     text = (
         "the continuation of %s is not complete, but %s; this is the model with which it was complete before"
     )
     logger.warning(text, folder, run.state)
-    return description, kept if any(kept.glob("model.*")) else folder
+    if any(backup.glob("model.*")):
+        return description, backup
+    return description, folder
 
 
 def description_in(folder: Path) -> dict[str, Any]:
-    """Return the description of a run's model and data. Raises CommandError if the run lacks it."""
-    if (file := folder / PREDICTOR).exists():
+    """Read a run's `predictor.json`, which says how to rebuild the model and preprocess new samples.
+
+    Without that file, derive the same dictionary from the run's configuration.
+
+    Raises:
+        CommandError: the file is damaged, or it is missing and the run is incomplete or has no model.
+    """
+    file = folder / PREDICTOR
+    if file.exists():
         try:
             description = dict(json.loads(file.read_bytes()))
         except (TypeError, ValueError) as error:
@@ -86,22 +102,27 @@ def description_in(folder: Path) -> dict[str, Any]:
         if not description.keys() >= {"model", "options"}:
             raise CommandError(f"{file} cannot be read: it does not describe a model")
         return description
-    if (run := Run.read(folder)).state != "complete":
-        why = f" ({run.reason.splitlines()[0]})" if run.reason else ""
-        raise CommandError(f"the run in {folder} is not complete, but {run.state}{why}{_other_run()}")
-    found = None
+    run = Run.read(folder)
+    if run.state != "complete":
+        reason = f" ({run.reason.splitlines()[0]})" if run.reason else ""
+        raise CommandError(
+            f"the run in {folder} is not complete, but {run.state}{reason}{_usable_run_hint()}"
+        )
+    from_config = None
     if (folder / CONFIG).exists():  # a run of standing devices has its schema there
         with reading(folder / CONFIG):
-            found = described(load_yaml(folder / CONFIG), read=False)
-    if found is None:
+            from_config = described(load_yaml(folder / CONFIG), read=False)
+    if from_config is None:
         raise CommandError(
             f"the run in {folder} has no {PREDICTOR}; only a training with 'model' and 'data' can predict"
-            f"{_other_run()}"
+            f"{_usable_run_hint()}"
         )
-    return found
+    return from_config
 
 
-def _other_run() -> str:
-    """Return the end of an error, with the newest run that can predict."""
+def _usable_run_hint() -> str:
+    """Return a suffix for an error message that names the newest run with a model, or says to train one."""
     runs = [run for run in runs_in() if run.state == "complete" and (run.folder / PREDICTOR).exists()]
-    return f"; the last run with a model is {runs[-1].folder}" if runs else "; train a model first"
+    if runs:
+        return f"; the last run with a model is {runs[-1].folder}"
+    return "; train a model first"

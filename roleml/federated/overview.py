@@ -1,4 +1,7 @@
-"""The lines before a training, which say what was understood, and those after it, with the result."""
+"""The console summaries of a training: its setup before the run, and its result afterwards.
+
+A summary is a table of lines, each with a label and a text, such as `("rounds", "10 of fedavg")`.
+"""
 
 from __future__ import annotations
 
@@ -52,53 +55,78 @@ SLOW_S = 5.0
 
 
 class Overview:
-    """The summary of an experiment in the short form. A plain `Experiment` is passed to `validate` first."""
+    """The writer of the summaries that `federated.train` and `roleml train` print before and after a run."""
 
     def __init__(self, experiment: Validated | Experiment, output: Path | None = None) -> None:
-        valid = experiment if isinstance(experiment, Validated) else validate(experiment, output)
-        self.experiment, self.plan, self.model = valid.experiment, valid.plan, valid.model
-        described = self.experiment.description
-        self._method, self._model = described.method, described.model or ModelDescription({}, None)
-        self._valid, self._output, self._resumable = valid, output, "checkpoint" in self.experiment.actor
-        self.partial = valid.partial
+        """Validate the experiment if necessary, and prepare the summary of its setup in `understood`.
+
+        `output` is the run folder, if the user has chosen one.
+        """
+        if isinstance(experiment, Validated):
+            validated = experiment
+        else:
+            validated = validate(experiment, output)
+        self.experiment = validated.experiment
+        self.plan = validated.plan
+        self.model = validated.model
+        description = self.experiment.description
+        self._method = description.method
+        self._model = description.model or ModelDescription({}, None)
+        self._validated = validated
+        self._output = output
+        self._resumable = "checkpoint" in self.experiment.actor
+        self.partial = validated.partial
         """True if the clients keep a part of the model."""
         with importing_from([self.plan.folder]):
             self.before = self._test_pretrained()
             """The metrics of a pretrained model on the test part, before the training."""
-            self._lines = list(self._understood())
+            self._lines = list(self._setup_lines())
         self.understood = as_table(self._lines)
         """The data, the clients, the model and the rounds, as a text."""
-        self._told: list[str] = []
-        self.__per_class: dict[Path, Any] = {}
+        self._printed_warnings: list[str] = []
+        self.__per_class_by_folder: dict[Path, Any] = {}
 
     def told(self) -> AbstractContextManager[None]:
-        """Return a context for the run, in which the printed warnings of `understood` are not repeated."""
-        self._told = [text for label, text in self._lines if label == "warning"]
-        return not_warning(self._told)
+        """Return a context manager that silences the data warnings which the setup summary contains.
+
+        Use it around the run after printing `understood`. The final summary then omits these warnings too.
+        """
+        self._printed_warnings = [text for label, text in self._lines if label == "warning"]
+        return not_warning(self._printed_warnings)
 
     def trained(self, folder: Path) -> Any:
-        """Return the model that a run has saved in its folder."""
+        """Load the weights that a run has saved in its folder into `self.model`, and return that model."""
         load_params(self.model, model_file(folder))
         return self.model
 
     def _test_pretrained(self) -> dict[str, Any]:
+        """Return a language model's test metrics before fine-tuning, or {} without text to test on."""
         data = self.plan.data
         if data is None or self.model is None or not self.plan.options.model or data.schema.task != "text":
             return {}
         with not_warning(data.warnings):
-            return self.model.test(data.batches("test")) if data.size("test") else {}
+            if data.size("test"):
+                metrics: dict[str, Any] = self.model.test(data.batches("test"))
+                return metrics
+            return {}
 
-    def _understood(self) -> Iterator[Line]:
-        yield from self._of_data()
-        yield from self._of_method()
-        yield from self._of_devices()
-        yield from self._of_scaling()
-        if changed := value_at(self.experiment.short, "roles"):
-            yield "note", f"'roles' changes {' and '.join(changed)}; 'roleml show' prints the result"
-        yield from (("warning", text) for text in (*self._valid.check_warnings, *self._valid.warnings))
+    def _setup_lines(self) -> Iterator[Line]:
+        """Yield all lines of the summary before a run: data, model, rounds, devices, notes and warnings."""
+        yield from self._data_lines()
+        yield from self._training_lines()
+        yield from self._device_lines()
+        yield from self._target_scaling_notes()
+        overridden = value_at(self.experiment.short, "roles")
+        if overridden:
+            yield "note", f"'roles' changes {' and '.join(overridden)}; 'roleml show' prints the result"
+        yield from (
+            ("warning", text) for text in (*self._validated.check_warnings, *self._validated.warnings)
+        )
 
-    def _of_devices(self) -> Iterator[Line]:
-        devices, clock = self.experiment.devices, f"on the {self.experiment.clock} clock"
+    def _device_lines(self) -> Iterator[Line]:
+        """Yield a summary line about simulated devices and the virtual clock, if the run uses either."""
+        devices = self.experiment.devices
+        clock = f"on the {self.experiment.clock} clock"
         parts = [
             f"{'clients' if pattern == ClientNames.ALL else pattern}: {shown_setting(entry)}"
             for pattern, entry in devices.items()
@@ -108,9 +136,10 @@ class Overview:
         if devices or self.experiment.clock != "real":
             yield "devices", "; ".join([*(parts or ["without delays"]), clock])
 
-    def _of_scaling(self) -> Iterator[Line]:
-        """Say whether a regression learns standardised numbers, if RoleML has decided that."""
-        options, scales = self.plan.options, getattr(self.model, "scales_target", None)
+    def _target_scaling_notes(self) -> Iterator[Line]:
+        """Yield a note on whether a regression's target is standardised, if the user left that to RoleML."""
+        options = self.plan.options
+        scales = getattr(self.model, "scales_target", None)
         if scales is None or self.plan.schema.task != "regression" or options.scale_target is not None:
             return
         if self.plan.is_raw:
@@ -130,42 +159,36 @@ class Overview:
             )
 
     def warn(self) -> None:
-        """Log the warnings that only `understood` has, for a run that does not print it."""
-        self._valid.log_warnings()
+        """Log the validation's warnings. A quiet run calls this instead of printing the setup summary."""
+        self._validated.log_warnings()
 
-    def _of_data(self) -> Iterator[Line]:
-        plan, options = self.plan, self.plan.options
-        (_, first), *others = (
-            plan.data.describe() if plan.data else [("", f"{plan.clients}, with their own data")]
-        )
-        yield (
-            ("clients" if plan.data is None else options.data if type(options.data) is str else "data"),
-            first,
-        )
-        yield from others
+    def _data_lines(self) -> Iterator[Line]:
+        """Yield the summary lines that describe the dataset and its division among the clients."""
+        plan = self.plan
+        if plan.data is None:
+            yield "clients", f"{plan.clients}, with their own data"
+            return
+        (_, first_text), *other_lines = plan.data.describe()
+        label = plan.options.data if type(plan.options.data) is str else "data"
+        yield label, first_text
+        yield from other_lines
 
-    def _of_method(self) -> Iterator[Line]:
-        plan, options = self.plan, self.plan.options
+    def _training_lines(self) -> Iterator[Line]:
+        """Yield the summary lines about the model, architecture, rounds, update compression and privacy."""
+        plan = self.plan
+        options = self.plan.options
         if options.script:
             yield options.script, "runs in a process for each client"
         if options.model:
-            yield _name(options.model), ", ".join(self._of_model())
-            yield from self._of_sizes()
-            yield from self._of_outputs()
-        if line := self.experiment.description.architecture:
-            yield _name(options.architecture), line
-        selected, metric = self._method.clients, self._method.metric
-        share = "all clients" if selected == 1 else f"{100 * (selected or 0):g}% of the clients"
-        who = counted(selected, "client") if isinstance(selected, int) else share
-        is_named = "algorithm" in plan.given or not self.experiment.description.architecture
-        limit = "up to " if options.patience else ""
-        parts = [
-            f"{limit}{self._method.rounds}" + (f" of {_name(options.algorithm)}" if is_named else ""),
-            f"each with {who}" + ("" if options.script else f" for {counted(options.epochs, 'epoch')}"),
-        ]
-        yield "rounds", ", ".join(parts) + (f"; {metric} chooses the model" if metric else "")
-        if steps := self._method.updates:
-            yield "updates", ", ".join(map(str, read_steps(steps)))
+            yield _display_name(options.model), ", ".join(self._model_facts())
+            yield from self._inferred_argument_notes()
+            yield from self._model_output_notes()
+        line = self.experiment.description.architecture
+        if line:
+            yield _display_name(options.architecture), line
+        yield "rounds", self._describe_rounds()
+        if self._method.updates:
+            yield "updates", ", ".join(map(str, read_steps(self._method.updates)))
         if options.of == "records":
             yield "privacy", f"epsilon {options.epsilon:g} for each record of the training part, by DP-SGD"
             yield (
@@ -181,16 +204,42 @@ class Overview:
                     "the noise hides a whole client; with fewer than 100 of them, models learn little",
                 )
 
-    def _of_sizes(self) -> Iterator[Line]:
-        """Yield the arguments that a user's module gets because of their names."""
+    def _describe_rounds(self) -> str:
+        """Return a text such as "10 of fedavg, each with all clients for 1 epoch"."""
+        options = self.plan.options
+        text = str(self._method.rounds)
+        if options.patience:
+            text = f"up to {text}"
+        if "algorithm" in self.plan.given or not self.experiment.description.architecture:
+            text += f" of {_display_name(options.algorithm)}"
+        per_round = self._method.clients
+        if isinstance(per_round, int):
+            text += f", each with {counted(per_round, 'client')}"
+        elif per_round == 1:
+            text += ", each with all clients"
+        else:
+            text += f", each with {100 * (per_round or 0):g}% of the clients"
+        if not options.script:
+            text += f" for {counted(options.epochs, 'epoch')}"
+        if self._method.metric:
+            text += f"; {self._method.metric} chooses the model"
+        return text
+
+    def _inferred_argument_notes(self) -> Iterator[Line]:
+        """Yield a note on the constructor arguments that RoleML filled in, such as `num_classes`."""
         arguments = value_at(self._model.element, "constructor_args", "arguments") or {}
-        given = {*(self.plan.options.model_args or ()), "lr"}
-        if sizes := [f"{name}={size}" for name, size in arguments.items() if name not in given]:
+        not_inferred = {*(self.plan.options.model_args or ()), "lr"}
+        sizes = [f"{name}={size}" for name, size in arguments.items() if name not in not_inferred]
+        if sizes:
             yield "note", f"the model is made with {', '.join(sizes)}; else set 'model_args'"
 
-    def _of_outputs(self) -> Iterator[Line]:
-        """Yield the guesses about the outputs of a torch module, unless they are the usual ones."""
-        trial, options = trial_findings(self._model.element), self.plan.options
+    def _model_output_notes(self) -> Iterator[Line]:
+        """Yield notes on how a torch module's outputs are read for scoring, such as logits or probabilities.
+
+        The usual case, one score for each class, gets no note.
+        """
+        trial = trial_findings(self._model.element)
+        options = self.plan.options
         if trial.get("one_class"):
             yield "note", "the labels are one-hot or soft, so the model predicts one class; else set 'task'"
             return
@@ -226,21 +275,26 @@ class Overview:
             return False
         return are_distributions(data.targets.y[data.indices("train")])
 
-    def _of_model(self) -> Iterator[str]:
-        options, params = self.plan.options, self.model.get_params()
-        trained = Entries.of(self.model).trained(params) if isinstance(params, Mapping) else params
-        number = sum(math.prod(getattr(each, "shape", ())) for each in leaves(trained))
-        if getattr(self.model, "skip_frozen", False):
-            total = sum(each.numel() for each in self.model.module.parameters())
-            yield f"{number:,} of {total:,} parameters are trained and sent ({size(size_of(params))})"
+    def _model_facts(self) -> Iterator[str]:
+        """Yield short phrases about the model: its parameter count, optimiser, batch size and loss."""
+        options = self.plan.options
+        params = self.model.get_params()
+        if isinstance(params, Mapping):
+            trained = Entries.of(self.model).trained(params)
         else:
-            yield f"{number:,} parameters"
+            trained = params
+        parameter_count = sum(math.prod(getattr(tensor, "shape", ())) for tensor in leaves(trained))
+        if getattr(self.model, "skip_frozen", False):
+            total = sum(tensor.numel() for tensor in self.model.module.parameters())
+            yield f"{parameter_count:,} of {total:,} parameters are trained and sent ({size(size_of(params))})"
+        else:
+            yield f"{parameter_count:,} parameters"
         if options.script:
             return
         if options.fit:
-            yield f"trained by {_name(options.fit)}"
+            yield f"trained by {_display_name(options.fit)}"
         if options.evaluate:
-            yield f"tested by {_name(options.evaluate)}"
+            yield f"tested by {_display_name(options.evaluate)}"
         optimizer: Any = getattr(self.model, "optimizer", None)
         if hasattr(optimizer, "defaults") and (not options.fit or takes_optimizer(self.plan)):
             yield f"{type(optimizer).__name__} with lr {optimizer.defaults.get('lr')}"
@@ -250,83 +304,131 @@ class Overview:
             yield getattr(loss, "__name__", type(loss).__name__)
 
     def summary(self, outcome: Outcome, command: str | None = None) -> str:
-        """Return the result, its cost, and the next steps. `command` repeats the run; Python has none."""
-        return as_table([*self._results(outcome), *self._next_steps(outcome, command)])
+        """Return the text to print after a run: its scores, its cost, and what the user can do next.
 
-    def _results(self, outcome: Outcome) -> Iterator[Line]:
+        `command` is the command line that started the run, from which follow-up commands are built. It is
+        None for a call from Python.
+        """
+        return as_table([*self._result_lines(outcome), *self._next_step_lines(outcome, command)])
+
+    def _result_lines(self, outcome: Outcome) -> Iterator[Line]:
+        """Yield the lines of the final summary with the scores, baselines, privacy budget and cost."""
         result = outcome.result if isinstance(outcome.result, Mapping) else {}
-        chosen = f"the model of round {result['round'] + 1}" if "round" in result else "the last model"
+        if "round" in result:
+            chosen = f"the model of round {result['round'] + 1}"
+        else:
+            chosen = "the last model"
         if self.before:
-            yield "before", f"{_numbers(self.before, '')} on the test part"
-        parts = {
+            yield "before", f"{_format_scores(self.before, '')} on the test part"
+        prefix, scores = self._headline_scores(result)
+        yield "result", f"{scores}, with {chosen}"
+        yield from _own_model_lines(result)
+        data = self.plan.data
+        if value_at(self.experiment.short, "roles"):  # overridden roles may have other data
+            data = None
+        is_from_scripts = prefix == CLIENTS and self.plan.options.script
+        if data is not None and prefix is not None and not is_from_scripts:
+            split = "validation" if prefix.endswith("val_") else "test"
+            baseline = baseline_of(data, split)
+            if baseline:
+                yield (
+                    "baseline",
+                    f"{_format_scores(baseline.scores, '')} by always predicting {baseline.answer}",
+                )
+            yield from self._rare_class_lines(data, split, outcome, result.get(f"{prefix}per_class"))
+        yield from self._client_spread_lines(result, data)
+        baselines = baselines_in(result)
+        if baselines:
+            yield "or alone?", baselines.verdict
+            yield from (("", line) for line in baselines.lines())
+        if "epsilon" in result:
+            text = f"epsilon {result['epsilon']:.3g} is spent"
+            if MODEL_EPSILON in result and outcome.run is not None:
+                total = guarantee_in(outcome.run)
+                if total is not None:
+                    text += f" in this run; {total}"
+            yield "privacy", text
+        yield from self._cost_lines(outcome)
+
+    def _headline_scores(self, result: Mapping[str, Any]) -> tuple[str | None, str]:
+        """Choose the scores to show as a run's result, preferring test data to validation data.
+
+        Return the prefix of their metric names and a text: `("test_", "accuracy 0.950 on the test part")`.
+        Without any scores, return `(None, "not tested")`.
+        """
+        measured_on = {
             "test_": "on the test part",
             f"{CLIENTS}test_": "on the clients' test parts",
             "val_": "on the validation part",
             f"{CLIENTS}val_": "on the clients' validation parts",
-            "": "on the test part",  # without a validation part, names have no prefix
-            CLIENTS: "as the scripts have reported"
-            if self.plan.options.script
-            else "on the clients' test parts",
+            "": "on the test part",  # without a validation split, names have no prefix
+            CLIENTS: "on the clients' test parts",
         }
-        found = ((_numbers(result, prefix), where, prefix) for prefix, where in parts.items())
-        numbers, where, prefix = next((each for each in found if each[0]), ("not", "tested", None))
-        yield "result", f"{numbers} {where}, with {chosen}"
-        yield from _without_server(result)
-        data = None if value_at(self.experiment.short, "roles") else self.plan.data  # they may have others
-        if data is not None and prefix is not None and not (prefix == CLIENTS and self.plan.options.script):
-            part = "validation" if prefix.endswith("val_") else "test"
-            if baseline := baseline_of(data, part):
-                yield "baseline", f"{_numbers(baseline.scores, '')} by always predicting {baseline.answer}"
-            yield from self._of_rare_classes(data, part, outcome, result.get(f"{prefix}per_class"))
-        spread = [
-            name.removesuffix(".best")
-            for name in result
-            if name.endswith(".best") and name.startswith(CLIENTS)
-        ]
-        main = plain_name(self._method.metric or "accuracy")
-        spread.sort(key=lambda name: ("test_" not in name, plain_name(name) != main, name))
-        for name in spread[:1]:
-            where = "in their last answers" if self.plan.options.script else "on their own data"
-            if data is not None and data.parts.held_out:
-                if result[f"{name}.best"] == result[f"{name}.worst"]:  # one client has tested all samples
-                    break
-                where = "on the samples that each has tested, with those of the held-out clients"
-            yield "clients", f"{plain_name(name)} {where}: {_spread(result, name)}"
-        if baselines := baselines_in(result):
-            yield "or alone?", baselines.verdict
-            yield from (("", line) for line in baselines.lines())
-        if "epsilon" in result:
-            whole = MODEL_EPSILON in result and outcome.run and guarantee_in(outcome.run)
-            rest = f" in this run; {whole}" if whole else ""
-            yield "privacy", f"epsilon {result['epsilon']:.3g} is spent{rest}"
-        yield from self._cost(outcome)
+        if self.plan.options.script:
+            measured_on[CLIENTS] = "as the scripts have reported"
+        for prefix, where in measured_on.items():
+            scores = _format_scores(result, prefix)
+            if scores:
+                return prefix, f"{scores} {where}"
+        return None, "not tested"
 
-    def _of_rare_classes(self, data: Data, part: str, outcome: Outcome, measured: Any) -> Iterator[Line]:
-        """Yield the scores of the rarest classes. Test the model unless the run has `measured` them."""
+    def _client_spread_lines(self, result: Mapping[str, Any], data: Data | None) -> Iterator[Line]:
+        """Yield a summary line with the best, median and worst client's score, if the result has them."""
+        metrics = _metrics_with_spread(result, CLIENTS)
+        if not metrics:
+            return
+        main_metric = plain_name(self._method.metric or "accuracy")
+        metric = min(metrics, key=lambda name: ("test_" not in name, plain_name(name) != main_metric, name))
+        if data is not None and data.parts.held_out:
+            if result[f"{metric}.best"] == result[f"{metric}.worst"]:  # one client has tested all samples
+                return
+            where = "on the samples that each has tested, with those of the held-out clients"
+        elif self.plan.options.script:
+            where = "in their last answers"
+        else:
+            where = "on their own data"
+        yield "clients", f"{plain_name(metric)} {where}: {_format_spread(result, metric)}"
+
+    def _rare_class_lines(self, data: Data, split: str, outcome: Outcome, per_class: Any) -> Iterator[Line]:
+        """Yield a summary line with recall, precision and F1 for each of up to three rare classes.
+
+        Args:
+            split: "validation" or "test".
+            per_class: the scores of each class from the run's result. If None, the saved model is evaluated.
+        """
         assert outcome.run is not None
-        rare, folder = list(rare_classes(data).items())[:3], outcome.run.folder
-        if rare and measured is None and folder not in self.__per_class:
-            self.__per_class[folder] = self._per_class(data, part, folder)
-        scores, classes = (
-            measured or self.__per_class.get(folder),
-            self._classes(data, folder) if rare else [],
-        )
+        rare = list(rare_classes(data).items())[:3]
+        folder = outcome.run.folder
+        if not rare:
+            return
+        if per_class is None and folder not in self.__per_class_by_folder:
+            self.__per_class_by_folder[folder] = self._measure_per_class(data, split, folder)
+        scores = per_class or self.__per_class_by_folder.get(folder)
+        classes = self._class_names(data, folder)
         for name, share in rare:
             text = f"{name!r} is {100 * share:.2g}% of the {data.source.noun} for training"
             if not scores or name not in classes:
                 yield "rare class", f"{text}; for its recall, add 'scores: [per_class]'"
-            elif count := scores["samples"][at := classes.index(name)]:
-                own = {score: float(scores[score][at]) for score in ("recall", "precision", "f1")}
-                yield "rare class", f"{text}: {_numbers(own, '')}, with {count:,} of them in the {part} part"
+                continue
+            index = classes.index(name)
+            count = scores["samples"][index]
+            if count:
+                class_scores = {score: float(scores[score][index]) for score in ("recall", "precision", "f1")}
+                text += f": {_format_scores(class_scores, '')}"
+                yield "rare class", f"{text}, with {count:,} of them in the {split} part"
             else:
-                yield "rare class", f"{text}, and the {part} part has none of them"
+                yield "rare class", f"{text}, and the {split} part has none of them"
 
-    def _classes(self, data: Data, folder: Path) -> list[str]:
-        """Return the classes in the order of the model's outputs."""
+    def _class_names(self, data: Data, folder: Path) -> list[str]:
+        """Return the class names in the order of the model's outputs. Subclasses read the run `folder`."""
         return data.schema.classes
 
-    def _per_class(self, data: Data, part: str, folder: Path) -> Any:
-        """Return the score `per_class` of the saved model, or None if its predictions do not give it."""
+    def _measure_per_class(self, data: Data, split: str, folder: Path) -> Any:
+        """Evaluate the model saved in `folder` on the validation or test split, and score each class.
+
+        Return None if the model gives no class scores, or if the run's result is from the clients' own
+        models.
+        """
         if self.partial or str(self._method.metric).startswith(CLIENTS) or self.plan.options.model is None:
             return None  # the result is that of the clients' own models
         if not getattr(self.model, "has_scores", True):
@@ -334,57 +436,88 @@ class Overview:
         with importing_from([self.plan.folder]), not_warning(data.warnings), rng_state.seeded("test"):
             try:
                 return (
-                    Tally(["per_class"]).count(self.trained(folder), data.batches(part)).scores()["per_class"]
+                    Tally(["per_class"])
+                    .count(self.trained(folder), data.batches(split))
+                    .scores()["per_class"]
                 )
             except ValueError:  # such as a model of the user's without probabilities
                 return None
 
-    def _cost(self, outcome: Outcome) -> Iterator[Line]:
-        nbytes = outcome.total_bytes
-        yield (
-            "cost",
-            f"{size(outcome.bytes_sent if nbytes is None else nbytes)} sent, {outcome.took}",
-        )
+    def _cost_lines(self, outcome: Outcome) -> Iterator[Line]:
+        """Yield the summary lines with the bytes sent, the duration, and up to five warnings of the run."""
+        total_bytes = outcome.total_bytes
+        if total_bytes is None:
+            total_bytes = outcome.bytes_sent
+        yield "cost", f"{size(total_bytes)} sent, {outcome.took}"
         if outcome.why_separate:
             yield "actors", f"one for each client, which is slower, since {outcome.why_separate}"
-        new = [text for text in outcome.warnings if text not in self._told]
-        yield from (("warning", text) for text in new[:5])
+        new_warnings = [text for text in outcome.warnings if text not in self._printed_warnings]
+        yield from (("warning", text) for text in new_warnings[:5])
 
-    def _next_steps(self, outcome: Outcome, command: str | None) -> Iterator[Line]:
+    def _next_step_lines(self, outcome: Outcome, command: str | None) -> Iterator[Line]:
+        """Yield the summary lines with the report, the model file, and how to predict, continue and compare.
+
+        `command` is the command line that started the run, or None for a call from Python.
+        """
         assert outcome.run is not None
-        folder, options = os.path.relpath(outcome.run.folder), self.plan.options
-        folder = str(outcome.run.folder) if folder.startswith(os.pardir) else folder
+        folder = os.path.relpath(outcome.run.folder)
+        options = self.plan.options
+        if folder.startswith(os.pardir):
+            folder = str(outcome.run.folder)
         yield "report", os.path.join(folder, PAGE)
-        saved = str(self._model.file)
-        yield "model", (saved := saved.replace("$run", folder))
+        model_path = str(self._model.file).replace("$run", folder)
+        yield "model", model_path
         if self.partial:
             yield "note", "this model cannot predict, since the clients keep a part of it"
-        elif (line := self._prediction(outcome.run.folder, folder, command is None)) is not None:
-            yield "predict", line
-        more: dict[str, Any] = {
-            "resume": True,
-            "rounds": 2 * (self._method.rounds or self.plan.options.rounds),
-        }
-        if not self._resumable:
-            more = {"start_from": saved, **({"output": f"{folder}-more"} if self._output else {})}
+        else:
+            hint = self._prediction_hint(outcome.run.folder, folder, in_python=command is None)
+            if hint is not None:
+                yield "predict", hint
+        to_continue: dict[str, Any]
+        if self._resumable:
+            to_continue = {"resume": True, "rounds": 2 * (self._method.rounds or options.rounds)}
+        else:
+            to_continue = {"start_from": model_path}
+            if self._output:
+                to_continue["output"] = f"{folder}-more"
         if not options.epsilon:  # more rounds would exceed the budget
-            yield "continue", _with_options(command, more)
-        if (outcome.real_seconds or outcome.seconds) >= SLOW_S and (stack := self._suggested_stack()):
-            yield "faster", f"{_with_options(command, {'stack': stack})}; the result differs by rounding"
-        others = RUNS if Path(folder).parent == RUNS else f"{shlex.quote(folder)} OTHER_RUN"
+            yield "continue", _command_with_options(command, to_continue)
+        if (outcome.real_seconds or outcome.seconds) >= SLOW_S:
+            stack = self._suggested_stack()
+            if stack:
+                yield (
+                    "faster",
+                    f"{_command_with_options(command, {'stack': stack})}; the result differs by rounding",
+                )
+        if Path(folder).parent == RUNS:
+            others = str(RUNS)
+        else:
+            others = f"{shlex.quote(folder)} OTHER_RUN"
         yield "compare", f"roleml compare {others}"
 
     def _suggested_stack(self) -> int | None:
-        experiment, selected = self.experiment, self._method.clients or 1.0
+        """Return how many clients' models to train as one computation (the option `stack`) to save time.
+
+        Return None if the run already does that, cannot do it, or would not become faster.
+        """
+        experiment = self.experiment
+        selected = self._method.clients or 1.0
         has_actors = experiment.devices or experiment.separate_actors
         if experiment.stack > 1 or has_actors or value_at(experiment.short, "roles"):
             return None
-        per_round = selected if isinstance(selected, int) else round(selected * self.plan.clients)
+        if isinstance(selected, int):
+            per_round = selected
+        else:
+            per_round = round(selected * self.plan.clients)
         with importing_from([self.plan.folder]):
             return suggested_stack(self.plan, self.model, min(per_round, self.plan.clients))
 
-    def _prediction(self, folder: Path, shown: str, in_python: bool) -> str | None:
-        """Return the call or the command with which the saved model predicts."""
+    def _prediction_hint(self, folder: Path, shown_folder: str, in_python: bool) -> str | None:
+        """Return the Python call or shell command that makes predictions with the model in a run folder.
+
+        `shown_folder` is the folder's path as the user should type it. Return None for a language model, and
+        for a run without `predictor.json`.
+        """
         if not (folder / PREDICTOR).exists():
             return None
         description = description_in(folder)
@@ -392,96 +525,139 @@ class Overview:
             return None
         model = needs_model(description)
         if in_python:
-            return f"later, federated.load({shown!r}{', model' if model else ''}).predict(samples)"
-        line = shlex.join(["roleml", "predict", shown, "NEW_DATA", *(["--model", model] if model else [])])
-        home = os.path.relpath(self.plan.folder)
-        return f"PYTHONPATH={shlex.quote(home)} {line}" if model and home != os.curdir else line
+            return f"later, federated.load({shown_folder!r}{', model' if model else ''}).predict(samples)"
+        words = ["roleml", "predict", shown_folder, "NEW_DATA"]
+        if model:
+            words += ["--model", model]
+        line = shlex.join(words)
+        import_folder = os.path.relpath(self.plan.folder)
+        if model and import_folder != os.curdir:
+            return f"PYTHONPATH={shlex.quote(import_folder)} {line}"
+        return line
 
 
-def _without_server(result: Mapping[str, Any]) -> Iterator[Line]:
-    """Yield the spread of the clients' own models, and the scores of their mean if the result has others."""
+def _own_model_lines(result: Mapping[str, Any]) -> Iterator[Line]:
+    """Yield the summary lines for runs in which each client ends with its own model, as in gossip.
+
+    They say how much these models differ, and how their average scores. Other runs get no lines.
+    """
     if DISTANCE not in result:
         return
-    names = [
-        name.removesuffix(".best") for name in result if name.startswith("test_") and name.endswith(".best")
-    ]
-    apart = f"their weights are {_number(result[DISTANCE])} from the mean"
-    for name in sorted(names, key=lambda name: not name.endswith("accuracy"))[:1]:
-        apart = f"{plain_name(name).removeprefix(OWN)}: {_spread(result, name)}; {apart}"
-    yield "own models", apart
-    if mean := _numbers(result, f"test_{MEAN_MODEL}"):
+    names = _metrics_with_spread(result, "test_")
+    text = f"their weights are {_format_number(result[DISTANCE])} from the mean"
+    if names:
+        metric = min(names, key=lambda name: not name.endswith("accuracy"))
+        text = f"{plain_name(metric).removeprefix(OWN)}: {_format_spread(result, metric)}; {text}"
+    yield "own models", text
+    mean = _format_scores(result, f"test_{MEAN_MODEL}")
+    if mean:
         yield "mean model", f"{mean} on the test part; this is the model that predicts"
 
 
-def _spread(result: Mapping[str, Any], name: str) -> str:
-    return ", ".join(f"{end} {_number(result[f'{name}.{end}'])}" for end in ("best", "median", "worst"))
+def _metrics_with_spread(result: Mapping[str, Any], prefix: str) -> list[str]:
+    """Return the metrics with this prefix for which a run's result has the best and worst client's value."""
+    names = [name for name in result if name.startswith(prefix) and name.endswith(".best")]
+    return [name.removesuffix(".best") for name in names]
+
+
+def _format_spread(result: Mapping[str, Any], metric: str) -> str:
+    """Format a metric's range over the clients, as in "best 0.950, median 0.900, worst 0.700"."""
+    return ", ".join(
+        f"{end} {_format_number(result[f'{metric}.{end}'])}" for end in ("best", "median", "worst")
+    )
 
 
 def rounds_of(outcome: Outcome) -> list[dict[str, Any]]:
-    """Return a row for each round, with its number from 1 and the coordinator's numbers."""
-    rows = (row for row in outcome.metrics if row["role"] == "coordinator" and "seconds" in row)
-    return [
-        {"round": row["step"]}
-        | {
-            name: each
-            for name, each in row.items()
-            if isinstance(each, int | float) and name not in ("time", "step")
-        }
-        for row in rows
-    ]
+    """Return a dictionary for each round, with `round` (from 1) and the coordinator's numeric metrics."""
+    rounds = []
+    for entry in outcome.metrics:
+        if entry["role"] != "coordinator" or "seconds" not in entry:
+            continue
+        numbers = {name: value for name, value in entry.items() if isinstance(value, int | float)}
+        metrics = {name: value for name, value in numbers.items() if name not in ("time", "step")}
+        rounds.append({"round": entry["step"], **metrics})
+    return rounds
 
 
-def _with_options(command: str | None, options: Mapping[str, Any]) -> str:
+def _command_with_options(command: str | None, options: Mapping[str, Any]) -> str:
+    """Return a command line with these options added or replaced, to suggest it to the user.
+
+    If `command` is None, return advice for Python, such as "the same call with rounds=20".
+    """
     if command is None:
         return "the same call with " + ", ".join(f"{name}={value!r}" for name, value in options.items())
     words = shlex.split(command)
     for name, value in options.items():
         flag = f"--{name.replace('_', '-')}"
         if value is True:
-            words += [] if flag in words else [flag]
+            if flag not in words:
+                words.append(flag)
         elif name == "output" or command.startswith("roleml train"):
             spellings = (flag, "-o") if name == "output" else (flag,)
-            words = [*_without(words, spellings), flag, str(value)]
+            words = [*_remove_flags(words, spellings), flag, str(value)]
         else:
-            words = [*_without(words, ("--set",), f"{name}="), "--set", f"{name}={value}"]
+            words = [*_remove_flags(words, ("--set",), f"{name}="), "--set", f"{name}={value}"]
     return shlex.join(words)
 
 
-def _without(words: list[str], flags: tuple[str, ...], start: str = "") -> list[str]:
-    """Return a command line without these flags and their values, where the value begins with `start`."""
-    pairs = [at for at, word in enumerate(words[:-1]) if word in flags and words[at + 1].startswith(start)]
-    joined = tuple(f"{flag}={start}" for flag in flags)
+def _remove_flags(words: list[str], flags: tuple[str, ...], value_prefix: str = "") -> list[str]:
+    """Return the words of a command line without these flags and their values.
+
+    Only flags whose value begins with `value_prefix` are removed. Both `--flag x` and `--flag=x` count.
+    """
+    flag_indices = [
+        index
+        for index, word in enumerate(words[:-1])
+        if word in flags and words[index + 1].startswith(value_prefix)
+    ]
+    with_equals_sign = tuple(f"{flag}={value_prefix}" for flag in flags)
     return [
         word
-        for at, word in enumerate(words)
-        if at not in pairs and at - 1 not in pairs and not word.startswith(joined)
+        for index, word in enumerate(words)
+        if index not in flag_indices
+        and index - 1 not in flag_indices
+        and not word.startswith(with_equals_sign)
     ]
 
 
-def _name(value: Any) -> str:
-    given = value["type"] if isinstance(value, Mapping) else value
-    if isinstance(given, Named) and isinstance(given.value, partial):
-        return str(getattr(given.value.func, "__name__", "partial"))
-    name = str(given).removeprefix(UNSAVED).partition("#")[0]
-    return name.rpartition(".")[2] if isinstance(given, Named) and len(name) > 20 else name
+def _display_name(value: Any) -> str:
+    """Return a short name for the value of an option such as `model`: "fedprox" for `{type: fedprox}`."""
+    definition = value["type"] if isinstance(value, Mapping) else value
+    if isinstance(definition, Named) and isinstance(definition.value, partial):
+        return str(getattr(definition.value.func, "__name__", "partial"))
+    name = str(definition).removeprefix(UNSAVED).partition("#")[0]
+    if isinstance(definition, Named) and len(name) > 20:
+        return name.rpartition(".")[2]
+    return name
 
 
-def _numbers(metrics: Mapping[str, Any], prefix: str) -> str:
-    own = {name.removeprefix(prefix): value for name, value in metrics.items() if name.startswith(prefix)}
-    shown = (name for name, value in own.items() if isinstance(value, float) and "." not in name)
-    return ", ".join(
-        f"{name} {_number(own[name])}"
-        for name in shown
-        if name not in ("epsilon", MODEL_EPSILON, DISTANCE) and not name.startswith((OWN, MEAN_MODEL))
-    )
+def _format_scores(metrics: Mapping[str, Any], prefix: str) -> str:
+    """Format the scores whose names begin with a prefix, without it: "accuracy 0.950, loss 0.120".
+
+    Details such as `accuracy.worst`, the privacy budget and the metrics of clients' own models are left out.
+    """
+    texts = []
+    for full_name, value in metrics.items():
+        if not full_name.startswith(prefix) or not isinstance(value, float):
+            continue
+        name = full_name.removeprefix(prefix)
+        has_own_line = name in ("epsilon", MODEL_EPSILON, DISTANCE) or name.startswith((OWN, MEAN_MODEL))
+        if "." not in name and not has_own_line:
+            texts.append(f"{name} {_format_number(value)}")
+    return ", ".join(texts)
 
 
-def _number(value: float) -> str:
-    return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.3f}" if abs(value) >= 0.01 else f"{value:.3g}"
+def _format_number(value: float) -> str:
+    """Format a score with a precision that suits its size: "12,345", "0.950" or "0.00123"."""
+    if abs(value) >= 1000:
+        return f"{value:,.0f}"
+    if abs(value) >= 0.01:
+        return f"{value:.3f}"
+    return f"{value:.3g}"
 
 
 def as_table(lines: Iterable[Line]) -> str:
-    """Return lines with their labels in a column."""
+    """Format (label, text) pairs as two aligned columns. A long path as a label is cut to its last name."""
     rows = [
         (os.path.basename(label.rstrip("/")) if len(label) > 20 else label, text) for label, text in lines
     ]

@@ -1,4 +1,4 @@
-"""`federated.train`: a simulation of the short form, called from Python."""
+"""`federated.train` and `federated.statistics`, which turn their options into a simulation and run it."""
 
 from __future__ import annotations
 
@@ -33,13 +33,17 @@ if TYPE_CHECKING:
 __all__ = ["Trained", "experiment_of", "statistics", "train"]
 
 #: the options whose values may be samples
-_SOURCES = ("data", "test", "validation")
+_DATA_OPTIONS = ("data", "test", "validation")
 
 
 class Trained(Predictor):
-    """A complete training. `runs.compare` and `start_from` accept it like the path of its folder."""
+    """The result of `train`: the trained model, its metrics and its run folder.
+
+    It predicts like any `Predictor`. `runs.compare` and `start_from` accept it in place of the folder's path.
+    """
 
     def __init__(self, overview: Overview, outcome: Outcome) -> None:
+        """Collect the metrics of a finished simulation, and load the model that it saved."""
         assert outcome.run is not None
         self.folder: Path = outcome.run.folder
         """The folder with the settings, the metrics, the report and the model."""
@@ -51,20 +55,24 @@ class Trained(Predictor):
         """The metrics of a language model on the test part, before the training."""
         self.data = overview.plan.data
         """The data, with their `schema`. `data.encode` converts new samples for the model."""
-        self._summary, model = overview.summary(outcome), overview.trained(self.folder)
+        self._summary = overview.summary(outcome)
+        model = overview.trained(self.folder)
         preparation = None if self.data is None else self.data.preparation
         super().__init__(model, preparation, partial=overview.partial)
 
     def __fspath__(self) -> str:
+        """Return the path of the run folder, so that this object can be used as a path."""
         return str(self.folder)
 
     def __str__(self) -> str:
+        """Return the summary that `train` prints at its end: scores, cost and next steps."""
         return self._summary
 
     def __repr__(self) -> str:
         return f"<Trained in {self.folder}>"
 
     def _repr_html_(self) -> str:
+        """Return the run as HTML, for display in a Jupyter notebook."""
         return run_as_html(self._summary, self.folder)
 
 
@@ -86,7 +94,9 @@ def train(
         output: the folder of the run; by default a new one in `runs/`.
         quiet: print only warnings.
     """
-    return Trained(*_carry_out(experiment_of(model=model, data=data, **options), output, quiet))
+    experiment = experiment_of(model=model, data=data, **options)
+    overview, outcome = _run_experiment(experiment, output, quiet)
+    return Trained(overview, outcome)
 
 
 def statistics(
@@ -105,64 +115,103 @@ def statistics(
         output: the folder of the run; by default a new one in `runs/`.
         quiet: print only warnings.
     """
-    _, outcome = _carry_out(experiment_of(STUDY, data=data, **options), output, quiet)
+    _, outcome = _run_experiment(experiment_of(STUDY, data=data, **options), output, quiet)
     assert outcome.run is not None
     return Statistics(outcome.result["statistics"], outcome.run.folder)
 
 
-def _carry_out(
+def _run_experiment(
     experiment: Experiment, output: str | os.PathLike[str] | None, quiet: bool
 ) -> tuple[Overview, Outcome]:
+    """Validate and simulate an experiment, and print a summary before and after it.
+
+    The HTML report is written even if the run fails.
+
+    Args:
+        output: the run folder, or None for a new one in `runs/`.
+        quiet: print only warnings.
+    """
     folder = None if output is None else Path(output)
     with showing_progress(not quiet):
-        valid = validate(experiment, folder)
-    experiment, overview = valid.experiment, overview_of(valid, folder)
+        validated = validate(experiment, folder)
+    experiment = validated.experiment
+    overview = overview_of(validated, folder)
 
     def say(text: object) -> None:
+        """Print a message for the user, unless the run is quiet."""
         if not quiet:
             print(fitted(str(text), sys.stdout), flush=True)  # noqa: T201  # for people, unlike the log
 
     require_clock(experiment)
     say(overview.understood)
-    if faster := suggestion(experiment):
-        say(f"note: {faster}")
+    speed_hint = suggestion(experiment)
+    if speed_hint:
+        say(f"note: {speed_hint}")
     if quiet:
         overview.warn()
-    display = (lambda _: None) if quiet else None if in_notebook() else PlainDisplay(sys.stdout)
+    display = _choose_display(quiet)
     record = begin_run(experiment, folder)
     if record.earlier is not None:
         say(f"the earlier run in {output} has moved to {record.earlier}")
     try:
+        if display is not None:
+            experiment = experiment.quieter()
         with nullcontext() if quiet else overview.told():
-            outcome = run(experiment.quieter() if display else experiment, record=record, on_progress=display)
+            outcome = run(experiment, record=record, on_progress=display)
     finally:
         write(record.folder)
     say(overview.summary(outcome))
     return overview, outcome
 
 
+def _choose_display(quiet: bool) -> Callable[[Any], None] | None:
+    """Return the callback that shows the progress of rounds, or None in a notebook, which has its own."""
+    if quiet:
+        return lambda _: None
+    if in_notebook():
+        return None
+    return PlainDisplay(sys.stdout)
+
+
 def experiment_of(form: Record = TRAINING, /, **options: Any) -> Experiment:
-    """Return the experiment for some options, as if a file in the current folder had them."""
-    section = {
-        name: as_named(value) if name in _SOURCES and not _is_plain(value) else as_plain(value)
-        for name, value in options.items()
-        if value is not None
-    }
-    names = (Path(each).stem for each in (section.get("data"), section.get("script")) if type(each) is str)
-    name = STUDY.name if form is STUDY else next(names, "") or "train"
-    return Experiment(Path(f"{name}.yaml").absolute(), {form.name: section})
+    """Build an `Experiment` from keyword options, as if a YAML file in the current folder had them.
+
+    Options that are None are left out. `form` is `TRAINING` for the options of `train`, or `STUDY` for those
+    of `statistics`.
+    """
+    section: dict[str, Any] = {}
+    for name, value in options.items():
+        if value is None:
+            continue
+        if name in _DATA_OPTIONS and not _is_path_or_fraction(value):
+            section[name] = as_named(value)
+        else:
+            section[name] = as_plain(value)
+    run_name = STUDY.name if form is STUDY else _default_run_name(section)
+    return Experiment(Path(f"{run_name}.yaml").absolute(), {form.name: section})
 
 
-def _is_plain(source: Any) -> bool:
-    """Tell whether a source is a share or has only paths. Samples must not get into the settings of a run."""
-    if type(source) in (list, dict):
-        parts = source.values() if type(source) is dict else source
-        return all(isinstance(each, str | os.PathLike) and os.path.exists(each) for each in parts)
-    return isinstance(source, str | os.PathLike | int | float)
+def _default_run_name(options: dict[str, Any]) -> str:
+    """Name a training after its data file or folder, or else its script. Without either, return "train"."""
+    for option in ("data", "script"):
+        if type(options.get(option)) is str:
+            return Path(options[option]).stem or "train"
+    return "train"
+
+
+def _is_path_or_fraction(value: Any) -> bool:
+    """Return True if the value of `data`, `test` or `validation` is a number, a path, or several paths.
+
+    Any other value may contain samples, which must not be written into the settings of a run.
+    """
+    if type(value) in (list, dict):
+        items = value.values() if type(value) is dict else value
+        return all(isinstance(item, str | os.PathLike) and os.path.exists(item) for item in items)
+    return isinstance(value, str | os.PathLike | int | float)
 
 
 def _document_options(function: Callable[..., Any], form: Record) -> None:
-    """Show the options in `help(function)`, and to the completion of notebooks."""
+    """Add each option of `form` to a function's signature and docstring, for `help()` and notebooks."""
     signature = inspect.signature(function)
     parameters = list(signature.parameters.values())[:-1]
     for name, field in form.fields.items():

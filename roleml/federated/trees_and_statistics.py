@@ -1,4 +1,4 @@
-"""The lines before and after a study, and a training of boosted trees."""
+"""The console summaries for federated statistics and for boosted trees."""
 
 from __future__ import annotations
 
@@ -24,74 +24,117 @@ __all__ = ["overview_of"]
 
 
 def overview_of(experiment: Validated | Experiment, output: Path | None = None) -> Overview:
-    """Return the overview that fits an experiment in the short form."""
-    short = (experiment.experiment if isinstance(experiment, Validated) else experiment).short
+    """Create the object that writes a run's console summaries: for statistics, trees, or any other model.
+
+    The experiment must come from the options of `train` or `statistics`. `output` is the run folder, if the
+    user has chosen one.
+    """
+    if isinstance(experiment, Validated):
+        short = experiment.experiment.short
+    else:
+        short = experiment.short
     assert short is not None
     if form_of(short) is STUDY:
-        return _OfStudy(experiment, output)
-    return (_OfTrees if uses_columns(short) else Overview)(experiment, output)
+        return _StatisticsOverview(experiment, output)
+    if uses_columns(short):
+        return _TreesOverview(experiment, output)
+    return Overview(experiment, output)
 
 
-class _OfTables(Overview):
-    def _of_scaling(self) -> Iterator[Line]:
+class _TabularOverview(Overview):
+    """The base of the summaries for runs that use the raw columns of tables."""
+
+    def _target_scaling_notes(self) -> Iterator[Line]:
+        """Yield nothing, since trees and statistics never standardise the target."""
         return iter(())
 
-    def _of_data(self) -> Iterator[Line]:
-        lacking = self.plan.data and self.plan.data.lacking_columns  # only networks need all columns
-        return (line for line in super()._of_data() if line != ("warning", lacking))
+    def _data_lines(self) -> Iterator[Line]:
+        """Yield the summary lines about the dataset, without the warning that some clients lack columns."""
+        missing_columns_warning = (
+            self.plan.data and self.plan.data.lacking_columns
+        )  # only networks need all columns
+        return (line for line in super()._data_lines() if line != ("warning", missing_columns_warning))
 
 
-class _OfStudy(_OfTables):
-    def _of_data(self) -> Iterator[Line]:
-        (name, _), *others = super()._of_data()
+class _StatisticsOverview(_TabularOverview):
+    """The console summaries for `federated.statistics`."""
+
+    def _data_lines(self) -> Iterator[Line]:
+        """Yield the summary lines about the dataset, with the total number of rows as the first one."""
+        (name, _), *others = super()._data_lines()
         assert self.plan.data is not None
         yield name, f"{self.plan.data.size('all'):,} rows"
         yield from others
 
-    def _of_method(self) -> Iterator[Line]:
+    def _training_lines(self) -> Iterator[Line]:
+        """Yield a summary line if the statistics use secure aggregation."""
         if self._method.updates:
             yield "updates", "secure-sum"
 
     def summary(self, outcome: Outcome, command: str | None = None) -> str:
+        """Return the text to print after the run: the statistics, the cost, and the paths of the results."""
         assert outcome.run is not None
-        if (found := Statistics.of(outcome.result, outcome.run.folder)) is None:  # after other commands
+        statistics = Statistics.of(outcome.result, outcome.run.folder)
+        if statistics is None:  # after other commands
             return outcome.summary()
-        page = Path(min(os.path.relpath(found.page), str(found.page), key=len))
+        page = Path(min(os.path.relpath(statistics.page), str(statistics.page), key=len))
         files = [("page", str(page)), ("figures", f"{page.with_suffix('.json')}, and .csv")]
-        return f"\n{found}\n\n{as_table([*self._cost(outcome), *files])}"
+        return f"\n{statistics}\n\n{as_table([*self._cost_lines(outcome), *files])}"
 
 
-class _OfTrees(_OfTables):
-    def _of_method(self) -> Iterator[Line]:
-        method, usual = self._method, vars(TreeOptions()) | {"max_depth": None, "learning_rate": None}
-        trees = (method.trees or {}).items()
-        yield (
-            "trees",
-            ", ".join(f"{name} {each}" for name, each in trees if each != usual.get(name)),
-        )
-        way = "the clients' own trees" if method.algorithm == "bagging" else "summed histograms"
-        choice = f"; {method.metric or 'loss'} chooses the model" if self.plan.has("validation") else ""
-        yield "rounds", f"{'up to ' if method.patience else ''}{method.rounds}, with {way}{choice}"
+class _TreesOverview(_TabularOverview):
+    """The console summaries for a training of boosted trees."""
+
+    def _training_lines(self) -> Iterator[Line]:
+        """Yield the summary lines with the trees' hyperparameters, the rounds and secure aggregation."""
+        method = self._method
+        # the depth and the learning rate are shown even if they have their defaults
+        defaults = vars(TreeOptions()) | {"max_depth": None, "learning_rate": None}
+        parameters = method.trees or {}
+        changed = [f"{name} {value}" for name, value in parameters.items() if value != defaults.get(name)]
+        yield "trees", ", ".join(changed)
+        if method.algorithm == "bagging":
+            exchanged = "the clients' own trees"
+        else:
+            exchanged = "summed histograms"
+        rounds = f"{method.rounds}, with {exchanged}"
+        if method.patience:
+            rounds = f"up to {rounds}"
+        if self.plan.has("validation"):
+            rounds += f"; {method.metric or 'loss'} chooses the model"
+        yield "rounds", rounds
         if method.updates:
             yield "updates", "secure-sum"
 
     def trained(self, folder: Path) -> Any:
+        """Load the boosted trees that a run has saved in its folder."""
         data = self.plan.data
         return forest_in(folder / MODEL_FILE, self.plan.given, data.preparation.styles if data else None)
 
-    def _classes(self, data: Data, folder: Path) -> list[str]:
+    def _class_names(self, data: Data, folder: Path) -> list[str]:
+        """Return the class names of the trees saved in a run folder, in the order of their outputs."""
         return list(self.trained(folder).problem.classes)
 
-    def _per_class(self, data: Data, part: str, folder: Path) -> Any:
-        forest, columns = self.trained(folder), ClientTable(data).columns(part)
-        problem, names = forest.problem, ["per_class"]
+    def _measure_per_class(self, data: Data, split: str, folder: Path) -> Any:
+        """Evaluate the saved trees on the validation or test split, and return the scores of each class."""
+        forest = self.trained(folder)
+        columns = ClientTable(data).columns(split)
+        problem = forest.problem
+        names = ["per_class"]
         margins = forest.margins(problem.x(columns), len(forest.trees))
         return scores_of(problem, score_sums(problem, margins, problem.y(columns), names), names)["per_class"]
 
-    def _next_steps(self, outcome: Outcome, command: str | None) -> Iterator[Line]:
+    def _next_step_lines(self, outcome: Outcome, command: str | None) -> Iterator[Line]:
+        """Yield the five most important columns, and then the run's files and follow-up commands.
+
+        Trees can only be trained further from a checkpoint, so other runs get no line `continue`.
+        """
         assert outcome.run is not None
-        shares = list(self.trained(outcome.run.folder).importances().items())[:5]
-        yield "columns", "shares of the gain: " + ", ".join(f"{name} {share:.0%}" for name, share in shares)
-        for label, text in super()._next_steps(outcome, command):
+        importances = list(self.trained(outcome.run.folder).importances().items())[:5]
+        yield (
+            "columns",
+            "shares of the gain: " + ", ".join(f"{name} {share:.0%}" for name, share in importances),
+        )
+        for label, text in super()._next_step_lines(outcome, command):
             if label != "continue" or self._resumable:
                 yield label, text

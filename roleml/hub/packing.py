@@ -124,7 +124,7 @@ def _submission(
     with importing_from(experiment.sources):
         _require_commands(experiment)
         experiment = experiment.with_run_seed()
-        config = with_released_names(with_old_stack_key(experiment.config))
+        config = with_old_stack_key(with_released_names(dict(experiment.config)))
         described = plain(with_all_defaults(config))
         honours = _honours(config)
         used = own_code(experiment.sources, {**config, "script": str(script or "")}) if key_file else {}

@@ -12,7 +12,7 @@ from roleml.shared.collections.nested import value_at
 
 __all__ = ["BaselineTable", "baselines_in"]
 
-_HEADS = {"local": "alone", "common": "together", "pooled": "pooled"}
+_COLUMN_TITLES = {"local": "alone", "common": "together", "pooled": "pooled"}
 
 
 @dataclass(frozen=True)
@@ -26,40 +26,49 @@ class BaselineTable:
     rows: list[list[str]]
 
     def lines(self, most: int = 12) -> list[str]:
-        """Return the table as text. With more than `most` clients, it leaves out the last ones."""
-        rows, left = [self.heads, *self.rows], len(self.rows) - 1 - most
-        if left > 1:
-            rows[most + 1 : -1] = [[f"{left} more", *[""] * (len(self.heads) - 1)]]
-        first, *widths = (max(map(len, column)) for column in zip(*rows, strict=True))
-        return ["  ".join([row[0].ljust(first), *map(str.rjust, row[1:], widths)]).rstrip() for row in rows]
+        """Return the table as aligned lines of text. Clients after the first `most` become a row "N more"."""
+        rows = [self.heads, *self.rows]
+        omitted = len(self.rows) - 1 - most
+        if omitted > 1:
+            rows[most + 1 : -1] = [[f"{omitted} more", *[""] * (len(self.heads) - 1)]]
+        name_width, *widths = (max(map(len, column)) for column in zip(*rows, strict=True))
+        return [
+            "  ".join([row[0].ljust(name_width), *map(str.rjust, row[1:], widths)]).rstrip() for row in rows
+        ]
 
 
 def baselines_in(result: Any) -> BaselineTable | None:
-    """Return the table of a run with `baselines`: see `Baselines.compare`."""
-    found = value_at(result, "baselines")
-    if not isinstance(found, Mapping) or not found.keys() >= {"metric", "clients", "mean"}:
+    """Build the table that compares each client's score when training alone, federated and on pooled data.
+
+    Return None unless the result is that of a run with the option `baselines`: see `Baselines.compare`.
+    """
+    baselines = value_at(result, "baselines")
+    if not isinstance(baselines, Mapping) or not baselines.keys() >= {"metric", "clients", "mean"}:
         return None
-    metric, clients, kinds = (
-        found["metric"],
-        found["clients"],
-        [each for each in _HEADS if each in found["mean"]],
-    )
+    metric = baselines["metric"]
+    clients = baselines["clients"]
+    models = [each for each in _COLUMN_TITLES if each in baselines["mean"]]
 
-    def value(row: Mapping[str, Any], kind: str) -> float:
-        number = value_at(row, kind, metric)
-        return float(number) if isinstance(number, int | float) else math.nan
+    def score_of(row: Mapping[str, Any], model: str) -> float:
+        """Return a client's score with the "local", "common" or "pooled" model, or NaN if it is missing."""
+        number = value_at(row, model, metric)
+        if isinstance(number, int | float):
+            return float(number)
+        return math.nan
 
-    def cells(name: str, samples: int, row: Mapping[str, Any]) -> list[str]:
-        numbers = (value(row, kind) for kind in kinds)
-        return [name, f"{samples:,}", *("-" if math.isnan(each) else f"{each:.3f}" for each in numbers)]
+    def format_row(name: str, samples: int, row: Mapping[str, Any]) -> list[str]:
+        """Return a client's table cells: its name, its number of samples, and its score with each model."""
+        numbers = (score_of(row, model) for model in models)
+        return [name, f"{samples:,}", *("-" if math.isnan(number) else f"{number:.3f}" for number in numbers)]
 
     sign = -1 if mode_of(metric) == "min" else 1
-    gains = [sign * (value(row, "common") - value(row, "local")) for row in clients.values()]
-    better, worse = sum(gain > 0 for gain in gains), sum(gain < 0 for gain in gains)
-    rows = [cells(name, row["samples"], row) for name, row in clients.items()]
+    gains = [sign * (score_of(row, "common") - score_of(row, "local")) for row in clients.values()]
+    better = sum(gain > 0 for gain in gains)
+    worse = sum(gain < 0 for gain in gains)
+    rows = [format_row(name, row["samples"], row) for name, row in clients.items()]
     return BaselineTable(
         f"{metric} on each client's test data: together is better than alone for {better} of {len(gains)}, "
         f"and worse for {worse}",
-        ["client", "samples", *(_HEADS[kind] for kind in kinds)],
-        [*rows, cells("mean", sum(row["samples"] for row in clients.values()), found["mean"])],
+        ["client", "samples", *(_COLUMN_TITLES[model] for model in models)],
+        [*rows, format_row("mean", sum(row["samples"] for row in clients.values()), baselines["mean"])],
     )

@@ -30,45 +30,57 @@ _EQUAL_SCORES = {"mse": ("rmse", 2), "mae": ("mae", 1)}
 
 
 def has_first_guesses(run_settings: Any) -> bool:
-    """Tell whether version 5c1518a has written the settings of a run or of its checkpoints.
+    """Return True if a run's stored settings were written by the release 5c1518a.
 
-    Settings have all defaults, and that version had no key `clock`.
+    That release guessed differently about some data. Stored settings have all defaults, and it had no key
+    `clock`.
     """
     section = value_at(run_settings, "experiment")
     return isinstance(section, Mapping) and "clock" not in section
 
 
 class LossUnit:
-    """The conversion of a run's losses to today's unit. It changes nothing for the runs of later versions."""
+    """The conversion of old runs' regression losses from standardised units to the target's unit.
+
+    It changes only the runs of the release 5c1518a.
+    """
 
     def __init__(self, run: Run) -> None:
+        """Work out the factor that converts this run's losses to the unit of its regression target."""
         #: the number by which each loss is multiplied; None if no number gives the loss in the target's unit
-        self.factor = _factor_of_loss(run)
+        self.factor = _loss_conversion_factor(run)
         #: the part of the record that 5c1518a has written: its `factor`, and the time `until` it ends
         self._earlier = run.details.get(_EARLIER_LOSSES) or {"factor": self.factor, "until": math.inf}
 
     def details_for_continuing(self) -> dict[str, Any]:
-        """Return the details that a run needs if this version now adds losses to its record."""
+        """Return entries for `Run.details` that mark the losses logged so far as being in the old unit.
+
+        A resumed run needs them, since its new losses are in the target's unit. Return {} if nothing needs
+        converting.
+        """
         if self.factor == 1:
             return {}
         return {_EARLIER_LOSSES: {"factor": self.factor, "until": time.time()}}
 
     def converted(self, run: Run) -> Run:
-        """Return a run with the names and values of today in its result."""
+        """Return the run with the losses in its final result converted to the regression target's unit."""
         if self.factor == 1 or not isinstance(run.result, Mapping):
             return run
-        return replace(run, result=_converted(run.result, self.factor))
+        return replace(run, result=_convert_losses(run.result, self.factor))
 
     def converted_entry(self, entry: Entry) -> Entry:
-        """Return an entry of the run's record with the names and values of today."""
+        """Return an entry of the metrics log with its losses converted to the regression target's unit."""
         factor = self._earlier["factor"]
         if factor == 1 or entry.time > self._earlier["until"]:
             return entry
-        return entry._replace(values=_converted(entry.values, factor))
+        return entry._replace(values=_convert_losses(entry.values, factor))
 
 
-def _converted(values: Mapping[str, Any], factor: float | None) -> dict[str, Any]:
-    """Multiply the losses. Without a factor, rename them, since they must not be compared with others."""
+def _convert_losses(values: Mapping[str, Any], factor: float | None) -> dict[str, Any]:
+    """Return metrics with each loss multiplied by `factor`.
+
+    If `factor` is None, rename `loss` to `standardised_loss` instead, so that it is not compared with others.
+    """
     converted = {}
     for metric, value in values.items():
         if not _is_loss(metric):
@@ -77,7 +89,10 @@ def _converted(values: Mapping[str, Any], factor: float | None) -> dict[str, Any
             before, _, after = metric.rpartition("loss")
             converted[f"{before}{STANDARDISED_LOSS}{after}"] = value
         else:
-            converted[metric] = value * factor if isinstance(value, float) else value
+            if isinstance(value, float):
+                converted[metric] = value * factor
+            else:
+                converted[metric] = value
     return converted
 
 
@@ -87,12 +102,18 @@ def _is_loss(metric: str) -> bool:
     return words[-1] != "count" and any(word in ("loss", "val_loss", "test_loss") for word in words)
 
 
-def _factor_of_loss(run: Run) -> float | None:
+def _loss_conversion_factor(run: Run) -> float | None:
+    """Return the factor that converts a run's losses from standardised units to the target's unit.
+
+    It is 1 if they need no conversion, and None if no factor can do it, as for the Huber loss.
+    """
     arguments = _arguments_of_scaled_module(run)
     if arguments is None or arguments.get("evaluate"):  # the user's own test has always had the real numbers
         return 1.0
     loss = str(arguments.get("loss") or "mse").lower()
-    if _equals_score(run.result, loss):  # the module had outputs that are never scaled, such as images
+    if _loss_is_in_target_unit(
+        run.result, loss
+    ):  # the module had outputs that are never scaled, such as images
         return 1.0
     deviations = set(arguments["scale"][1])
     if loss not in _POWERS or len(deviations) > 1:
@@ -101,7 +122,10 @@ def _factor_of_loss(run: Run) -> float | None:
 
 
 def _arguments_of_scaled_module(run: Run) -> Mapping[str, Any] | None:
-    """Return the arguments of the torch module of a regression, if 5c1518a has trained it with a scale."""
+    """Return the torch model's constructor arguments, if an old run trained it on a standardised target.
+
+    Return None for any other model, and for runs that are not from the release 5c1518a.
+    """
     if not has_first_guesses(run.settings):
         return None
     for setting in settings(run.settings):
@@ -112,13 +136,14 @@ def _arguments_of_scaled_module(run: Run) -> Mapping[str, Any] | None:
     return None
 
 
-def _equals_score(result: Any, loss: str) -> bool:
-    """Tell whether the scores in a result show that its loss is in the target's unit already."""
+def _loss_is_in_target_unit(result: Any, loss: str) -> bool:
+    """Return True if a run's loss, named "mse" or "mae", agrees with the RMSE or MAE score in its result."""
     if loss not in _EQUAL_SCORES or not isinstance(result, Mapping):
         return False
     score, power = _EQUAL_SCORES[loss]
     for prefix in ("test_", "val_", "", "clients.test_"):
-        values = result.get(f"{prefix}loss"), result.get(f"{prefix}{score}")
-        if isinstance(values[0], float) and isinstance(values[1], float):
-            return math.isclose(values[0], values[1] ** power, rel_tol=1e-3)
+        loss_value = result.get(f"{prefix}loss")
+        score_value = result.get(f"{prefix}{score}")
+        if isinstance(loss_value, float) and isinstance(score_value, float):
+            return math.isclose(loss_value, score_value**power, rel_tol=1e-3)
     return False

@@ -11,99 +11,136 @@ from roleml.shared.importing import as_definition
 
 __all__ = ["with_defaults", "with_run_seed", "with_shared_seeds"]
 
-_CALLED = ("constructor", "class", "type")
-_SHORT = {dotted: short for short, dotted in SHORT_NAMES.items()}
+_CALLABLE_KEYS = ("constructor", "class", "type")
+_SHORT_NAME_BY_PATH = {dotted: short for short, dotted in SHORT_NAMES.items()}
 
 #: Gets a class or function, its arguments and its key, and returns the arguments to use instead.
-_Change = Callable[[Any, Mapping[str, Any], Any], Mapping[str, Any]]
+_Rewrite = Callable[[Any, Mapping[str, Any], Any], Mapping[str, Any]]
 
 
 def with_defaults(config: Any) -> Any:
-    """Return a configuration in which each role, element and other object has all of its arguments.
+    """Return a configuration with the default arguments filled in for each class or function that it names.
 
     Configurations that say the same in other words become equal. Call this where the application's modules
     can be imported. Objects that cannot be imported stay as they are. If a default depends on other
     arguments, a class returns it from its static method `implied_arguments`.
     """
 
-    def complete(target: Any, given: Mapping[str, Any], _: Any) -> Mapping[str, Any]:
-        arguments = {**_defaults(target), **given}
+    def add_defaults(target: Any, written: Mapping[str, Any], _: Any) -> Mapping[str, Any]:
+        """Return the arguments written for the class or function `target`, together with its defaults."""
+        arguments = {**_default_arguments(target), **written}
         return arguments | getattr(target, "implied_arguments", lambda _: {})(arguments)
 
-    return _Walk(complete, rename=True).over(config)
+    return _ArgumentRewriter(add_defaults, rename=True).rewrite(config)
 
 
 def with_run_seed(config: Any, seed: int) -> Any:
-    """Return a configuration in which `seed` is added to each argument `seed` whose default is a number.
+    """Return a configuration in which models, datasets and other objects follow the run's seed.
 
-    The seeds of `with_shared_seeds` keep their defaults.
+    If a constructor has a parameter `seed` with a numeric default, it gets that default plus `seed`. Seeds
+    that are written in the configuration stay, as do those that `with_shared_seeds` fills in.
     """
-    return _Walk(lambda target, given, _: _with_seed(target, given, seed)).over(with_shared_seeds(config))
+    return _ArgumentRewriter(lambda target, arguments, _: _with_seed(target, arguments, seed)).rewrite(
+        with_shared_seeds(config)
+    )
 
 
 def with_shared_seeds(config: Any) -> Any:
-    """Return a configuration in which a class or function that has a seed in one place has one everywhere.
+    """Return a configuration in which a class or function with a `seed` in one place has one everywhere.
 
-    The other places get the default. So the parts of a dataset agree on how it is divided, whether the seeds
-    are raised or left alone. Models do not need to agree.
+    The other places get the parameter's default. So the training and test splits of a dataset agree on how it
+    is divided, whether the seeds are raised or left alone. Models do not need to agree.
     """
-    pinned = []
+    seeded = []
 
-    def find(target: Any, given: Mapping[str, Any], _: Any) -> Mapping[str, Any]:
-        if "seed" in given:
-            pinned.append(target)
-        return given
+    def collect_seeded(target: Any, arguments: Mapping[str, Any], _: Any) -> Mapping[str, Any]:
+        """Remember the class or function `target` if its arguments have a seed. Return them unchanged."""
+        if "seed" in arguments:
+            seeded.append(target)
+        return arguments
 
-    def add(target: Any, given: Mapping[str, Any], key: Any) -> Mapping[str, Any]:
-        return _with_seed(target, given, 0) if target in pinned and key != "model" else given
+    def add_default_seed(target: Any, arguments: Mapping[str, Any], key: Any) -> Mapping[str, Any]:
+        """Return the arguments with `target`'s default seed, if it is seeded elsewhere and is not a model."""
+        if target in seeded and key != "model":
+            return _with_seed(target, arguments, 0)
+        return arguments
 
-    _Walk(find).over(config)
-    return _Walk(add).over(config)
-
-
-def _with_seed(target: Any, given: Mapping[str, Any], offset: int) -> Mapping[str, Any]:
-    default = None if "seed" in given else _defaults(target).get("seed")
-    return {**given, "seed": (default + offset) % 2**32} if type(default) is int and default >= 0 else given
+    _ArgumentRewriter(collect_seeded).rewrite(config)
+    return _ArgumentRewriter(add_default_seed).rewrite(config)
 
 
-class _Walk:
-    """A pass over the objects in a configuration. With `rename`, each gets its long form and usual name."""
+def _with_seed(target: Any, arguments: Mapping[str, Any], offset: int) -> Mapping[str, Any]:
+    """Return the arguments for the callable `target`, with `seed` set to its default plus `offset`.
 
-    def __init__(self, change: _Change, *, rename: bool = False) -> None:
+    They are returned unchanged if they have a seed, or if the default is not an integer of at least 0.
+    """
+    if "seed" in arguments:
+        return arguments
+    default = _default_arguments(target).get("seed")
+    if type(default) is not int or default < 0:
+        return arguments
+    return {**arguments, "seed": (default + offset) % 2**32}
+
+
+class _ArgumentRewriter:
+    """A walk through a configuration that replaces the arguments of each class or function named in it."""
+
+    def __init__(self, change: _Rewrite, *, rename: bool = False) -> None:
+        """Set the function that computes the new arguments.
+
+        Args:
+            change: gets a class or function, its arguments and its key, and returns the new arguments.
+            rename: also normalise each entry to a mapping, with the short name of its class.
+        """
         self._change = change
         self._rename = rename
-        self._failed: set[str] = set()
+        self._unimportable: set[str] = set()
 
-    def over(self, value: Any, path: tuple[Any, ...] = ()) -> Any:
-        value = self._object(value, path)
+    def rewrite(self, value: Any, path: tuple[Any, ...] = ()) -> Any:
+        """Return a copy of a configuration with new arguments for each class or function named in it.
+
+        `path` has the keys that lead to `value`, if that is nested in a larger configuration.
+        """
+        value = self._rewrite_entry(value, path)
         if isinstance(value, Mapping):
-            return {key: self.over(each, (*path, key)) for key, each in value.items()}
+            return {key: self.rewrite(child, (*path, key)) for key, child in value.items()}
         if isinstance(value, list):
-            return [self.over(each, (*path, position)) for position, each in enumerate(value)]
+            return [self.rewrite(child, (*path, position)) for position, child in enumerate(value)]
         return value
 
-    def _object(self, value: Any, path: tuple[Any, ...]) -> Any:
+    def _rewrite_entry(self, value: Any, path: tuple[Any, ...]) -> Any:
+        """Return the configuration entry at `path` with new arguments, if it names a class or function.
+
+        Any other value is returned unchanged. Nested entries are not visited.
+        """
         is_element = path[-2:-1] == ("impl",) or (len(path) > 3 and path[-4] == "element_preset")
         is_role = (len(path) == 3 and path[0] == "roles") or (len(path) == 4 and path[2] == "roles")
         spec = value
         if isinstance(value, str | type) and (is_element or is_role):
-            spec = {"class" if inspect.isclass(self._target(value, path)) else "constructor": value}
+            spec = {"class" if inspect.isclass(self._import_callable(value, path)) else "constructor": value}
         elif isinstance(value, str) and path[-1:] == ("algorithm",) and self._rename:
             spec = {"type": value}
         if not isinstance(spec, Mapping) or not (is_element or is_role or spec.keys() <= {"type", "options"}):
             return value
-        called = next((key for key in _CALLED if key in spec), "")
+        callable_key = next((key for key in _CALLABLE_KEYS if key in spec), "")
         key = "constructor_args" if is_element else "options"
-        target, given = self._target(spec.get(called), path), spec.get(key) or {}
-        if not callable(target) or not isinstance(given, Mapping):
+        target = self._import_callable(spec.get(callable_key), path)
+        written = spec.get(key) or {}
+        if not callable(target) or not isinstance(written, Mapping):
             return value
-        arguments = self._change(target, given, path[-1] if path else None)
+        arguments = self._change(target, written, path[-1] if path else None)
         if not self._rename:
-            return value if arguments is given else {**spec, key: arguments}
+            if arguments is written:
+                return value
+            return {**spec, key: arguments}
         dotted = f"{getattr(target, '__module__', '')}.{getattr(target, '__qualname__', '')}"
-        return {**spec, called: _SHORT.get(dotted, spec[called]), key: arguments}
+        return {**spec, callable_key: _SHORT_NAME_BY_PATH.get(dotted, spec[callable_key]), key: arguments}
 
-    def _target(self, name: Any, path: tuple[Any, ...]) -> Any:
+    def _import_callable(self, name: Any, path: tuple[Any, ...]) -> Any:
+        """Import the class or function that a configuration names at `path`. Return None if that fails.
+
+        A value that is not a string is returned as it is.
+        """
         if not isinstance(name, str):
             return name
         try:
@@ -112,24 +149,30 @@ class _Walk:
 
                 if name in ALGORITHMS:
                     return ALGORITHMS[name]
-            return None if name in self._failed else as_definition(name)
+            if name in self._unimportable:
+                return None
+            return as_definition(name)
         except Exception:  # noqa: BLE001  # a module may raise anything; the run reports it with its position
-            self._failed.add(name)
+            self._unimportable.add(name)
             return None
 
 
-def _defaults(target: Any) -> dict[str, Any]:
-    """Return the defaults of a function, or of a class and of the bases that get its other arguments."""
-    found: dict[str, Any] = {}
-    for each in target.__mro__ if inspect.isclass(target) else [target]:
+def _default_arguments(target: Any) -> dict[str, Any]:
+    """Return the default arguments of a function or class, with those of bases that get its `**kwargs`."""
+    all_defaults: dict[str, Any] = {}
+    for owner in target.__mro__ if inspect.isclass(target) else [target]:
         try:
-            parameters = inspect.signature(each).parameters.values()
+            parameters = inspect.signature(owner).parameters.values()
         except (TypeError, ValueError):  # it is not written in Python
             break
-        defaults = {one.name: one.default for one in parameters if one.default is not one.empty}
-        if each is not target:
+        defaults = {
+            parameter.name: parameter.default
+            for parameter in parameters
+            if parameter.default is not parameter.empty
+        }
+        if owner is not target:
             defaults.pop("seed", None)  # the subclass may pass its own
-        found = {**defaults, **found}
-        if not any(one.kind is one.VAR_KEYWORD for one in parameters):
+        all_defaults = {**defaults, **all_defaults}
+        if not any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters):
             break
-    return found
+    return all_defaults

@@ -1,7 +1,7 @@
-"""The files of a complete run, which are kept while it is continued.
+"""Backups of a complete run's files, which protect its model while the run is resumed.
 
-Each gets a second name, in a hidden folder beside it. That takes no space, and stays valid, since files are
-replaced and never overwritten. After a kill, the folder is still there for the next continuation.
+A backup is a hard link in a hidden folder beside the file. It takes no space, and stays valid, since files
+are replaced and never overwritten. After a kill, the folder is still there for the next continuation.
 """
 
 from __future__ import annotations
@@ -22,53 +22,57 @@ __all__ = ["EarlierFiles", "destinations"]
 
 @dataclass(frozen=True)
 class EarlierFiles:
-    """The files of one end of a run. `name` is that of the hidden folders."""
+    """The backups of the files with which a run last completed. `name` is that of the hidden folders."""
 
     name: str
 
     def keep(self, file: Path) -> None:
-        """Keep a file, if it exists and is not kept yet."""
-        kept = self._place(file)
-        if file.is_file() and not kept.exists():
-            kept.parent.mkdir(exist_ok=True)
+        """Back up a file in the hidden folder beside it, if the file exists and has no backup yet."""
+        backup = self._backup_path(file)
+        if file.is_file() and not backup.exists():
+            backup.parent.mkdir(exist_ok=True)
             try:
-                os.link(file, kept)
+                os.link(file, backup)
             except OSError:  # a file system without links
-                with replacing(kept) as draft:
+                with replacing(backup) as draft:
                     shutil.copy2(file, draft)
 
     def restore(self, file: Path) -> None:
-        """Put a kept file back."""
-        if (kept := self._place(file)).exists():
+        """Replace a file with its backup, if it has one, and remove the backup."""
+        backup = self._backup_path(file)
+        if backup.exists():
             try:
-                kept.replace(file)
+                backup.replace(file)
             except OSError:  # a file that is mounted into a container
-                shutil.copyfile(kept, file)
+                shutil.copyfile(backup, file)
         self.discard(file)
 
     def discard(self, file: Path) -> None:
-        """Keep a file no longer."""
+        """Delete the backup of a file, and the hidden backup folder if it is then empty."""
         with suppress(OSError):  # the folder has other files, or is not there
-            self._place(file).unlink(missing_ok=True)
-            self._place(file).parent.rmdir()
+            self._backup_path(file).unlink(missing_ok=True)
+            self._backup_path(file).parent.rmdir()
 
     def kept_in(self, folder: Path) -> list[Path]:
-        """Return the files of a folder that are kept."""
-        return [folder / each.name for each in (folder / self.name).glob("*")]
+        """Return the original paths of those files in a folder that have a backup."""
+        return [folder / backup.name for backup in (folder / self.name).glob("*")]
 
-    def _place(self, file: Path) -> Path:
+    def _backup_path(self, file: Path) -> Path:
         return file.parent / self.name / file.name
 
 
 def destinations(actors: Iterable[Mapping[str, Any]]) -> list[Path]:
-    """Return the files to which these actors write their elements.
+    """Return the files to which these actor configurations save models and other objects.
 
-    Those of elements that are also read from a file are left out: they are the application's own checkpoints.
+    These are the values of `serializer_destination`. Objects that are also loaded from a file are left out,
+    since their files are the application's own checkpoints.
     """
-    found = []
+    files = []
     for actor in actors:
-        for each in settings(actor.get("roles") or {}):
-            element = each.value if isinstance(each.value, Mapping) else {}
+        for setting in settings(actor.get("roles") or {}):
+            element = setting.value
+            if not isinstance(element, Mapping):
+                continue
             if element.get("serializer_destination") and not element.get("deserializer_source"):
-                found.append(Path(actor.get("workdir") or "", element["serializer_destination"]))
-    return found
+                files.append(Path(actor.get("workdir") or "", element["serializer_destination"]))
+    return files

@@ -17,30 +17,31 @@ logger = logging.getLogger("roleml.runs")
 
 LAST = "last"
 #: The levels that are searched: enough for `runs/<sweep>/<run>`, and few enough for folders of data.
-_DEPTH = 3
+_SEARCH_DEPTH = 3
 _SHORTEST_ID = 4
 
 
 def runs_in(folder: Path = Path()) -> list[Run]:
     """Return the runs in and below a folder, the oldest first. Damaged ones are logged and left out."""
     runs = []
-    for each in _folders(folder, _DEPTH):
+    for run_folder in _run_folders(folder, _SEARCH_DEPTH):
         try:
-            runs.append(Run.read(each))
+            runs.append(Run.read(run_folder))
         except CommandError as error:
             logger.warning("%s", error)
     return sorted(runs, key=lambda run: run.time)
 
 
 def find_folder(name: str | os.PathLike[str]) -> Path:
-    """Return a path that exists, or the folder of a run: by its name in `runs/`, its id, or `last`.
+    """Resolve a user's name for a run to its folder: a path, a name in `runs/`, a run id, or `last`.
 
     The first four characters of an id are enough. Raises CommandError unless exactly one run fits.
     """
     for path in (Path(name), RUNS / name):
         if path.exists():
             return path
-    text, runs = str(name), runs_in()
+    text = str(name)
+    runs = runs_in()
     if text in (LAST, f"the {LAST}"):
         if not runs:
             raise CommandError(
@@ -48,30 +49,35 @@ def find_folder(name: str | os.PathLike[str]) -> Path:
                 "they refuse to start"
             )
         return runs[-1].folder
-    found = [run.folder for run in runs if len(text) >= _SHORTEST_ID and run.id.startswith(text)]
-    if not found:
+    matches = [run.folder for run in runs if len(text) >= _SHORTEST_ID and run.id.startswith(text)]
+    if not matches:
         raise CommandError(
             f"there is no folder {text}, and no run with this id; 'roleml runs' lists the runs"
         )
-    if len(found) > 1:
-        raise CommandError(f"several runs have the id {text}; write {' or '.join(map(str, found))}")
-    return found[0]
+    if len(matches) > 1:
+        raise CommandError(f"several runs have the id {text}; write {' or '.join(map(str, matches))}")
+    return matches[0]
 
 
 def shown_path(path: Path) -> Path:
     """Return a path relative to the current folder, if it is within it."""
-    return path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path
+    if path.is_relative_to(Path.cwd()):
+        return path.relative_to(Path.cwd())
+    return path
 
 
-def _folders(folder: Path, depth: int) -> Iterator[Path]:
+def _run_folders(folder: Path, depth: int) -> Iterator[Path]:
+    """Yield the folders that contain a run, from `folder` down to `depth` levels below it."""
     try:
         if holds_run(folder):
             yield folder
         if depth == 0:
             return
         with os.scandir(folder) as entries:
-            names = sorted(each.name for each in entries if each.is_dir() and not each.name.startswith("."))
+            names = sorted(
+                entry.name for entry in entries if entry.is_dir() and not entry.name.startswith(".")
+            )
     except PermissionError:  # a folder of another user
         return
     for name in names:
-        yield from _folders(folder / name, depth if folder / name == RUNS else depth - 1)
+        yield from _run_folders(folder / name, depth if folder / name == RUNS else depth - 1)

@@ -49,13 +49,25 @@ PAGE = "report.html"
 #: the console output of a run in a sweep
 LOG = "run.log"
 #: the records of all runs, in the folders of a hub and of a standing device
-HUB_RECORD, SITE_RECORD = "hub-record.jsonl", "site-record.jsonl"
+HUB_RECORD = "hub-record.jsonl"
+SITE_RECORD = "site-record.jsonl"
 #: the programs that can get a copy of a run
 TRACKERS = ("mlflow", "tensorboard", "wandb")
 
 #: A folder with one of these files has a run, perhaps of an earlier version.
-_SIGNS = (RUN, "record.jsonl", "actors.json", OUTCOME)
-_OWN = (*_SIGNS, CODE, CONFIG, PREDICTOR, PAGE, LOG, "record.csv", "logs.jsonl", "gaps.txt", "tensorboard")
+_MARKER_FILES = (RUN, "record.jsonl", "actors.json", OUTCOME)
+_ROLEML_FILES = (
+    *_MARKER_FILES,
+    CODE,
+    CONFIG,
+    PREDICTOR,
+    PAGE,
+    LOG,
+    "record.csv",
+    "logs.jsonl",
+    "gaps.txt",
+    "tensorboard",
+)
 _LONGEST_NAME_BYTES = 120
 
 
@@ -74,24 +86,29 @@ def new_run_folder(parent: Path, name: str = "") -> Path:
 
 
 def file_name(text: str) -> str:
-    """Return the end of a text, without the characters that file systems or shells treat specially."""
+    """Turn a text into a safe file name: replace special characters with `_`, and keep the last 120 bytes."""
     return re.sub(r"[^\w.,=()+-]+", "_", text).encode()[-_LONGEST_NAME_BYTES:].decode(errors="ignore")
 
 
 def holds_run(folder: Path) -> bool:
-    """Tell whether any version has recorded a run in a folder."""
-    return any((folder / name).is_file() for name in _SIGNS)
+    """Return True if a folder contains a run, recorded by this or an earlier version of RoleML."""
+    return any((folder / name).is_file() for name in _MARKER_FILES)
 
 
 def move_run(folder: Path, suffix: str, span: tuple[float, float], keep: Collection[Path] = ()) -> Path:
-    """Move a run to the new folder `<folder>.<suffix>`, and return that.
+    """Move a run's files to the new folder `<folder>.<suffix>`, and return that folder.
 
-    The run consists of RoleML's files, and of all others that were written within `span`, such as models.
-    Everything else in the folder belongs to the user and stays, as do the paths in `keep`.
+    These are RoleML's own files, and all others that were modified between the two timestamps of `span`, such
+    as models. Everything else belongs to the user and stays, as do the paths in `keep`. If `folder` contains
+    the working directory, only RoleML's files move, to `runs/<suffix>`.
     """
     is_project = Path.cwd().is_relative_to(folder.resolve())
-    name = RUNS / suffix if is_project else folder.with_name(f"{folder.name}.{suffix}")
-    target, number = name, 1
+    if is_project:
+        name = RUNS / suffix
+    else:
+        name = folder.with_name(f"{folder.name}.{suffix}")
+    target = name
+    number = 1
     while target.exists():
         number += 1
         target = Path(f"{name}-{number}")
@@ -100,11 +117,11 @@ def move_run(folder: Path, suffix: str, span: tuple[float, float], keep: Collect
         if entry.name.startswith(".") or any(path.resolve().is_relative_to(entry.resolve()) for path in keep):
             continue
         written = not is_project and span[0] <= entry.lstat().st_mtime <= span[1] and not _has_runs(entry)
-        if entry.name in _OWN or written:
+        if entry.name in _ROLEML_FILES or written:
             shutil.move(entry, target / entry.name)
     return target
 
 
 def _has_runs(folder: Path) -> bool:
-    """Tell whether a folder is that of another run, or of a sweep."""
+    """Return True if a folder or one of its direct subfolders contains a run, as in a sweep."""
     return holds_run(folder) or any(folder.glob(f"*/{RUN}"))

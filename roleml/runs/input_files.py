@@ -1,4 +1,4 @@
-"""The files that a configuration names. Other data under the same name are a change, and a move is not."""
+"""The data files that a configuration names: detecting changed content, and recognising moved files."""
 
 from __future__ import annotations
 
@@ -17,69 +17,94 @@ __all__ = ["DATA_CHECKSUM", "data_checksum", "with_moved_paths"]
 #: the name of the checksum in the settings of a run
 DATA_CHECKSUM = "data_checksum"
 #: The arguments with which the library's datasets get their files.
-_ARGUMENTS = {"source", "file", "folder"}
+_PATH_ARGUMENTS = {"source", "file", "folder"}
 #: The checksum reads this much. Further data count only with their names and sizes.
 _MOST_BYTES = 64_000_000
 
 
 def data_checksum(config: Any) -> str | None:
-    """Return a checksum of the files and folders of all datasets, or None if they have none here."""
-    paths = [unescaped(each.value) for each in settings(config) if _is_data(each)]
-    digest, left, found = hashlib.sha256(), _MOST_BYTES, False
+    """Return a checksum of the data files that a configuration names, or None if none is on this machine."""
+    paths = [unescaped(setting.value) for setting in settings(config) if _is_dataset_path(setting)]
+    digest = hashlib.sha256()
+    bytes_left = _MOST_BYTES
+    has_files = False
     for path in map(Path, sorted(set(paths))):
-        for file in _files(path):
+        for file in _data_files(path):
             digest.update(os.fsencode(f"{file.relative_to(path)} {file.stat().st_size}\n"))
-            if left and os.access(file, os.R_OK):  # otherwise, the dataset reports the error
+            if bytes_left and os.access(file, os.R_OK):  # otherwise, the dataset reports the error
                 with file.open("rb") as opened:
-                    digest.update(content := opened.read(left))
-                left -= len(content)
-            found = True
-    return digest.hexdigest()[:8] if found else None
+                    content = opened.read(bytes_left)
+                    digest.update(content)
+                bytes_left -= len(content)
+            has_files = True
+    if has_files:
+        return digest.hexdigest()[:8]
+    return None
 
 
 def with_moved_paths(before: Any, now: Any, homes: Collection[Path], *, has_checksum: bool = True) -> Any:
-    """Return the configuration `before` with the paths of `now`, if only one folder has another name.
+    """Update the absolute paths in an old configuration, if they differ only because one folder was moved.
 
-    That folder contains one of the `homes` of the study, or else only data. Compare their checksum, too;
-    without one, data may only move with their study. Two files with different content are no move.
+    This lets a run resume after its project or its data have moved. A file whose content differs at the new
+    path does not count as moved.
+
+    Args:
+        before: the old configuration, of which an updated copy is returned.
+        now: the current configuration.
+        homes: the project's current folders. If the moved folder contains none, only data paths are updated.
+        has_checksum: True if the caller also compares the data's checksum. Otherwise, data may only move
+            together with their project.
     """
-    current = {each.path: each.value for each in settings(now) if _is_absolute(each.value)}
-    earlier = (each for each in settings(before) if _is_absolute(each.value) and each.path in current)
-    moves = [(each, _renamed(Path(each.value), Path(current[each.path]))) for each in earlier]
-    moves = [(each, move) for each, move in moves if move[0] != move[1]]
-    if len({move for _, move in moves}) != 1:
+    new_paths = {setting.path: setting.value for setting in settings(now) if _is_absolute_path(setting.value)}
+    changed = []
+    moves = set()
+    for setting in settings(before):
+        if _is_absolute_path(setting.value) and setting.path in new_paths:
+            old_folder, new_folder = _strip_common_suffix(Path(setting.value), Path(new_paths[setting.path]))
+            if old_folder != new_folder:
+                changed.append(setting)
+                moves.add((old_folder, new_folder))
+    if len(moves) != 1:
         return before
-    for each, (_, new) in moves:
-        is_study = any(home.absolute().is_relative_to(new) for home in homes)
-        has_moved = is_study or (has_checksum and _is_data(each) and new != Path(current[each.path]))
-        if has_moved and not _differ(each.value, current[each.path]):
-            before = replaced(before, each.path, current[each.path])
+    _, new_folder = moves.pop()
+    project_has_moved = any(home.absolute().is_relative_to(new_folder) for home in homes)
+    for setting in changed:
+        new_path = new_paths[setting.path]
+        data_have_moved = has_checksum and _is_dataset_path(setting) and new_folder != Path(new_path)
+        if (project_has_moved or data_have_moved) and not _files_differ(setting.value, new_path):
+            before = replaced(before, setting.path, new_path)
     return before
 
 
-def _renamed(old: Path, new: Path) -> tuple[Path, Path]:
-    """Return two paths without their common end."""
+def _strip_common_suffix(old: Path, new: Path) -> tuple[Path, Path]:
+    """Remove the trailing names that two paths share: `/a/x.csv` and `/b/x.csv` give `/a` and `/b`."""
     while old.name and old.name == new.name:
-        old, new = old.parent, new.parent
+        old = old.parent
+        new = new.parent
     return old, new
 
 
-def _differ(old: str, new: str) -> bool:
-    are_files = all(os.path.isfile(each) and os.access(each, os.R_OK) for each in (old, new))
+def _files_differ(old: str, new: str) -> bool:
+    """Return True if both paths are readable files, and their contents differ."""
+    are_files = all(os.path.isfile(path) and os.access(path, os.R_OK) for path in (old, new))
     return are_files and not filecmp.cmp(old, new, shallow=False)
 
 
-def _is_absolute(value: Any) -> bool:
+def _is_absolute_path(value: Any) -> bool:
     return isinstance(value, str) and os.path.isabs(value)
 
 
-def _is_data(setting: Setting) -> bool:
-    is_file = isinstance(setting.value, str) and setting.value and _ARGUMENTS & {*setting.names[-2:]}
+def _is_dataset_path(setting: Setting) -> bool:
+    """Return True if a configuration value is the argument `source`, `file` or `folder` of a dataset."""
+    is_file = isinstance(setting.value, str) and setting.value and _PATH_ARGUMENTS & {*setting.names[-2:]}
     return bool(is_file) and any(name.startswith("dataset") for name in setting.names)
 
 
-def _files(path: Path) -> Iterator[Path]:
-    """Yield a file, or the visible files in a folder. The folder of the project also has code and runs."""
+def _data_files(path: Path) -> Iterator[Path]:
+    """Yield the path itself if it is a file, or all files below a folder that are not hidden.
+
+    A folder that contains the working directory yields nothing, since it also has code and runs.
+    """
     if os.path.isfile(path):
         yield path
     elif os.path.isdir(path) and not Path.cwd().is_relative_to(path.resolve()):

@@ -21,20 +21,22 @@ _LONGEST_OBJECT = 100
 
 
 def plain(value: Any) -> Any:
-    """Return a value with only the types of JSON, and without the passwords of URLs.
+    """Convert a value to the types of JSON, and remove the passwords from URLs in it.
 
     Classes and functions become their names. Arrays and other large objects become their type with a hash.
     """
     if value is None or isinstance(value, int):
         return value
     if isinstance(value, float):
-        return float(value) if math.isfinite(value) else str(value)
+        if math.isfinite(value):
+            return float(value)
+        return str(value)
     if isinstance(value, str | os.PathLike):
         return without_passwords(str(value))
     if isinstance(value, Mapping):
-        return {str(plain(key)): plain(each) for key, each in value.items()}
+        return {str(plain(key)): plain(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [plain(each) for each in value]
+        return [plain(item) for item in value]
     if isinstance(value, set | frozenset):
         return sorted(map(plain, value), key=repr)
     if isinstance(value, partial):
@@ -43,10 +45,11 @@ def plain(value: Any) -> Any:
         return released_name(f"{value.__module__}.{value.__qualname__}")
     if getattr(value, "ndim", None) == 0:  # a number of numpy or torch
         return plain(value.item())
-    return _described(value)
+    return _describe_object(value)
 
 
-def _described(value: Any) -> str:
+def _describe_object(value: Any) -> str:
+    """Return an object's `repr` without memory addresses, or `<Type hash>` for arrays and long texts."""
     if getattr(getattr(value, "dtype", None), "hasobject", True):
         text = without_passwords(_ADDRESS.sub("", repr(value)))
         if len(text) <= _LONGEST_OBJECT and text.isprintable():

@@ -22,32 +22,40 @@ MOST_SETTINGS = 6
 
 
 def table(runs: Sequence[Run]) -> str:
-    """Return a line for each run. The reasons of failures and interruptions follow."""
+    """Return the table of `roleml runs`, with a line for each run, and the reasons of failures below it."""
     rows = [["id", "folder", "state", "rounds", "best", "differs"]]
-    for run, differs in zip(runs, _differences(runs), strict=True):
-        rows.append([run.id, str(shown_path(run.folder)), run.state, *_progress(run), differs])
+    for run, differs in zip(runs, _difference_cells(runs), strict=True):
+        rows.append([run.id, str(shown_path(run.folder)), run.state, *_progress_cells(run), differs])
     if any(run.is_virtual for run in runs):
-        for row, cell in zip(rows, ["simulated", *map(_simulated, runs)], strict=True):
+        for row, cell in zip(rows, ["simulated", *map(_simulated_time_cell, runs)], strict=True):
             row.insert(-2, cell)
     reasons = [printable(f"{run.id}: {run.reason.splitlines()[0]}") for run in runs if run.reason]
     lines = aligned([[printable(cell) for cell in row] for row in rows])
-    return "\n".join([lines, "", *reasons]) if reasons else lines
+    if reasons:
+        return "\n".join([lines, "", *reasons])
+    return lines
 
 
-def _progress(run: Run) -> tuple[str, str]:
+def _progress_cells(run: Run) -> tuple[str, str]:
+    """Return two table cells for a run: the number of rounds done, and its best score with the metric."""
     try:
         recorded = read_run(run.folder)
     except CommandError:
         return "", "the record cannot be read"
     steps = [step for name in recorded.main for step in recorded.curves[name]]
-    metric, best = recorded.ranking_metric(), ""
-    if metric is not None and (value := Group({}, [recorded]).best(metric, recorded.mode_of(metric))):
-        best = f"{metric} {value.mean:.4g}"
-    return f"{max(steps, default=0):.0f}", f"{best} (the record has gaps)" if recorded.gaps else best
+    metric = recorded.ranking_metric()
+    best = ""
+    if metric is not None:
+        value = Group({}, [recorded]).best(metric, recorded.mode_of(metric))
+        if value is not None:
+            best = f"{metric} {value.mean:.4g}"
+    if recorded.gaps:
+        best += " (the record has gaps)"
+    return f"{max(steps, default=0):.0f}", best
 
 
-def _simulated(run: Run) -> str:
-    """Return the time that the virtual clock of a run has reached."""
+def _simulated_time_cell(run: Run) -> str:
+    """Return the simulated time that a run has reached, as text, or "" for a run on the real clock."""
     if not run.is_virtual:
         return ""
     try:
@@ -56,27 +64,32 @@ def _simulated(run: Run) -> str:
         return "unknown"
 
 
-def _origin(run: Run) -> dict[str, object]:
+def _provenance(run: Run) -> dict[str, object]:
+    """Return what tells runs with equal settings apart: the seed, the code's hash and the initial model."""
     start = run.details.get("starts_from", MISSING)
     return {"seed": run.seed, "code": run.code_hash, "starts_from": start}
 
 
-def _differences(runs: Sequence[Run]) -> list[str]:
-    """Return for each run the settings that differ. If there are many, only its unusual ones."""
-    known = {i: run for i, run in enumerate(runs) if run.settings is not None}
-    configs = comparable({run.folder: run.settings for run in known.values()})
-    found = differences(with_places(list(known.values()), list(configs.values())))
-    found = as_written(list(known.values()), found)
-    found |= differences([_origin(run) for run in known.values()])
-    many = len(found) > MOST_SETTINGS
-    usual = {name: Counter(values).most_common(1)[0][0] if many else None for name, values in found.items()}
+def _difference_cells(runs: Sequence[Run]) -> list[str]:
+    """Return a text such as "lr=0.1 seed=2" for each run, with the settings in which the runs differ.
+
+    If many settings differ, each text has only the values that are not the most common ones.
+    """
+    with_settings = {i: run for i, run in enumerate(runs) if run.settings is not None}
+    configs = comparable({run.folder: run.settings for run in with_settings.values()})
+    columns = differences(with_places(list(with_settings.values()), list(configs.values())))
+    columns = as_written(list(with_settings.values()), columns)
+    columns |= differences([_provenance(run) for run in with_settings.values()])
+    most_common = {}
+    if len(columns) > MOST_SETTINGS:
+        most_common = {name: Counter(values).most_common(1)[0][0] for name, values in columns.items()}
     texts = [""] * len(runs)
-    for position, i in enumerate(known):
-        own = [
-            f"{name}={each[position]}"
-            for name, each in found.items()
-            if each[position] not in (usual[name], "default")
-        ]
-        more = [f"and {len(own) - MOST_SETTINGS} more"] if len(own) > MOST_SETTINGS else []
-        texts[i] = " ".join([*own[:MOST_SETTINGS], *more])
+    for position, run_index in enumerate(with_settings):
+        words = []
+        for name, values in columns.items():
+            if values[position] not in (most_common.get(name), "default"):
+                words.append(f"{name}={values[position]}")
+        if len(words) > MOST_SETTINGS:
+            words[MOST_SETTINGS:] = [f"and {len(words) - MOST_SETTINGS} more"]
+        texts[run_index] = " ".join(words)
     return texts

@@ -16,18 +16,19 @@ __all__ = ["LOCK", "is_abandoned", "locked"]
 
 LOCK = ".lock"
 #: Readers hold the lock for a moment, so a writer tries several times.
-_TRIES, _PAUSE_S = 25, 0.02
+_TRIES = 25
+_PAUSE_S = 0.02
 
 
 @contextmanager
 def locked(folder: Path) -> Iterator[None]:
-    """Hold the lock of a folder, which is created. Raises CommandError if another run holds it."""
+    """Create a run folder, and hold its lock file. Raises CommandError if another run holds the lock."""
     folder.mkdir(parents=True, exist_ok=True)
     path = folder.absolute() / LOCK
     for _ in range(_TRIES):
         with path.open("ab") as file:
             # without a link, the last holder has deleted this file meanwhile
-            if _acquire(file, shared=False) is not False and os.fstat(file.fileno()).st_nlink:
+            if _try_lock(file, shared=False) is not False and os.fstat(file.fileno()).st_nlink:
                 try:
                     yield
                 finally:
@@ -39,16 +40,19 @@ def locked(folder: Path) -> Iterator[None]:
 
 
 def is_abandoned(folder: Path) -> bool:
-    """Tell whether it is certain that no process holds the lock."""
+    """Return True if it is certain that no process holds the lock of a run folder."""
     try:
         with (folder / LOCK).open("rb") as file:
-            return _acquire(file, shared=True) is True
+            return _try_lock(file, shared=True) is True
     except FileNotFoundError:
         return True
 
 
-def _acquire(file: IO[bytes], *, shared: bool) -> bool | None:
-    """Lock a file until it is closed. Return False if it is locked already, and None without locks."""
+def _try_lock(file: IO[bytes], *, shared: bool) -> bool | None:
+    """Try to lock an open file until it is closed, without waiting.
+
+    Return True on success, False if it is locked already, and None if the system has no file locks.
+    """
     if sys.platform == "win32":
         return None
     import fcntl

@@ -14,5 +14,5 @@ def in_order(names: Iterable[str]) -> list[str]:
 
 
 def natural(name: str) -> list[tuple[int, str]]:
-    """Return the key by which `in_order` sorts."""
+    """Return a sort key that compares the digits in a name as numbers, so client2 precedes client10."""
     return [(int(part), "") if part.isdecimal() else (-1, part) for part in re.split(r"(\d+)", name)]

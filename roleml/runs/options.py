@@ -1,4 +1,7 @@
-"""The options that a user wrote in the short form. Tables and reports show them, not their expansion."""
+"""The options of `train` or `statistics` that runs have recorded.
+
+Tables and reports show these options, and not the configuration of actors that was generated from them.
+"""
 
 from __future__ import annotations
 
@@ -19,31 +22,38 @@ IN_SWEEP = "position_in_sweep"
 
 
 def compared_options(runs: Sequence[Run | None]) -> list[dict[str, Any]] | None:
-    """Return for each run the options that can change its result, or None unless all have the short form."""
-    described = [run for run in runs if run is not None and OPTIONS in run.details]
-    if len(described) < len(runs):
+    """Return for each run those options of `train` or `statistics` that can change its result.
+
+    The seed is left out. Return None if any run is None, or was started from a handwritten configuration.
+    """
+    recorded = [run for run in runs if run is not None and OPTIONS in run.details]
+    if len(recorded) < len(runs):
         return None
-    found = [
-        {
-            name: value
-            for name, value in run.details[OPTIONS].items()
-            if name not in ("seed", *TRAINING_NOT_COMPARED)
-        }
-        for run in described
-    ]
-    sections = [(run.settings or {}).get("experiment") or {} for run in described]
-    for options, section in zip(found, sections, strict=True):  # a flag may have replaced these options
-        options |= {name: section[name] for name in ("clock", "seeded_noise") if name in section}
-    lacking = {
-        name: value
-        for name, value in TRAINING_ABSENT_IN_OLD_RUNS.items()
-        if any(name in each for each in found)
-    }
-    found = [each | {name: lacking[name] for name in lacking if name not in each} for each in found]
-    checksums = [(run.settings or {}).get(DATA_CHECKSUM) for run in described]
-    sources = [repr([each.get(name) for name in ("data", "test", "validation")]) for each in found]
-    other_content = len(set(zip(sources, checksums, strict=True))) > len(set(sources))
-    for options, experiment, checksum in zip(found, sections, checksums, strict=True):
-        options |= {DATA_CHECKSUM: checksum} if other_content else {}
-        options |= {name: experiment[name] for name in ("devices", "commands") if experiment.get(name)}
-    return with_places(described, found)
+    all_options = [_options_that_change_results(run) for run in recorded]
+    for name, default in TRAINING_ABSENT_IN_OLD_RUNS.items():
+        if any(name in options for options in all_options):
+            for options in all_options:
+                options.setdefault(name, default)
+
+    checksums = [(run.settings or {}).get(DATA_CHECKSUM) for run in recorded]
+    paths = [repr([options.get(name) for name in ("data", "test", "validation")]) for options in all_options]
+    same_path_has_other_data = len(set(zip(paths, checksums, strict=True))) > len(set(paths))
+    for run, options, checksum in zip(recorded, all_options, checksums, strict=True):
+        if same_path_has_other_data:
+            options[DATA_CHECKSUM] = checksum
+        section = _experiment_section(run)
+        options |= {name: section[name] for name in ("devices", "commands") if section.get(name)}
+    return with_places(recorded, all_options)
+
+
+def _options_that_change_results(run: Run) -> dict[str, Any]:
+    """Return a run's recorded options, without the seed and without those like `workers`."""
+    ignored = ("seed", *TRAINING_NOT_COMPARED)
+    options = {name: value for name, value in run.details[OPTIONS].items() if name not in ignored}
+    section = _experiment_section(run)  # a flag may have replaced the following options
+    return options | {name: section[name] for name in ("clock", "seeded_noise") if name in section}
+
+
+def _experiment_section(run: Run) -> dict[str, Any]:
+    """Return the section `experiment` of a run's stored configuration, or {} if it has none."""
+    return (run.settings or {}).get("experiment") or {}

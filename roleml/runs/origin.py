@@ -1,4 +1,4 @@
-"""The origin of a run's numbers: its command, the application's code, and the versions of packages."""
+"""The provenance of a run: its command line, the user's code, and the versions of packages."""
 
 from __future__ import annotations
 
@@ -32,16 +32,19 @@ def command_line() -> str:
 
 
 def versions() -> dict[str, str]:
-    """Return the versions of RoleML, Python, and the installed packages that compute."""
+    """Return the versions of RoleML, Python, and installed machine-learning packages such as torch."""
     from importlib import metadata  # not needed by `roleml --help`
 
-    found = {"roleml": roleml.__version__, "build": build_id(), "python": platform.python_version()}
-    return found | {name: each.version for name in _PACKAGES for each in metadata.distributions(name=name)}
+    own_versions = {"roleml": roleml.__version__, "build": build_id(), "python": platform.python_version()}
+    return own_versions | {
+        name: package.version for name in _PACKAGES for package in metadata.distributions(name=name)
+    }
 
 
 def own_modules(sources: Iterable[str]) -> dict[str, bytes]:
-    """Return the content of the modules that were imported from these folders, by their relative paths."""
-    folders, found = tuple(sources), {}
+    """Return the source code of the modules imported so far from the folders `sources`, by relative path."""
+    folders = tuple(sources)
+    modules = {}
     for name, module in list(sys.modules.items()):
         file = getattr(module, "__dict__", {}).get("__file__")
         if not isinstance(file, str) or not file.startswith(folders) or name.split(".")[0] == "roleml":
@@ -49,30 +52,44 @@ def own_modules(sources: Iterable[str]) -> dict[str, bytes]:
         stem = Path(file).stem if name == "__main__" else name.replace(".", "/")
         for path in (f"{stem}.py", f"{stem}/__init__.py"):  # not those of an environment within the folder
             if any(Path(folder, path) == Path(file) for folder in folders) and Path(file).is_file():
-                found[path] = Path(file).read_bytes()
-    return dict(sorted(found.items()))
+                modules[path] = Path(file).read_bytes()
+    return dict(sorted(modules.items()))
 
 
 def describe_code(sources: Sequence[str], modules: Mapping[str, bytes]) -> dict[str, Any]:
-    """Return the `commit` of the application, whether it was `changed` since, and a `hash` of its modules.
+    """Identify the version of the user's code, as a dictionary with `commit`, `changed` and `hash`.
 
-    The first two are None outside of a Git repository. A module that Git does not track is a change.
+    `commit` is the Git commit, and `changed` is True for uncommitted changes or untracked modules. Both are
+    None outside of a Git repository. `hash` is that of the modules, or None without any.
+
+    Args:
+        sources: the folders of the user's code. Git runs in the first one.
+        modules: the source code of each module, by relative path.
     """
-    folder, changed = sources[0] if sources else ".", None
-    commit = _git(folder, "rev-parse", "HEAD")
+    folder = sources[0] if sources else "."
+    changed = None
+    commit = _run_git(folder, "rev-parse", "HEAD")
     if commit is not None:
-        patterns = [f":(top,glob)**/{path}" for path in modules if not Path(folder, path).exists()]
-        here = [path for path in modules if Path(folder, path).exists()]
-        untracked = (here and _git(folder, "ls-files", "--others", "--", *here)) or (
-            patterns and _git(folder, "ls-files", "--others", "--exclude-standard", "--", *patterns)
-        )
-        changed = bool(untracked or _git(folder, "status", "--porcelain", "--untracked-files=no"))
-    digest = hashlib.sha256(repr(dict(modules)).encode()).hexdigest()[:8] if modules else None
+        untracked = _has_untracked_files(folder, list(modules))
+        changed = bool(untracked or _run_git(folder, "status", "--porcelain", "--untracked-files=no"))
+    if modules:
+        digest = hashlib.sha256(repr(dict(modules)).encode()).hexdigest()[:8]
+    else:
+        digest = None
     return {"commit": commit, "changed": changed, "hash": digest}
 
 
+def _has_untracked_files(folder: str, paths: Sequence[str]) -> bool:
+    """Return True if Git does not track one of these files, in `folder` or elsewhere in its repository."""
+    in_folder = [path for path in paths if Path(folder, path).exists()]
+    if in_folder and _run_git(folder, "ls-files", "--others", "--", *in_folder):
+        return True
+    patterns = [f":(top,glob)**/{path}" for path in paths if path not in in_folder]
+    return bool(patterns and _run_git(folder, "ls-files", "--others", "--exclude-standard", "--", *patterns))
+
+
 def save_code(file: Path, modules: Mapping[str, bytes], digest: str) -> None:
-    """Add modules to an archive, in a folder that is named after their hash."""
+    """Add source files, given by relative path, to the zip archive `file`, in a folder named `digest`."""
     with replacing(file) as draft:
         if file.exists():
             draft.write_bytes(file.read_bytes())
@@ -82,10 +99,11 @@ def save_code(file: Path, modules: Mapping[str, bytes], digest: str) -> None:
                     archive.writestr(f"{digest}/{path}", content)
 
 
-def _git(folder: str, *arguments: str) -> str | None:
+def _run_git(folder: str, *arguments: str) -> str | None:
+    """Run a Git command in a folder, and return its output, or None if it fails or Git is missing."""
     command = ["git", "--no-optional-locks", "-C", folder, *arguments]
     try:
-        done = subprocess.run(command, input=b"", capture_output=True, check=True, timeout=_GIT_TIMEOUT_S)
+        process = subprocess.run(command, input=b"", capture_output=True, check=True, timeout=_GIT_TIMEOUT_S)
     except (OSError, subprocess.SubprocessError):
         return None
-    return done.stdout.decode(errors="replace").strip()
+    return process.stdout.decode(errors="replace").strip()

@@ -11,27 +11,39 @@ from roleml.runs.run import Run
 __all__ = ["AT_HUB", "SITE_CHECKSUMS", "place_of", "sites_with_other_data", "with_places"]
 
 #: the keys in the details of a submitted run for its number, owner and devices, and for each site's checksum
-AT_HUB, SITE_CHECKSUMS = "hub", "data_checksums"
+AT_HUB = "hub"
+SITE_CHECKSUMS = "data_checksums"
 #: Only local runs have the first setting, and the second has an effect only at a hub.
-_OF_ONE_PLACE = (DATA_CHECKSUM, "fleet")
+_PLACE_DEPENDENT_KEYS = (DATA_CHECKSUM, "fleet")
 
 
 def place_of(run: Run | None) -> str:
-    return "hub" if run is not None and AT_HUB in run.details else "local"
+    """Return "hub" for a run that was submitted to a hub with real devices, and "local" for any other."""
+    if run is not None and AT_HUB in run.details:
+        return "hub"
+    return "local"
 
 
 def with_places(runs: Sequence[Run | None], settings: Sequence[Any]) -> list[Any]:
-    """Add `place` to the settings of runs in different places, instead of the differences that it implies."""
+    """Return each run's settings, with a key `place` ("local" or "hub") if the runs differ in that.
+
+    Settings that differ only because of the place are removed, so that a comparison shows one difference.
+    `settings` has one configuration for each run.
+    """
     places = list(map(place_of, runs))
-    if len(set(places)) < 2 or not all(isinstance(each, Mapping) for each in settings):
+    if len(set(places)) < 2 or not all(isinstance(config, Mapping) for config in settings):
         return list(settings)
-    pairs = list(zip(places, settings, strict=True))
-    implied = [key for key in _OF_ONE_PLACE if len({(at, repr(each.get(key))) for at, each in pairs}) == 2]
-    return [{**{key: each[key] for key in each if key not in implied}, "place": at} for at, each in pairs]
+    placed = [{**config, "place": place} for config, place in zip(settings, places, strict=True)]
+    for key in _PLACE_DEPENDENT_KEYS:
+        variants = {(config["place"], repr(config.get(key))) for config in placed}
+        if len(variants) == 2:  # one value for each place
+            for config in placed:
+                config.pop(key, None)
+    return placed
 
 
 def sites_with_other_data(runs: Sequence[Run]) -> list[str]:
-    """Return the sites whose data are not the same in all of these runs."""
-    found = {pair for run in runs for pair in run.details.get(SITE_CHECKSUMS, {}).items()}
-    sites = [site for site, _ in found]
+    """Return the names of the devices whose data checksum is not the same in all of these runs at a hub."""
+    checksums = {pair for run in runs for pair in run.details.get(SITE_CHECKSUMS, {}).items()}
+    sites = [site for site, _ in checksums]
     return sorted({site for site in sites if sites.count(site) > 1})

@@ -6,11 +6,13 @@ from matplotlib.axes import Axes
 
 __all__ = ["FAINT", "GRID", "INK", "quiet"]
 
-GRID, INK, FAINT = "#e5e7eb", "#111827", "#6b7280"
+GRID = "#e5e7eb"
+INK = "#111827"
+FAINT = "#6b7280"
 
 
 def quiet(axes: Axes, label_size: int) -> None:
-    """Show only horizontal grid lines, behind the data, and a base line."""
+    """Style matplotlib axes with only horizontal grid lines, behind the data, and a base line."""
     axes.grid(axis="y", color=GRID)
     axes.set_axisbelow(True)
     axes.tick_params(colors=FAINT, length=0, labelsize=label_size)

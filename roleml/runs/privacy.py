@@ -21,15 +21,15 @@ __all__ = ["MODEL_EPSILON", "Guarantee", "guarantee_in", "record_guarantee"]
 
 #: the name of the whole model's epsilon in a result; it is infinite without a guarantee
 MODEL_EPSILON = "model_epsilon"
-_DETAIL = "privacy"
+_DETAILS_KEY = "privacy"
 _MODEL_FILES = ("model.safetensors", "model.npz")
 #: the default of the step `noise`, and of `RecordTrainer`
-_DELTA = 1e-5
+_DEFAULT_DELTA = 1e-5
 
 
 @dataclass(frozen=True)
 class Guarantee:
-    """The privacy that a model has spent in all its runs, if they had the same clients or records."""
+    """The (epsilon, delta) that a model has spent in all its runs, assuming the same clients or records."""
 
     #: None if there is no guarantee
     epsilon: float | None = None
@@ -41,42 +41,59 @@ class Guarantee:
     reason: str = ""
 
     def __str__(self) -> str:
+        """Return a sentence with the total privacy budget, or with the reason why there is no guarantee."""
         if self.epsilon is None:
             return f"the model as a whole has no guarantee, since {self.reason}"
-        earlier = "the earlier run" if self.runs == 2 else f"the {self.runs - 1} earlier runs"
+        if self.runs == 2:
+            earlier = "the earlier run"
+        else:
+            earlier = f"the {self.runs - 1} earlier runs"
         return f"with {earlier}, the model has spent epsilon {self.epsilon:.3g} and delta {self.delta:.3g}"
 
 
 def record_guarantee(run: Run) -> None:
-    """Add the epsilon of the whole model to a finished run, if the run's own one does not hold for it.
+    """Store the model's total differential-privacy budget in a finished run's result and details.
 
-    That is so if it began with a saved model, or if its noise was not secret.
+    This is only done if the run's own epsilon does not hold for the model: the run started from a saved
+    model, or its noise followed the seed. Without a guarantee, `model_epsilon` is infinite.
     """
-    if _own(run) is not None and (_first_model(run) is not None or _has_seeded_noise(run)):
-        whole = _whole(run)
-        run.details[_DETAIL] = asdict(whole)
-        run.result = {**run.result, MODEL_EPSILON: math.inf if whole.epsilon is None else whole.epsilon}
+    if _single_run_guarantee(run) is not None and (
+        _initial_model_file(run) is not None or _has_seeded_noise(run)
+    ):
+        total = _total_guarantee(run)
+        run.details[_DETAILS_KEY] = asdict(total)
+        run.result = {**run.result, MODEL_EPSILON: math.inf if total.epsilon is None else total.epsilon}
 
 
 def guarantee_in(run: Run) -> Guarantee | None:
-    """Return the guarantee that `record_guarantee` has added to a run, if any."""
-    stored = run.details.get(_DETAIL)
-    return Guarantee(**stored) if stored and value_at(run.result, MODEL_EPSILON) is not None else None
+    """Return the total privacy budget of a run's model, or None if `record_guarantee` has stored none."""
+    stored = run.details.get(_DETAILS_KEY)
+    if stored and value_at(run.result, MODEL_EPSILON) is not None:
+        return Guarantee(**stored)
+    return None
 
 
-def _whole(run: Run) -> Guarantee:
-    """Add up the epsilons and the deltas of a chain of runs (basic composition)."""
-    own, file = _own(run), _first_model(run)
+def _total_guarantee(run: Run) -> Guarantee:
+    """Add up the epsilons and deltas of a run and of the runs whose models it started from.
+
+    This is basic composition. If a run in the chain gives no guarantee, the result has only a `reason`.
+    """
+    own = _single_run_guarantee(run)
+    file = _initial_model_file(run)
     if own is None:
-        lack = "had no noise" if run.state == "complete" else "is not complete, and its cost is unknown"
-        return Guarantee(reason=f"the earlier run {run.folder.name} {lack}")
+        if run.state == "complete":
+            problem = "had no noise"
+        else:
+            problem = "is not complete, and its cost is unknown"
+        return Guarantee(reason=f"the earlier run {run.folder.name} {problem}")
     if _has_seeded_noise(run):
         return Guarantee(reason=f"the noise of the run {run.folder.name} followed its seed")
     if file is None:
         return own
-    if (earlier := _run_of(file, before=run)) is None:
+    earlier = _run_that_saved(file, before=run)
+    if earlier is None:
         return Guarantee(reason=f"no earlier run tells how its first model, {file.name}, was trained")
-    spent = guarantee_in(earlier) or _whole(earlier)
+    spent = guarantee_in(earlier) or _total_guarantee(earlier)
     if spent.epsilon is None or spent.delta is None:
         return spent
     if own.of != spent.of or own.epsilon is None or own.delta is None:
@@ -87,46 +104,59 @@ def _whole(run: Run) -> Guarantee:
 
 
 def _has_seeded_noise(run: Run) -> bool:
+    """Return True if a run's privacy noise followed its seed, so that it protects nothing."""
     return bool(value_at(run.settings, "experiment", "seeded_noise"))
 
 
-def _run_of(file: Path, before: Run) -> Run | None:
-    """Return the run that has saved a model. A run that has taken its folder later does not count."""
+def _run_that_saved(file: Path, before: Run) -> Run | None:
+    """Return the run in whose folder a model file is, or None if there is none.
+
+    The run must have begun earlier than the run `before`. A later one has only reused the folder.
+    """
     if file.name not in _MODEL_FILES or not holds_run(file.parent):
         return None
     try:
         run = Run.read(file.parent)
     except CommandError:
         return None
-    return run if datetime.fromisoformat(run.began) < datetime.fromisoformat(before.began) else None
+    if datetime.fromisoformat(run.began) < datetime.fromisoformat(before.began):
+        return run
+    return None
 
 
 # Runs of earlier versions have these facts only in their settings.
 
 
-def _own(run: Run) -> Guarantee | None:
-    """Return what a run itself has spent, or None if it names no epsilon of a known kind."""
-    if not isinstance(epsilon := value_at(run.result, "epsilon"), int | float):
+def _single_run_guarantee(run: Run) -> Guarantee | None:
+    """Return the privacy budget that this run alone has spent, without the runs that it started from.
+
+    Return None if it has no epsilon, or if its noise is not from the step `noise` or from DP-SGD.
+    """
+    epsilon = value_at(run.result, "epsilon")
+    if not isinstance(epsilon, int | float):
         return None
-    for role in _roles(run):
+    for role in _role_configs(run):
         for step in value_at(role, "options", "updates") or ():
-            if isinstance(noise := value_at(step, "noise"), Mapping):
-                return Guarantee(epsilon, noise.get("delta", _DELTA), "clients")
-    for role in _roles(run):
+            noise = value_at(step, "noise")
+            if isinstance(noise, Mapping):
+                return Guarantee(epsilon, noise.get("delta", _DEFAULT_DELTA), "clients")
+    for role in _role_configs(run):
         if value_at(role, "class") in ("record-trainer", SHORT_NAMES["record-trainer"]):
-            return Guarantee(epsilon, value_at(role, "options", "delta") or _DELTA, "records")
+            return Guarantee(epsilon, value_at(role, "options", "delta") or _DEFAULT_DELTA, "records")
     return None
 
 
-def _first_model(run: Run) -> Path | None:
-    """Return the file from which a role has loaded its model, as for `start_from`."""
-    for model in (value_at(role, "impl", "model") for role in _roles(run)):
+def _initial_model_file(run: Run) -> Path | None:
+    """Return the file from which a run loaded its initial model, as with `start_from`, or None."""
+    for model in (value_at(role, "impl", "model") for role in _role_configs(run)):
         file = value_at(model, "constructor", "options", "file") or value_at(model, "deserializer_source")
         if isinstance(file, str):
             return Path(os.path.abspath(unescaped(file)))
     return None
 
 
-def _roles(run: Run) -> Iterator[Any]:
+def _role_configs(run: Run) -> Iterator[Any]:
+    """Yield the configuration of each role in a run's settings."""
     for roles in (value_at(run.settings, "roles") or {}).values():
-        yield from roles.values() if isinstance(roles, Mapping) else ()
+        if isinstance(roles, Mapping):
+            yield from roles.values()

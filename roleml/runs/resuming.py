@@ -1,4 +1,4 @@
-"""The note in a folder of checkpoints that says which run saved them, and with which settings."""
+"""The file `settings.json` in a checkpoint folder, which says which run saved it, with which settings."""
 
 from __future__ import annotations
 
@@ -41,7 +41,10 @@ class Saved:
 
     @staticmethod
     def read(folder: Path) -> Saved | None:
-        """Return the note of a folder. Earlier versions left none. Raises CommandError if it is damaged."""
+        """Read `settings.json` from a checkpoint folder. Raises CommandError if it is damaged.
+
+        Return None if the file is missing, as with the checkpoints of earlier versions.
+        """
         try:
             return Saved(**json.loads((folder / NOTE).read_text(encoding="utf-8")))
         except FileNotFoundError:
@@ -51,24 +54,27 @@ class Saved:
             raise CommandError(text) from error
 
     def write(self, folder: Path) -> None:
-        """Replace the note of a folder."""
+        """Write these settings to `settings.json` in a checkpoint folder, replacing the file atomically."""
         folder.mkdir(parents=True, exist_ok=True)
         replace_text(folder / NOTE, json.dumps(asdict(self), indent=2) + "\n")
 
     def find_run(self, folder: Path) -> Run | None:
-        """Return the run of the checkpoints in `folder`. A copy of checkpoints has none."""
+        """Return the run that saved the checkpoints in `folder`, or None if it is gone or they are a copy."""
         parent = Path(os.path.normpath(folder / self.parent))
-        found = runs_in(parent) if self.run and parent.is_dir() else []
-        own = (self.run, os.path.relpath(folder, parent))
-        return next((run for run in found if (run.id, run.details.get("checkpoint")) == own), None)
+        if not self.run or not parent.is_dir():
+            return None
+        for run in runs_in(parent):
+            if run.id == self.run and run.details.get("checkpoint") == os.path.relpath(folder, parent):
+                return run
+        return None
 
     def require_same(self, now: Saved, folder: Path, *, derived: Collection[str] = ()) -> None:
-        """Raise CommandError if a run with other settings would continue from the checkpoints in `folder`.
+        """Raise CommandError if the settings `now` differ from those of the checkpoints in `folder`.
 
         `derived` has the names of the settings that RoleML has derived from the data and the model. If only
         these differ, the user has nothing to restore.
         """
-        changes = {text: names for names, text in self._changes(now, folder)}
+        changes = {text: names for names, text in self._changed_settings(now, folder)}
         if not changes:
             return
         listed = "; ".join(changes)
@@ -83,28 +89,34 @@ class Saved:
             "these settings to resume, or choose another folder for checkpoints to begin a new run"
         )
 
-    def _changes(self, now: Saved, folder: Path) -> Iterator[tuple[tuple[str, ...], str]]:
-        """Yield the keys of each setting that has changed, with a text about the change."""
+    def _changed_settings(self, now: Saved, folder: Path) -> Iterator[tuple[tuple[str, ...], str]]:
+        """Yield each change from these settings to `now` that forbids resuming the checkpoints in `folder`.
+
+        A change is the setting's key path, and a text such as "lr was 0.1, and is 0.2". More rounds, other
+        commands and moved folders are allowed.
+        """
         other_command = commands_of(self.settings) != commands_of(now.settings)
-        written = [names for names, _ in differing([self.given, now.given])]
+        changed_by_user = [names for names, _ in differing([self.given, now.given])]
         if self.seed != now.seed:
             yield ("seed",), f"seed was {self.seed}, and is {now.seed}"
         settings = relevant(now.settings)
         earlier = with_moved_paths(relevant(self.settings), settings, [folder, Path.cwd()])
         for names, values in differing([earlier, settings]):
             is_rounds = names[-2:] in (("options", "rounds"), ("federated", "rounds"))
-            if names == _COMMANDS or (is_rounds and (other_command or _grows(values))):
+            if names == _COMMANDS or (is_rounds and (other_command or _has_increased(values))):
                 continue
             if names[-1] == "seed" and self.seed != now.seed:
                 continue
-            if MISSING in values and not any(names[: len(each)] == each[: len(names)] for each in written):
+            if MISSING in values and not any(
+                names[: len(each)] == each[: len(names)] for each in changed_by_user
+            ):
                 continue  # a newer version of a class has another option, which nobody has set
             before, after = labels(values)
             yield names, f"{'.'.join(Setting(names, (), None).plain)} was {before}, and is {after}"
 
 
 def cannot_continue(folder: Path, reason: str) -> CommandError:
-    """Return the error for checkpoints whose run would not be the same run if it were continued."""
+    """Build the error that says why the checkpoints in a folder cannot be resumed, and what to do instead."""
     return CommandError(
         f"the run of the checkpoints in {shown_path(folder)} cannot be continued: {reason}. To train its "
         "model further in a new run, pass the folder of the run as 'start_from', and choose another folder "
@@ -113,9 +125,10 @@ def cannot_continue(folder: Path, reason: str) -> CommandError:
 
 
 def commands_of(settings: Any) -> list[list[str]]:
-    """Return the words of each command of an experiment."""
+    """Return the lines of `experiment.commands` in a run configuration, each split into words."""
     return [line.split() for line in ((settings or {}).get("experiment") or {}).get("commands") or ()]
 
 
-def _grows(values: Sequence[Any]) -> bool:
-    return all(isinstance(each, int) for each in values) and values[0] < values[1]
+def _has_increased(old_and_new: Sequence[Any]) -> bool:
+    """Return True if both values are integers, and the second is larger."""
+    return all(isinstance(value, int) for value in old_and_new) and old_and_new[0] < old_and_new[1]

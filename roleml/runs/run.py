@@ -53,7 +53,7 @@ _NOT_SAVED = ("folder", "earlier", "_held", "_expected")
 
 @dataclass
 class Run:
-    """The description of a run.
+    """The metadata of a run, as stored in `run.json`: its id, state, settings, result and provenance.
 
     :meth:`begin` and :meth:`resume` return a run that owns its folder until :meth:`end`. As a context
     manager, it ends as complete, as interrupted by a `KeyboardInterrupt`, or as failed with any other error.
@@ -127,17 +127,29 @@ class Run:
         sources: Sequence[str] = (),
         modules: Mapping[str, bytes] | None = None,
     ) -> Run:
-        """Continue the run in a folder, perhaps with new settings. Raises as `begin` and `read`."""
+        """Lock the folder of an existing run, mark the run as running again, and return it.
+
+        `settings` replaces the stored configuration, unless it is None. The other arguments are those of
+        `begin`.
+
+        Raises:
+            CommandError: the folder has no readable run, or another run is writing to it.
+            OSError: the folder cannot be written.
+        """
         with ExitStack() as stack:
             stack.enter_context(locked(folder))
             run = Run.read(folder.absolute())
             if run.state == "complete":
-                if settings is None or _as_json(plain(settings)) == _as_json(run.settings):
+                if settings is None or _canonical_json(plain(settings)) == _canonical_json(run.settings):
                     run._expected = run.result
-                run._end_keeping(restore=False)  # if its process was killed in between
+                run._clear_leftover_backups(restore=False)  # if its process was killed in between
                 run.details[COMPLETED] = {"ended": run.ended or run.began, "result": run.result}
-            run.state, run.reason, run.ended, run.result = "running", None, None, None
-            run.settings = run.settings if settings is None else plain(settings)
+            run.state = "running"
+            run.reason = None
+            run.ended = None
+            run.result = None
+            if settings is not None:
+                run.settings = plain(settings)
             run.resumed.append(run._record_origin(sources, modules))
             run.save()
             (folder / OUTCOME).unlink(missing_ok=True)
@@ -148,10 +160,13 @@ class Run:
     def begin_or_resume(
         folder: Path, name: str, settings: Any = None, *, resume: bool = True, keep: Collection[Path] = ()
     ) -> Run:
-        """Continue the run in a folder if it has this name and these settings, or else begin one."""
+        """Resume the run in a folder if it has this name and these settings, or else begin a new one there.
+
+        With `resume=False`, always begin a new one. The paths in `keep` stay when the old run is moved away.
+        """
         if resume and holds_run(folder):
             run = Run.read(folder)
-            is_same = run.name == name and _as_json(run.settings) == _as_json(plain(settings))
+            is_same = run.name == name and _canonical_json(run.settings) == _canonical_json(plain(settings))
             if is_same or (run.name, run.settings) == ("", None):  # or an earlier version's
                 return Run.resume(folder)
         return Run.begin(folder, name=name, settings=settings, keep=keep)
@@ -162,42 +177,48 @@ class Run:
         if not holds_run(folder):
             raise CommandError(f"there is no run in {folder}; 'roleml runs' lists them")
         if not (folder / RUN).exists():
-            return _without_description(folder)
+            return _infer_run_from_files(folder)
         abandoned = is_abandoned(folder)  # before and after reading, since a run may end or begin meanwhile
         try:
             run = Run.of_json(_read_json(folder / RUN), folder)
         except (TypeError, ValueError) as error:
             raise CommandError(f"{folder / RUN} cannot be read: {error}") from error
         if run.state == "running" and abandoned and is_abandoned(folder):
-            run.state, run.reason = "interrupted", "its process is gone"
+            run.state = "interrupted"
+            run.reason = "its process is gone"
         return run
 
     @staticmethod
     def of_json(content: Mapping[str, Any], folder: Path = Path()) -> Run:
-        """Return the run that :meth:`to_json` described. Raises ValueError or TypeError for other data."""
+        """Build a run from the content of `run.json`. Raises ValueError or TypeError for other data."""
         if content.get("format") != FORMAT or content.get("state") not in get_args(State):
             raise ValueError("it does not describe a run of this version of RoleML")
         datetime.fromisoformat(content.get("began", ""))
-        return Run(folder, **{name: content[name] for name in _saved_names() if name in content})
+        return Run(folder, **{name: content[name] for name in _saved_field_names() if name in content})
 
     def to_json(self) -> dict[str, Any]:
-        """Return the content of `run.json`."""
-        content = {"format": FORMAT, **{name: plain(getattr(self, name)) for name in _saved_names()}}
+        """Return the content of `run.json`. Of a very large result, only the numbers are included."""
+        content = {"format": FORMAT, **{name: plain(getattr(self, name)) for name in _saved_field_names()}}
         if len(str(content["result"])) > _LONGEST_RESULT:  # such as a model; outcome.json has all of it
-            entries = content["result"].items() if isinstance(self.result, Mapping) else ()
-            content["result"] = {
-                name: each for name, each in entries if isinstance(each, int | float)
-            } or None
+            numbers = {}
+            if isinstance(self.result, Mapping):
+                numbers = {
+                    name: value for name, value in content["result"].items() if isinstance(value, int | float)
+                }
+            content["result"] = numbers or None
         return content
 
     @property
     def time(self) -> float:
         """The time of the last start or continuation, in seconds since 1970."""
-        return _seconds(self.resumed[-1]["began"] if self.resumed else self.began)
+        return _parse_iso_time(self.resumed[-1]["began"] if self.resumed else self.began)
 
     @property
     def is_virtual(self) -> bool:
-        """True if the times in the record and in the logs are simulated. Those of this class are real."""
+        """True if the run used the virtual clock, so that its metrics and logs have simulated times.
+
+        `began`, `ended` and `time` are always real.
+        """
         return str(value_at(self.settings, "experiment", "clock")).lower() == "virtual"
 
     @property
@@ -208,50 +229,72 @@ class Run:
 
     @property
     def earlier_files(self) -> EarlierFiles | None:
-        """The place for the files of the last complete end, if the run was continued after one."""
-        if not isinstance(completed := self.details.get(COMPLETED), Mapping):
+        """The backups of the files with which the run last completed.
+
+        None unless it was resumed after that.
+        """
+        completed = self.details.get(COMPLETED)
+        if not isinstance(completed, Mapping):
             return None
         digest = hashlib.sha256(repr((self.id, completed.get("ended"))).encode()).hexdigest()
         return EarlierFiles(f".earlier-{digest[:8]}")
 
     def repeats(self) -> bool:
-        """Tell whether the run was complete with the same settings, and has got another result since."""
-        return self._expected is not None and json.dumps(self._expected) != json.dumps(
-            self.to_json()["result"]
-        )
+        """Return True if resuming a complete run with unchanged settings has produced a different result.
+
+        Such a run had nothing left to do, so a new result means that it has repeated its work.
+        """
+        if self._expected is None:
+            return False
+        return json.dumps(self._expected) != json.dumps(self.to_json()["result"])
 
     def keep_earlier(self, files: Iterable[Path]) -> None:
-        """If this run was complete before, put these files back unless it ends as complete again."""
-        if (earlier := self.earlier_files) is None:
+        """Back up these files of a resumed run, and restore them at its end unless it completes again.
+
+        This does nothing for a run that has never been complete.
+        """
+        earlier = self.earlier_files
+        if earlier is None:
             return
 
-        def end(file: Path, kind: object, *_: object) -> None:
-            (earlier.discard if kind is None and self.state == "complete" else earlier.restore)(file)
+        def discard_or_restore(file: Path, error_type: object, *_: object) -> None:
+            """Delete a file's backup if the run has completed without an error, and otherwise restore it."""
+            if error_type is None and self.state == "complete":
+                earlier.discard(file)
+            else:
+                earlier.restore(file)
 
-        for file in dict.fromkeys(Path(os.path.realpath(each)) for each in files):
+        for file in dict.fromkeys(Path(os.path.realpath(path)) for path in files):
             earlier.keep(file)
-            self._held.push(partial(end, file))
+            self._held.push(partial(discard_or_restore, file))
 
-    def _end_keeping(self, *, restore: bool) -> None:
-        """Restore or discard the files that a killed process has kept in the folder."""
-        if (earlier := self.earlier_files) is not None:
+    def _clear_leftover_backups(self, *, restore: bool) -> None:
+        """Restore or delete the file backups that a killed process has left in the run folder."""
+        earlier = self.earlier_files
+        if earlier is not None:
             for file in earlier.kept_in(self.folder):
-                (earlier.restore if restore else earlier.discard)(file)
+                if restore:
+                    earlier.restore(file)
+                else:
+                    earlier.discard(file)
 
     def save(self) -> None:
         """Write `run.json`."""
         replace_text(self.folder / RUN, json.dumps(self.to_json(), indent=2, ensure_ascii=False) + "\n")
 
     def end(self, state: State = "complete", reason: str | None = None) -> None:
-        """Save the final state, and release the folder."""
+        """Write the final state to `run.json`, and release the folder's lock. `reason` explains a failure."""
         with self._held:
-            self.state, self.reason, self.ended = state, reason, _text(datetime.now())
+            self.state = state
+            self.reason = reason
+            self.ended = _to_iso_time(datetime.now())
             self.save()
 
     def __enter__(self) -> Run:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        """End a run that is still running: as complete, as interrupted by Ctrl-C, or as failed."""
         if self.state != "running":
             return
         if error is None:
@@ -262,41 +305,62 @@ class Run:
             self.end("failed", with_frames(f"{type(error).__name__}: {error}", error))
 
     def _record_origin(self, sources: Sequence[str], modules: Mapping[str, bytes] | None) -> dict[str, Any]:
+        """Save the user's code in `code.zip`. Return the time, the command, and all versions.
+
+        `modules` has the source code by path. If it is None, all modules imported from the folders `sources`
+        count.
+        """
         imported = origin.own_modules(sources)
-        modules = imported if modules is None else modules
+        if modules is None:
+            modules = imported
         code = origin.describe_code(sources, modules)
         if imported or modules:  # the archive also has the program that has begun the run
             origin.save_code(self.folder / CODE, {**imported, **modules}, code["hash"] or "program")
-        command, versions = origin.command_line(), origin.versions()
-        return {"began": _text(datetime.now()), "command": command, "code": code, "versions": versions}
+        command = origin.command_line()
+        versions = origin.versions()
+        return {"began": _to_iso_time(datetime.now()), "command": command, "code": code, "versions": versions}
 
 
 def set_aside(folder: Path, keep: Collection[Path] = ()) -> Path | None:
-    """Move the run of a folder beside it, and return its new place, if there is one. Needs the lock."""
+    """Make room for a new run by moving the old one to `<folder>.<its start time>`, except for `keep`.
+
+    Return the new folder, or None if there was no run. The caller must hold the folder's lock.
+    """
     if not holds_run(folder):
         return None
     try:
         run = Run.read(folder)
     except CommandError:
         return move_run(folder, "damaged", (0, 0), keep)
-    run._end_keeping(restore=run.state != "complete")
-    began = _seconds(run.began)
-    ended = _seconds(run.ended) if run.ended and (folder / RUN).exists() else math.inf
+    run._clear_leftover_backups(restore=run.state != "complete")
+    began = _parse_iso_time(run.began)
+    if run.ended and (folder / RUN).exists():
+        ended = _parse_iso_time(run.ended)
+    else:
+        ended = math.inf
     suffix = datetime.fromtimestamp(began).strftime("%Y%m%d-%H%M%S")
     return move_run(folder, suffix, (began - _FILE_CLOCK_S, ended + _FILE_CLOCK_S), keep)
 
 
-def _without_description(folder: Path) -> Run:
-    """Describe a folder that an earlier version wrote, or a recorder role of the application."""
+def _infer_run_from_files(folder: Path) -> Run:
+    """Reconstruct the metadata of a run whose folder has no `run.json`, from its other files.
+
+    Earlier versions wrote such folders, and so does a recorder role of the application.
+    """
     from roleml.shared.yaml_files import load_yaml
 
-    times, outcome = _read_json(folder / "actors.json"), _read_json(folder / OUTCOME)
+    times = _read_json(folder / "actors.json")
+    outcome = _read_json(folder / OUTCOME)
     began = times.get("began") or min(file.lstat().st_mtime for file in folder.iterdir())
     run = Run(folder, hashlib.sha256(repr((began, folder.resolve().name)).encode()).hexdigest()[:8])
-    run.state = "complete" if outcome or "ended" in times or not times else "interrupted"
-    run.began, run.result = _text(datetime.fromtimestamp(began)), outcome.get("result")
+    if outcome or "ended" in times or not times:
+        run.state = "complete"
+    else:
+        run.state = "interrupted"
+    run.began = _to_iso_time(datetime.fromtimestamp(began))
+    run.result = outcome.get("result")
     if "ended" in times:
-        run.ended = _text(datetime.fromtimestamp(times["ended"]))
+        run.ended = _to_iso_time(datetime.fromtimestamp(times["ended"]))
     if (folder / CONFIG).exists():
         with reading(folder / CONFIG):
             run.settings = plain(load_yaml(folder / CONFIG))
@@ -306,24 +370,30 @@ def _without_description(folder: Path) -> Run:
 
 
 def _read_json(file: Path) -> dict[str, Any]:
+    """Read a JSON object, or return {} if the file is missing. Raises CommandError if it is unreadable."""
     try:
-        return dict(json.loads(file.read_text(encoding="utf-8"))) if file.exists() else {}
+        if not file.exists():
+            return {}
+        return dict(json.loads(file.read_text(encoding="utf-8")))
     except (OSError, TypeError, ValueError) as error:
         raise CommandError(f"{file} cannot be read: {error}") from error
 
 
-def _saved_names() -> list[str]:
+def _saved_field_names() -> list[str]:
+    """Return the names of the fields of `Run` that are stored in `run.json`."""
     return [each.name for each in fields(Run) if each.name not in _NOT_SAVED]
 
 
-def _text(time: datetime) -> str:
+def _to_iso_time(time: datetime) -> str:
+    """Format a time in ISO 8601, with milliseconds and the local time zone."""
     return time.astimezone().isoformat(timespec="milliseconds")
 
 
-def _seconds(text: str) -> float:
+def _parse_iso_time(text: str) -> float:
+    """Convert a time in ISO 8601 to seconds since 1970."""
     return datetime.fromisoformat(text).timestamp()
 
 
-def _as_json(settings: Any) -> str:
-    """Return a text by which settings are compared. In it, the count 1 differs from the share 1.0."""
+def _canonical_json(settings: Any) -> str:
+    """Return settings as JSON with sorted keys, for comparing. Unlike `==`, this tells 1 from 1.0."""
     return json.dumps(settings, sort_keys=True)

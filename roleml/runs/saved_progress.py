@@ -31,7 +31,7 @@ _STARTERS = (Conductor, ClientInitiator, ServerInitiator)
 
 @dataclass(frozen=True)
 class SavedProgress:
-    """The answer to the question whether a run can continue."""
+    """The finding whether a resumed run will continue from its checkpoints, or repeat its rounds."""
 
     #: false if no role that leads the work has saved its state, so the work begins again
     continues: bool = True
@@ -39,7 +39,7 @@ class SavedProgress:
     unsaved: list[str] = field(default_factory=list)
 
     def warning(self) -> str | None:
-        """Return what a user who resumes must know, if anything."""
+        """Return a warning that resuming restarts all rounds or some roles, or None if all roles continue."""
         names = ", ".join(self.unsaved)
         if not self.continues:
             return (
@@ -55,8 +55,8 @@ class SavedProgress:
         return None
 
 
-class _Part(NamedTuple):
-    """The saved part of a role."""
+class _SavedRole(NamedTuple):
+    """A summary of what a checkpoint holds for one role."""
 
     #: false if it only has elements
     has_state: bool
@@ -65,33 +65,43 @@ class _Part(NamedTuple):
 
 
 def saved_progress(actors: Iterable[Mapping[str, Any]], folders: Mapping[str, Path]) -> SavedProgress:
-    """Compare the roles in the complete configurations of actors with the checkpoints in their `folders`.
+    """Find out whether a resumed run will continue from its checkpoints, and which roles will start anew.
 
     A configuration or checkpoint with errors counts as continuing, since its actor will report them. So
     does the checkpoint of an actor whose roles are deployed later.
+
+    Args:
+        actors: the configuration of each actor, with its roles.
+        folders: the checkpoint folder of each actor, by its name.
     """
     hosts: dict[str, list[Mapping[str, Any]]] = defaultdict(list)
-    bare = []
+    without_roles = []
     for config in actors:
-        bare += [] if config.get("roles") else [config["name"]]
+        if not config.get("roles"):
+            without_roles.append(config["name"])
         for role in config.get("roles") or ():
             hosts[role].append(config)
     with suppress(CheckpointError, ConfigError):
-        if any(_parts(folders.get(name), name) for name in bare):
+        if any(_read_saved_roles(folders.get(name), name) for name in without_roles):
             return SavedProgress()
-        return _compare(hosts, cache(lambda actor: _parts(folders.get(actor), actor)))
+        return _assess_checkpoints(hosts, cache(lambda actor: _read_saved_roles(folders.get(actor), actor)))
     return SavedProgress()
 
 
-def _compare(
-    hosts: Mapping[str, Sequence[Mapping[str, Any]]], parts_of: Callable[[str], Mapping[str, _Part]]
+def _assess_checkpoints(
+    hosts: Mapping[str, Sequence[Mapping[str, Any]]],
+    saved_roles_of: Callable[[str], Mapping[str, _SavedRole]],
 ) -> SavedProgress:
-    """Find out whether a role that leads the work has saved its state.
+    """Find out whether the role that drives the rounds has a checkpoint, and which roles lack one.
 
-    A role may lead if it has `run()`, if only one actor has it, or if it is a member of a Conductor. It does
-    not if its saved tasks show that it works for another role, as a trainer does.
+    A role may drive the rounds if it has `run()`, if only one actor has it, or if a Conductor commands it. It
+    does not if its saved tasks show that it works for another role, as a trainer does.
+
+    Args:
+        hosts: for each role name, the configurations of the actors that have this role.
+        saved_roles_of: returns the roles in the checkpoint of the actor with a given name.
     """
-    builders = {role: _checked(configs[0]) for role, configs in hosts.items()}
+    builders = {role: _checked_builder(configs[0]) for role, configs in hosts.items()}
     classes = {role: builder.roles[role].role_class or Role for role, builder in builders.items()}
     conductors = {role for role, cls in classes.items() if issubclass(cls, Conductor)}
     runnables = {role for role, cls in classes.items() if issubclass(cls, Runnable)}
@@ -101,35 +111,41 @@ def _compare(
         for members in builders[role].relationships.values()
         for member in members
     }
-    continues, unsaved = False, []
+    continues = False
+    unsaved = []
     for role, cls in classes.items():
-        runs, is_single = role in runnables and not issubclass(cls, _STARTERS), len(hosts[role]) == 1
-        part = next(filter(None, (parts_of(config["name"]).get(role) for config in hosts[role])), None)
-        if part is not None and (part.has_state or not (runs or is_single)):
-            works_for_others = part.callers and part.callers.isdisjoint(
-                runnables if is_single else conductors
-            )
-            continues |= part.has_state and (
-                runs or ((is_single or role in commanded) and not works_for_others)
-            )
-        elif "model" in cls.elements or (runs and not issubclass(cls, Stateful)):
-            unsaved += [] if getattr(cls, "needs_no_checkpoint", False) else [role]
+        has_own_loop = role in runnables and not issubclass(cls, _STARTERS)
+        is_single = len(hosts[role]) == 1
+        checkpoints = (saved_roles_of(config["name"]).get(role) for config in hosts[role])
+        saved = next(filter(None, checkpoints), None)
+        if saved is not None and saved.has_state:
+            starters = runnables if is_single else conductors
+            works_for_others = saved.callers and saved.callers.isdisjoint(starters)
+            may_lead = is_single or role in commanded
+            if has_own_loop or (may_lead and not works_for_others):
+                continues = True
+        elif saved is None or has_own_loop or is_single:
+            loses_state = "model" in cls.elements or (has_own_loop and not issubclass(cls, Stateful))
+            if loses_state and not getattr(cls, "needs_no_checkpoint", False):
+                unsaved.append(role)
     return SavedProgress(continues, unsaved)
 
 
-def _parts(folder: Path | None, actor: str) -> dict[str, _Part]:
+def _read_saved_roles(folder: Path | None, actor: str) -> dict[str, _SavedRole]:
+    """Read an actor's checkpoint, and summarise it for each role. Return {} if there is no checkpoint."""
     if folder is None or not (folder / f"{actor}{SUFFIX}").exists():
         return {}
     return {
-        role: _Part(
-            bool(part["answers"]) or "state" in part,
-            frozenset(caller[1] for caller, _, _ in part["answers"]) - {role},
+        role: _SavedRole(
+            bool(saved["answers"]) or "state" in saved,
+            frozenset(caller[1] for caller, _, _ in saved["answers"]) - {role},
         )
-        for role, part in Checkpoints(folder, actor, {}, Elements(), resume=True).waiting.items()
+        for role, saved in Checkpoints(folder, actor, {}, Elements(), resume=True).waiting.items()
     }
 
 
-def _checked(config: Mapping[str, Any]) -> ActorBuilder:
+def _checked_builder(config: Mapping[str, Any]) -> ActorBuilder:
+    """Return a builder with an actor's configuration loaded. Raises ConfigError if that is invalid."""
     builder = ActorBuilder()
     builder.load_config(config)
     builder.check()

@@ -22,12 +22,12 @@ if TYPE_CHECKING:
 __all__ = ["Setting", "SettingError", "replaced", "settings", "with_settings"]
 
 #: The sections with a mapping or list of actors. A role's settings are the same for all of its actors.
-_OF_ACTORS = ("roles", "profiles")
+_ACTOR_SECTIONS = ("roles", "profiles")
 #: The keys that name a class or function, and those of its arguments.
-_CALLED = ("class", "type", "constructor")
-_ARGUMENTS = ("options", "constructor_args")
+_CALLABLE_KEYS = ("class", "type", "constructor")
+_ARGUMENT_KEYS = ("options", "constructor_args")
 _ELEMENTS = "impl"
-_SAY_NOTHING = ("roles", "experiment", _ELEMENTS, "constructor", "type", *_ARGUMENTS)
+_STRUCTURAL_KEYS = ("roles", "experiment", _ELEMENTS, "constructor", "type", *_ARGUMENT_KEYS)
 #: The number of alternatives that an error lists.
 _MOST_SHOWN = 6
 
@@ -39,7 +39,7 @@ class SettingError(RoleMLError, ValueError):
 
 
 class Setting(NamedTuple):
-    """A value of a configuration, or an argument that it can have."""
+    """A value in a nested configuration, with the keys that lead to it. It may be an unset argument."""
 
     #: the keys, with the names of actors instead of their positions in lists
     names: tuple[str, ...]
@@ -48,26 +48,37 @@ class Setting(NamedTuple):
 
     @property
     def shared(self) -> tuple[str, ...]:
-        """The names without the actor."""
-        return self.names[2:] if self.names[0] in _OF_ACTORS and len(self.names) > 2 else self.names
+        """The key path without the actor: `trainer.options.lr` for `roles.client1.trainer.options.lr`."""
+        if self.names[0] in _ACTOR_SECTIONS and len(self.names) > 2:
+            return self.names[2:]
+        return self.names
 
     @property
     def plain(self) -> tuple[str, ...]:
-        """The names without the actor, and without keys that say nothing, such as `options`."""
-        *around, last = self.shared
-        return (*(name for name in around if name not in _SAY_NOTHING), last)
+        """The key path for display, without the actor and structural keys like `options`: `(trainer, lr)`."""
+        *parents, last = self.shared
+        return (*(name for name in parents if name not in _STRUCTURAL_KEYS), last)
 
     def called(self, text: str) -> bool:
-        """Tell whether a text has the last name, and perhaps some of the others, in their order."""
-        return _leads(text, self.names)
+        """Return True if a dotted name such as `trainer.lr` abbreviates this setting's key path.
+
+        The name must end with the last key. It may skip any of the others, but must keep their order.
+        """
+        return _abbreviates(text, self.names)
 
     def within(self, text: str) -> bool:
-        """Tell whether a text is such a name of this value, or of one around it. The empty text is."""
-        return not text or any(_leads(text, self.names[: i + 1]) for i in range(len(self.names)))
+        """Return True if a dotted name abbreviates the key path of this setting or of one of its parents.
+
+        The empty name matches every setting.
+        """
+        return not text or any(_abbreviates(text, self.names[: i + 1]) for i in range(len(self.names)))
 
 
 def settings(config: Any, names: tuple[str, ...] = (), path: KeyPath = ()) -> Iterator[Setting]:
-    """Yield all values within a configuration, each after those around it."""
+    """Walk a nested configuration, and yield each value with its key path, parents first.
+
+    `names` and `path` are for the recursion: they are the keys that lead to `config`.
+    """
     if names:
         yield Setting(names, path, config)
     if isinstance(config, Mapping):
@@ -83,15 +94,20 @@ class _Configured(Protocol):
     """A configuration with its positions in files, and the folders of its classes, as in an `Experiment`."""
 
     @property
-    def config(self) -> Mapping[str, Any]: ...
+    def config(self) -> Mapping[str, Any]:
+        """The run configuration, with all actors and roles."""
+
     @property
-    def marks(self) -> Marks | None: ...
+    def marks(self) -> Marks | None:
+        """The position of each value in the YAML files, or None if the configuration is not from a file."""
+
     @property
-    def sources(self) -> list[str]: ...
+    def sources(self) -> list[str]:
+        """The folders from which the user's classes are imported."""
 
 
 def with_settings(experiment: _Configured, values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the configuration of an experiment with other values of some settings.
+    """Return an experiment's configuration with overrides such as `{"trainer.lr": 0.1}`, as for `--set`.
 
     Raises:
         SettingError: a name fits no setting, or several.
@@ -99,89 +115,106 @@ def with_settings(experiment: _Configured, values: Mapping[str, Any]) -> dict[st
     config = dict(experiment.config)
     with importing_from(experiment.sources):
         for name, value in values.items():
-            for setting in _find(name, config, experiment.marks):
+            for setting in _resolve_name(name, config, experiment.marks):
                 config = replaced(config, setting.path, value)
     return config
 
 
-def _find(name: str, config: Mapping[str, Any], marks: Marks | None) -> Sequence[Setting]:
-    """Return the places of a setting. There are several if the file has it once, for several roles."""
-    known = list(settings(config))
-    places = _places(name, known, marks)
+def _resolve_name(name: str, config: Mapping[str, Any], marks: Marks | None) -> Sequence[Setting]:
+    """Return the configuration values that an abbreviated name such as `trainer.lr` refers to.
+
+    There are several if the YAML file has the value once for several roles, which the file positions in
+    `marks` show. Raises SettingError if the name is unknown or ambiguous.
+    """
+    all_settings = list(settings(config))
+    places = _matching_groups(name, all_settings, marks)
     if len(places) == 1:
         return places[0]
     if not places:
-        raise SettingError(f"the configuration has no {name!r}{_hint(name, known, marks)}")
-    shown = [repr(_shortest(each, known, marks)) for each in places[:_MOST_SHOWN]]
+        raise SettingError(
+            f"the configuration has no {name!r}{_unknown_name_hint(name, all_settings, marks)}"
+        )
+    alternatives = [repr(_shortest_name(place, all_settings, marks)) for place in places[:_MOST_SHOWN]]
     if len(places) > _MOST_SHOWN:
-        shown.append(f"one of {len(places) - _MOST_SHOWN} others")
-    raise SettingError(f"{name!r} is ambiguous; write {' or '.join(shown)}")
+        alternatives.append(f"one of {len(places) - _MOST_SHOWN} others")
+    raise SettingError(f"{name!r} is ambiguous; write {' or '.join(alternatives)}")
 
 
-def _places(name: str, known: Sequence[Setting], marks: Marks | None) -> list[list[Setting]]:
-    """Return all settings that a name fits, grouped by place.
+def _matching_groups(name: str, all_settings: Sequence[Setting], marks: Marks | None) -> list[list[Setting]]:
+    """Return the settings that an abbreviated name matches, in groups that count as one setting.
 
-    Settings have the same place if they are at one position in a file, or in one role at several actors.
+    Settings count as one if they are at the same position in the YAML file (see `marks`), or in the same role
+    at several actors. More than one group means that the name is ambiguous.
     """
-    found = [each for each in known if each.called(name)]
+    matches = [each for each in all_settings if each.called(name)]
     if "." in name:  # a complete name fits best
-        found = [each for each in found if ".".join(each.names).endswith(f".{name}")] or found
+        matches = [each for each in matches if ".".join(each.names).endswith(f".{name}")] or matches
     groups: list[tuple[set[Any], list[Setting]]] = []
-    for setting in found or _arguments(name, known):
+    for setting in matches or _unset_arguments(name, all_settings):
         keys: set[Any] = {setting.shared}
         if marks is not None:
-            keys.add(_position(setting.path, marks))
-        same = [group for group in groups if group[0] & keys]
+            keys.add(_file_position(setting.path, marks))
+        overlapping = [group for group in groups if group[0] & keys]
         groups = [group for group in groups if not group[0] & keys]
-        members = [member for group in same for member in group[1]]
-        groups.append((keys.union(*(group[0] for group in same)), [*members, setting]))
+        members = [member for group in overlapping for member in group[1]]
+        groups.append((keys.union(*(group[0] for group in overlapping)), [*members, setting]))
     return [members for _, members in groups]
 
 
-def _position(path: KeyPath, marks: Marks) -> tuple[Any, KeyPath]:
-    """Return the position of a value, or of the nearest one around it, with the rest of the path."""
+def _file_position(path: KeyPath, marks: Marks) -> tuple[Any, KeyPath]:
+    """Return the YAML file position of a key path, or of its nearest parent, with the remaining keys."""
     length = next(length for length in range(len(path), -1, -1) if path[:length] in marks)
     return marks.value(path[:length]), path[length:]
 
 
-def _arguments(name: str, known: Sequence[Setting], *, any_name: bool = False) -> Sequence[Setting]:
-    """Return the arguments with this name that objects accept, and that the configuration does not have.
+def _unset_arguments(
+    name: str, all_settings: Sequence[Setting], *, any_name: bool = False
+) -> Sequence[Setting]:
+    """Find the constructor parameters that a dotted name can refer to, if the configuration omits them.
 
-    An object that the name leads to, as in `trainer.dataset.alpha`, is preferred to those inside of it.
-    Only then may it accept any name, unless `any_name` is set.
+    For `trainer.dataset.alpha`, look for a parameter `alpha` of the dataset's class, and only then in the
+    objects nested in it. The dataset also matches if it takes `**kwargs`; nested objects do so only with
+    `any_name`.
     """
     *outer, argument = name.split(".")
-    around = ".".join(outer[:-1] if outer and outer[-1] in _ARGUMENTS else outer)
-    direct, inside = [], []
-    for setting in known:
-        if (given := _called(setting)) is None or not setting.within(around):
+    if outer and outer[-1] in _ARGUMENT_KEYS:
+        outer.pop()
+    owner_name = ".".join(outer)
+    direct = []
+    inside = []
+    for setting in all_settings:
+        given = _callable_name(setting)
+        if given is None or not setting.within(owner_name):
             continue
         try:
             parameters = inspect.signature(load_definition(given)).parameters.values()
         except (TypeError, ValueError, ImportError, AttributeError):
             continue  # the run, or `roleml check`, will report the error
-        key = _ARGUMENTS[_is_element(setting.path)]
+        key = _ARGUMENT_KEYS[_is_element(setting.path)]
         place = Setting((*setting.names, key, argument), (*setting.path, key, argument), None)
-        accepted = any(each.name == argument for each in parameters)
-        passed_on = any(each.kind is each.VAR_KEYWORD for each in parameters)
-        if setting.called(around) and (accepted or passed_on):
+        accepted = any(parameter.name == argument for parameter in parameters)
+        has_kwargs = any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters)
+        if setting.called(owner_name) and (accepted or has_kwargs):
             direct.append(place)
-        elif accepted or (passed_on and any_name):
+        elif accepted or (has_kwargs and any_name):
             inside.append(place)
     return direct or inside
 
 
-def _called(setting: Setting) -> str | None:
-    """Return the name of the class or function that makes the object which a setting describes."""
-    described = setting.value
-    if isinstance(described, Mapping):
-        described = next((described[key] for key in _CALLED if key in described), None)
+def _callable_name(setting: Setting) -> str | None:
+    """Return the name of the class or function that a configuration entry names, or None if it names none."""
+    entry = setting.value
+    if isinstance(entry, Mapping):
+        entry = next((entry[key] for key in _CALLABLE_KEYS if key in entry), None)
     elif not _is_element(setting.path) and not _is_role(setting.path):
         return None
-    return described if isinstance(described, str) else None
+    if isinstance(entry, str):
+        return entry
+    return None
 
 
 def _is_element(path: KeyPath) -> bool:
+    """Return True if a key path leads to an entry of a role's `impl`, such as its model or dataset."""
     return len(path) > 1 and path[-2] == _ELEMENTS
 
 
@@ -194,57 +227,68 @@ def replaced(container: Any, path: KeyPath, value: Any) -> Any:
     """Return a copy of a configuration with another value at this path."""
     if not path:
         return value
-    key, rest = path[0], path[1:]
+    key = path[0]
+    rest = path[1:]
     if isinstance(container, list):
-        return [replaced(each, rest, value) if i == key else each for i, each in enumerate(container)]
+        return [replaced(item, rest, value) if i == key else item for i, item in enumerate(container)]
     if isinstance(container, str):  # only a class or function was given, and now it gets arguments
-        made_by = "class" if is_type(load_definition(container)) else "constructor"
-        container = {made_by: container}
+        if is_type(load_definition(container)):
+            callable_key = "class"
+        else:
+            callable_key = "constructor"
+        container = {callable_key: container}
     return {**(container or {}), key: replaced((container or {}).get(key), rest, value)}
 
 
-def _shortest(place: Sequence[Setting], known: Sequence[Setting], marks: Marks | None) -> str:
-    """Return the shortest name that fits only this place. It begins with the role, if possible.
+def _shortest_name(group: Sequence[Setting], all_settings: Sequence[Setting], marks: Marks | None) -> str:
+    """Return the shortest dotted name that selects this group of settings and no other, for error hints.
 
-    If no name fits all settings of the place, the name is that of the first.
+    The name begins with the role, if possible. If none selects the whole group, it selects the first member.
     """
-    setting = place[0]
-    for covered in (len(place), 1):
+    setting = group[0]
+    for covered in (len(group), 1):
         for names in (setting.plain, setting.shared, setting.names):
             for size in range(len(names)):
                 for chosen in itertools.combinations(names[:-1], size):
                     name = ".".join([*chosen, names[-1]])
-                    places = _places(name, known, marks)
+                    places = _matching_groups(name, all_settings, marks)
                     if len(places) == 1 and len(places[0]) == covered and setting in places[0]:
                         return name
     return ".".join(setting.names)
 
 
-def _hint(name: str, known: Sequence[Setting], marks: Marks | None) -> str:
-    """Return the end of an error message about an unknown setting, with a name that exists."""
+def _unknown_name_hint(name: str, all_settings: Sequence[Setting], marks: Marks | None) -> str:
+    """Return a suffix for the error about an unknown setting, such as "; did you mean 'trainer.lr'?"."""
     around, dot, last = name.rpartition(".")
-    if inside := {each.names[-1] for each in known if each.within(around)}:
+    inside = {each.names[-1] for each in all_settings if each.within(around)}
+    if inside:
         near = nearest(last, sorted(inside))
         near = near and f"{around}{dot}{near}"
     else:
-        near = nearest(around, sorted({part for each in known for part in each.shared}))
+        near = nearest(around, sorted({part for each in all_settings for part in each.shared}))
         near = near and f"{near}.{last}"
-    if near and _places(near, known, marks):
+    if near and _matching_groups(near, all_settings, marks):
         return f"; did you mean {near!r}?"
-    if others := _arguments(name, known, any_name=True):
+    others = _unset_arguments(name, all_settings, any_name=True)
+    if others:
         objects = sorted({".".join((*each.plain[:-1], last)) for each in others})[:_MOST_SHOWN]
         return f"; if it is an argument of an object, write {' or '.join(map(repr, objects))}"
     numbers = (
-        each for each in known if isinstance(each.value, int | float) and set(each.path) & {*_ARGUMENTS}
+        each
+        for each in all_settings
+        if isinstance(each.value, int | float) and set(each.path) & {*_ARGUMENT_KEYS}
     )
     example = next(numbers, None)
-    return "" if example is None else f"; a setting has a name such as {_shortest([example], known, marks)!r}"
+    if example is None:
+        return ""
+    return f"; a setting has a name such as {_shortest_name([example], all_settings, marks)!r}"
 
 
-def _leads(text: str, names: Sequence[str]) -> bool:
-    if text == names[-1]:
+def _abbreviates(dotted_name: str, keys: Sequence[str]) -> bool:
+    """Return True if a dotted name has some keys in order, ending with the last: `a.c` for a, b, c."""
+    if dotted_name == keys[-1]:
         return True
     return any(
-        text.startswith(f"{name}.") and _leads(text[len(name) + 1 :], names[i + 1 :])
-        for i, name in enumerate(names[:-1])
+        dotted_name.startswith(f"{key}.") and _abbreviates(dotted_name[len(key) + 1 :], keys[i + 1 :])
+        for i, key in enumerate(keys[:-1])
     )

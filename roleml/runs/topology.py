@@ -1,4 +1,4 @@
-"""Actors, their roles, and the connections between them. Actors of the same kind are drawn as one."""
+"""The graph of actors, roles and their connections, for diagrams. Equivalent actors become one node."""
 
 from __future__ import annotations
 
@@ -35,10 +35,12 @@ class Group:
 
     @property
     def key(self) -> str:
+        """The name of the group's first actor, by which edges refer to the group."""
         return self.names[0]
 
     @property
     def label(self) -> str:
+        """The caption of this group of actors in a diagram, such as "client1 ... client9 (9)"."""
         if len(self.names) < 3:
             return ", ".join(self.names)
         return f"{self.names[0]} ... {self.names[-1]} ({len(self.names)})"
@@ -62,38 +64,40 @@ class Topology:
 
     @staticmethod
     def live(reports: Mapping[str, Mapping[str, Any]]) -> Topology:
-        """Return the topology of running actors, based on their reports (`roleml.core.actor.reports`).
+        """Build the graph of running actors from their status reports (`roleml.core.actor.reports`), by name.
 
-        It contains the calls that were made, with their numbers. Native roles are left out, and so are actors
-        that only observe.
+        Its edges are the calls made so far, with their counts, the subscriptions, and unused relationships.
+        Each actor's built-in role is left out, and so are actors that only observe.
         """
-        parties = [party for party in map(_party_in, reports.values()) if party.roles]
-        there = {(party.name, role) for party in parties for role in party.roles}
+        parties = [party for party in map(_party_from_report, reports.values()) if party.roles]
+        existing = {(party.name, role) for party in parties for role in party.roles}
         drawing = Drawing(parties)
         for party in parties:
-            report, met = reports[party.name], set()
+            report = reports[party.name]
+            connected = set()
             for call in report["calls"]:
-                target = _pair(call["target"])
-                if {target, (party.name, call["role"])} <= there:
+                target = _split_instance_name(call["target"])
+                if {target, (party.name, call["role"])} <= existing:
                     drawing.add((party.name, call["role"]), target, call["channel"], "call", call["number"])
-                    met.add(target)
-            for wanted in report["subscriptions"]:
-                source = _pair(wanted["source"])
-                if source in there:
-                    drawing.add(source, (party.name, wanted["role"]), wanted["channel"], "event")
-                    met.add(source)
+                    connected.add(target)
+            for subscription in report["subscriptions"]:
+                source = _split_instance_name(subscription["source"])
+                if source in existing:
+                    drawing.add(source, (party.name, subscription["role"]), subscription["channel"], "event")
+                    connected.add(source)
             for relationship, members in party.relationships.items():
-                others = [member for member in members if member in there and member[0] != party.name]
-                if relationship != "manager" and not met.intersection(members):
+                others = [member for member in members if member in existing and member[0] != party.name]
+                if relationship != "manager" and not connected.intersection(members):
                     for member in others:
                         drawing.add((party.name, ""), member, relationship, "relationship")
         return drawing.done()
 
 
 class Drawing:
-    """A collection of edges, in which actors of the same kind are merged."""
+    """A builder of a `Topology`, which merges equivalent actors and their edges."""
 
     def __init__(self, parties: Iterable[Party]) -> None:
+        """Start a graph without edges, in which equivalent actors among `parties` share one node."""
         self._groups = _groups(list(parties))
         self._group_of = {name: group for group in self._groups for name in group.names}
         self._edges: dict[tuple[tuple[str, str], tuple[str, str], str], Counter[str]] = {}
@@ -101,57 +105,66 @@ class Drawing:
     def add(
         self, source: tuple[str, str], target: tuple[str, str], label: str, kind: str, number: int = 0
     ) -> None:
+        """Add a labelled edge between two (actor, role) pairs, or add to the count of an existing one.
+
+        `kind` is "call", "event" or "relationship". `number` is the number of calls, or 0 to show no count.
+        """
         ends = [(self._group_of[actor].key, role) for actor, role in (source, target)]
         self._edges.setdefault((ends[0], ends[1], kind), Counter())[label] += number
 
     def done(self) -> Topology:
-        return Topology(
-            self._groups,
-            [
-                Edge(source, target, tuple(_counted(*each) for each in sorted(labels.items())), kind)
-                for (source, target, kind), labels in sorted(self._edges.items())
-            ],
-        )
+        """Return the finished graph, with its edges sorted and the call counts in their labels."""
+        edges = []
+        for (source, target, kind), counts in sorted(self._edges.items()):
+            labels = tuple(_label_with_count(label, count) for label, count in sorted(counts.items()))
+            edges.append(Edge(source, target, labels, kind))
+        return Topology(self._groups, edges)
 
 
-def _counted(label: str, number: int) -> str:
-    return f"{label} x{number}" if number else label
+def _label_with_count(label: str, number: int) -> str:
+    """Return an edge label such as "train x5", or only the label if the number is 0."""
+    if number:
+        return f"{label} x{number}"
+    return label
 
 
-def _party_in(report: Mapping[str, Any]) -> Party:
+def _party_from_report(report: Mapping[str, Any]) -> Party:
+    """Extract an actor's name, roles and relationships from its status report."""
     roles = {
         name: role.get("class", "").rpartition(".")[2]
         for name, role in report["roles"].items()
         if name != NATIVE_ROLE_NAME
     }
     relationships = {
-        name: [_pair(member) for member in members]
+        name: [_split_instance_name(member) for member in members]
         for name, members in report["relationships"].items()
         if name not in ("/", *roles)  # these refer to the actor's own roles
     }
     return Party(report["actor"], roles, relationships)
 
 
-def _pair(instance: str) -> tuple[str, str]:
+def _split_instance_name(instance: str) -> tuple[str, str]:
+    """Split "actor/role" into the two names."""
     actor, _, role = instance.partition("/")
     return actor, role
 
 
 def _groups(parties: Sequence[Party]) -> list[Group]:
-    known_by: dict[str, set[tuple[str, str, str]]] = {party.name: set() for party in parties}
+    """Group the actors that have the same roles and relationships, and the same name but for a number."""
+    incoming: dict[str, set[tuple[str, str, str]]] = {party.name: set() for party in parties}
     for party in parties:
         for relationship, members in party.relationships.items():
             for other, role in members:
-                if other in known_by and other != party.name:
-                    known_by[other].add((party.name, relationship, role))
+                if other in incoming and other != party.name:
+                    incoming[other].add((party.name, relationship, role))
     groups: dict[object, Group] = {}
     for party in parties:
-        own = frozenset(
+        outgoing = frozenset(
             (relationship, "" if other == party.name else other, role)
             for relationship, members in party.relationships.items()
             for other, role in members
         )
         stem = re.sub(r"\d+$", "", party.name)
-        signature = (stem, tuple(party.roles.items()), own, frozenset(known_by[party.name]))
+        signature = (stem, tuple(party.roles.items()), outgoing, frozenset(incoming[party.name]))
         groups.setdefault(signature, Group([], party.roles)).names.append(party.name)
     return list(groups.values())

@@ -31,13 +31,14 @@ _COMPUTED_IMPORT = re.compile(rb"\b(importlib|import_module|__import__|runpy|pkg
 
 
 def own_code(sources: Sequence[str], config: Any) -> dict[str, bytes]:
-    """Return the content of the user's files, by their paths in Python's terms.
+    """Return the source code of the user's files that a configuration uses, by paths like `app/model.py`.
 
     The files are the modules and scripts that the configuration names, and all that they import, also within
-    functions. Installed packages are left out. If a file imports by computed names, any module may be meant,
-    so all count that were imported from `sources`.
+    functions. Installed packages are left out. If a file imports by computed names, all modules count that
+    were imported from `sources`, the folders of the user's code.
     """
-    files, definitions = _Files(sources), _Definitions()
+    files = _SourceFiles(sources)
+    definitions = _InlineDefinitions()
     for each in settings(config):
         if "." in each.names[-1]:  # the class of a step is a key, as in `{steps.Mine: {share: 0.1}}`
             files.add_module(each.names[-1])
@@ -46,20 +47,24 @@ def own_code(sources: Sequence[str], config: Any) -> dict[str, bytes]:
             files.add_script(value)
         elif isinstance(value, str) and "." in value:
             files.add_module(value)
-        if isinstance(value, Named) or not isinstance(value, str | Mapping | list):
-            definitions.add(value.value if isinstance(value, Named) else value)
+        if isinstance(value, Named):
+            definitions.add(value.value)
+        elif not isinstance(value, str | Mapping | list):
+            definitions.add(value)
     for name in definitions.modules:
         files.add_module(name)
-    texts = [*files.found.values(), *(each.encode(errors="replace") for each in definitions.texts)]
+    texts = [*files.contents.values(), *(each.encode(errors="replace") for each in definitions.texts)]
     if any(map(_COMPUTED_IMPORT.search, texts)):
         for path, content in own_modules(sources).items():
             files.add(path, content)
-    text = {DEFINITIONS: "\n".join(definitions.texts).encode(errors="replace")} if definitions.texts else {}
-    return dict(sorted({**files.found, **text}.items()))
+    code = dict(files.contents)
+    if definitions.texts:
+        code[DEFINITIONS] = "\n".join(definitions.texts).encode(errors="replace")
+    return dict(sorted(code.items()))
 
 
 def module_names(file: Path) -> tuple[str, ...]:
-    """Return the names of the files in an archive of `origin.save_code`."""
+    """Return the paths of the source files in a run's `code.zip`, or () if `file` is not a zip archive."""
     if not zipfile.is_zipfile(file):
         return ()
     with zipfile.ZipFile(file) as archive:
@@ -67,69 +72,95 @@ def module_names(file: Path) -> tuple[str, ...]:
 
 
 def changed_modules(file: Path, sources: Sequence[str]) -> list[str]:
-    """Return the files in an archive of `origin.save_code` that now have another content."""
+    """Return the source files that were edited since a run saved them in `file`, its `code.zip`.
+
+    `sources` has the folders in which to look for the current files.
+    """
     if not zipfile.is_zipfile(file):
         return []
     with zipfile.ZipFile(file) as archive:
         saved = {name.partition("/")[2]: archive.read(name) for name in archive.namelist()}
-    files = _Files(sources)
-    return sorted(name for name in saved if (now := files.locate(name)) and now.read_bytes() != saved[name])
+    files = _SourceFiles(sources)
+    changed = []
+    for name, saved_content in saved.items():
+        current_file = files.locate(name)
+        if current_file is not None and current_file.read_bytes() != saved_content:
+            changed.append(name)
+    return sorted(changed)
 
 
-class _Files:
-    """A collector of modules, which follows their imports."""
+class _SourceFiles:
+    """A collector of the user's source files, which follows their imports."""
 
     def __init__(self, sources: Sequence[str]) -> None:
-        self.found: dict[str, bytes] = {}
+        """Start an empty collection. `sources` has the folders in which to look for the user's code."""
+        self.contents: dict[str, bytes] = {}
         self._folders = list(map(Path, sources))
-        self._homes: dict[str, list[Path]] = {}
+        self._import_roots: dict[str, list[Path]] = {}
 
     def locate(self, path: str) -> Path | None:
-        """Return the user's file with a path such as `package/module.py`."""
-        top = path.removesuffix(".py").partition("/")[0]
-        if top not in self._homes:
-            self._homes[top] = [] if installed_at(top) else _homes_of(top)
-        folders = () if top == "roleml" else (*self._folders, *self._homes[top])
+        """Find the user's file for a path such as `package/module.py`. Return None if the user has none."""
+        package = path.removesuffix(".py").partition("/")[0]
+        if package not in self._import_roots:
+            if installed_at(package):
+                self._import_roots[package] = []
+            else:
+                self._import_roots[package] = _find_import_roots(package)
+        if package == "roleml":
+            return None
+        folders = (*self._folders, *self._import_roots[package])
         return next((folder / path for folder in folders if os.path.isfile(folder / path)), None)
 
     def add_module(self, name: str) -> None:
-        """Add each module on the way to a dotted name."""
+        """Collect the user's files for each prefix of a dotted name: `a` and `a.b` for `a.b.Model`."""
         parts = name.split(".")
-        for end in range(1, len(parts) + 1) if all(map(str.isidentifier, parts)) else ():
-            for path in ("/".join(parts[:end]) + ending for ending in (".py", "/__init__.py")):
-                if path not in self.found and (file := self.locate(path)):
+        if not all(map(str.isidentifier, parts)):
+            return
+        for end in range(1, len(parts) + 1):
+            stem = "/".join(parts[:end])
+            for path in (f"{stem}.py", f"{stem}/__init__.py"):
+                if path in self.contents:
+                    continue
+                file = self.locate(path)
+                if file is not None:
                     self.add(path, file.read_bytes())
 
     def add_script(self, path: str) -> None:
-        """Add a file of Python. The modules that it imports may be beside it."""
+        """Collect a Python script and the user's modules that it imports, which may be in its folder."""
         for folder in (*self._folders, Path.cwd()):
-            if os.path.isfile(file := Path(os.path.abspath(folder / path))):
+            file = Path(os.path.abspath(folder / path))
+            if os.path.isfile(file):
                 self._folders.append(file.parent)
-                name = file.relative_to(folder).as_posix() if file.is_relative_to(folder) else file.name
+                if file.is_relative_to(folder):
+                    name = file.relative_to(folder).as_posix()
+                else:
+                    name = file.name
                 self.add(name, file.read_bytes())
                 return
 
     def add(self, path: str, content: bytes) -> None:
-        """Add a file, and the modules that it imports."""
-        self.found[path] = content
-        for name in _imports(content, path.rpartition("/")[0].replace("/", ".")):
+        """Collect a source file, and recursively the user's modules that it imports."""
+        self.contents[path] = content
+        for name in _imported_names(content, path.rpartition("/")[0].replace("/", ".")):
             self.add_module(name)
 
 
-def _homes_of(top: str) -> list[Path]:
-    """Return the folders from which Python would import a module or package."""
+def _find_import_roots(package: str) -> list[Path]:
+    """Return the folders from which Python would import a top-level module, except for site-packages."""
     try:
-        spec = find_spec(top) if top.isidentifier() else None
+        spec = find_spec(package) if package.isidentifier() else None
     except (ImportError, ValueError):  # a module without a file
         return []
     if spec is None:
         return []
-    places = spec.submodule_search_locations or [spec.origin if spec.has_location and spec.origin else ""]
-    return [Path(each).parent for each in places if each and "-packages" not in each]
+    locations = list(spec.submodule_search_locations or ())
+    if not locations and spec.has_location and spec.origin:
+        locations = [spec.origin]
+    return [Path(location).parent for location in locations if location and "-packages" not in location]
 
 
-def _imports(source: bytes, package: str) -> Iterator[str]:
-    """Yield the full name of everything that a module in this package imports."""
+def _imported_names(source: bytes, package: str) -> Iterator[str]:
+    """Yield the dotted name of everything that source code imports. Relative imports start at `package`."""
     with suppress(SyntaxError, ValueError, ImportError):  # the run reports it, with its line
         for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.Import):
@@ -139,23 +170,29 @@ def _imports(source: bytes, package: str) -> Iterator[str]:
                 yield from (module, *(f"{module}.{alias.name}" for alias in node.names))
 
 
-class _Definitions:
-    """A collector of classes and functions without a module, with the definitions and constants they use."""
+class _InlineDefinitions:
+    """A collector of the code of classes and functions that cannot be imported, as in a notebook.
+
+    It follows the definitions and constants that they use, so that a change in any of them changes the hash
+    of a run's code.
+    """
 
     def __init__(self) -> None:
+        """Start with no collected source texts and module names."""
         self.texts: list[str] = []
         #: the modules of the definitions that can be imported
         self.modules: set[str] = set()
         self._seen: list[Any] = []
 
     def add(self, value: Any) -> None:
+        """Collect the user's code behind a Python object: a function, class, module or instance."""
         if any(value is each for each in self._seen) or _is_constant(value):
             return
         self._seen.append(value)
         if inspect.ismodule(value):
             self.modules.add(value.__name__)
         elif isinstance(value, partial):
-            self._add_all({"func": value.func, "args": value.args, **value.keywords})
+            self._add_variables({"func": value.func, "args": value.args, **value.keywords})
         elif isinstance(value, staticmethod | classmethod):
             self.add(value.__func__)
         elif isinstance(value, type | FunctionType):
@@ -163,11 +200,15 @@ class _Definitions:
         else:
             self.add(type(value))
             if not _is_installed(type(value)) and repr(value) == object.__repr__(value):
-                self._add_all(getattr(value, "__dict__", {}))  # its name in the settings says nothing
-            for part in _parts(value):
-                self.add(part)
+                self._add_variables(getattr(value, "__dict__", {}))  # its name in the settings says nothing
+            for component in _model_components(value):
+                self.add(component)
 
     def _add_definition(self, value: type | FunctionType) -> None:
+        """Collect the source of a user's class or function and of what it uses.
+
+        If it can be imported, only note the name of its module. Installed packages are ignored.
+        """
         if _is_installed(value):
             return
         if value.__module__ != "__main__" and "<" not in value.__qualname__:
@@ -177,31 +218,37 @@ class _Definitions:
                 f"class {value.__name__}({', '.join(each.__name__ for each in value.__bases__)})"
             )
             members = {name: each for name, each in vars(value).items() if callable(each) or name[:1] != "_"}
-            self._add_all({**members, **{each.__name__: each for each in value.__bases__}})
+            self._add_variables({**members, **{each.__name__: each for each in value.__bases__}})
         else:
-            self.texts.append(_source(value))
+            self.texts.append(_function_source(value))
             used = {
-                name: value.__globals__[name] for name in _names(value.__code__) if name in value.__globals__
+                name: value.__globals__[name]
+                for name in _global_names(value.__code__)
+                if name in value.__globals__
             }
             for name, cell in zip(value.__code__.co_freevars, value.__closure__ or (), strict=True):
                 with suppress(ValueError):  # the variable has no value yet
                     used[name] = cell.cell_contents
             defaults = (*(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values())
-            self._add_all({**used, **({"defaults": defaults} if defaults else {})})
+            if defaults:
+                used["defaults"] = defaults
+            self._add_variables(used)
 
-    def _add_all(self, values: Mapping[str, Any]) -> None:
+    def _add_variables(self, values: Mapping[str, Any]) -> None:
+        """Collect variables: a line `name = value` for each constant but `seed`, and the code of others."""
         for name, value in values.items():
             if not _is_constant(value):
                 self.add(value)
             elif name.lower() != "seed":  # runs with other seeds have the same code
-                self.texts.append(f"{name} = {_written(value)}")
+                self.texts.append(f"{name} = {_format_constant(value)}")
 
 
-def _parts(model: Any) -> list[Any]:
-    """Return the classes in a torch module, or the arguments of an estimator. They may be the user's."""
-    nn, sklearn = sys.modules.get("torch.nn"), sys.modules.get("sklearn.base")
+def _model_components(model: Any) -> list[Any]:
+    """Return the layer classes of a torch module, or the parameters of a scikit-learn estimator, or []."""
+    nn = sys.modules.get("torch.nn")
+    sklearn = sys.modules.get("sklearn.base")
     if nn is not None and isinstance(model, nn.Module):
-        return [type(each) for each in model.modules()]
+        return [type(layer) for layer in model.modules()]
     if sklearn is not None and isinstance(model, sklearn.BaseEstimator):
         with suppress(AttributeError):  # a subclass does not keep its arguments
             return list(model.get_params().values())
@@ -209,44 +256,54 @@ def _parts(model: Any) -> list[Any]:
 
 
 def _is_installed(definition: type | FunctionType) -> bool:
-    top = str(definition.__module__).partition(".")[0]
-    return top != "__main__" and (top in sys.stdlib_module_names or installed_at(top) is not None)
+    """Return True if a class or function is from the standard library or from an installed package."""
+    package = str(definition.__module__).partition(".")[0]
+    return package != "__main__" and (package in sys.stdlib_module_names or installed_at(package) is not None)
 
 
 def _is_constant(value: Any) -> bool:
-    """Tell whether a value is a number, a text, or a tuple or dict of them. Lists often collect results."""
+    """Return True for a number, a string, None, or a tuple or dict of them.
+
+    Lists do not count, since programs often collect results in them.
+    """
     if type(value) in (tuple, dict):
         return all(map(_is_constant, value if isinstance(value, tuple) else value.items()))
     return isinstance(value, str | int | float | None)
 
 
-def _written(constant: Any) -> str:
+def _format_constant(constant: Any) -> str:
     """Return a number as text, and a checksum of other constants, which may be samples or passwords."""
     if isinstance(constant, int | float | None):
         return repr(constant)
     return f"<{type(constant).__name__} {hashlib.sha256(ascii(constant).encode()).hexdigest()[:8]}>"
 
 
-def _source(function: FunctionType) -> str:
-    """Return the source of a function, or else its instructions. The line of a lambda has other code too."""
+def _function_source(function: FunctionType) -> str:
+    """Return a function's source code, or its disassembled bytecode if the source is unavailable.
+
+    A lambda always gives bytecode, since its source line has other code too.
+    """
     if function.__name__ != "<lambda>":
         with suppress(OSError):
             return inspect.getsource(function)
-    return _instructions(function.__code__)
+    return _disassemble(function.__code__)
 
 
-def _instructions(code: CodeType) -> str:
-    parts = (
-        _instructions(each.argval) if isinstance(each.argval, CodeType) else f"{each.opname} {each.argrepr}"
-        for each in dis.get_instructions(code)
-    )
+def _disassemble(code: CodeType) -> str:
+    """Return the bytecode instructions of a code object and of those nested in it, as one line of text."""
+    parts = []
+    for instruction in dis.get_instructions(code):
+        if isinstance(instruction.argval, CodeType):
+            parts.append(_disassemble(instruction.argval))
+        else:
+            parts.append(f"{instruction.opname} {instruction.argrepr}")
     return f"{code.co_name}: {'; '.join(parts)}"
 
 
-def _names(code: CodeType) -> Iterator[str]:
+def _global_names(code: CodeType) -> Iterator[str]:
     """Yield the global names that a function reads."""
-    for each in dis.get_instructions(code):
-        if isinstance(each.argval, CodeType):
-            yield from _names(each.argval)
-        elif each.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
-            yield each.argval
+    for instruction in dis.get_instructions(code):
+        if isinstance(instruction.argval, CodeType):
+            yield from _global_names(instruction.argval)
+        elif instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
+            yield instruction.argval

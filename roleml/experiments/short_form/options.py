@@ -42,7 +42,7 @@ FEDERATED = "federated"
 
 @dataclass(frozen=True, kw_only=True)
 class Training(DataOptions):
-    """A federated training. It also has all options of its data."""
+    """The declarations of the options of `federated.train`. It inherits those for reading the data."""
 
     model: Annotated[
         Any,
@@ -368,13 +368,22 @@ _WITH_OPTIONS = {"algorithm": "fedavg", "architecture": "server", "optimizer": N
 
 
 def form_of(config: Mapping[str, Any]) -> Record:
-    """Return the options of a configuration in the short form. Their `name` is that of its section."""
-    return TRAINING if FEDERATED in config else STUDY
+    """Return the option definitions for a configuration: `TRAINING` if it has `federated`, else `STUDY`.
+
+    Their `name` is the key of the section: "federated" or "statistics".
+    """
+    if FEDERATED in config:
+        return TRAINING
+    return STUDY
 
 
 def check_options(config: Mapping[str, Any], marks: Marks | None = None) -> None:
-    """Raise ConfigError for unknown options of a short form, and for invalid values. No data are read."""
-    problems, form = Problems(marks), form_of(config)
+    """Raise ConfigError for unknown or invalid options in the section `federated` or `statistics`.
+
+    No data are read. `marks` has the YAML positions for the messages.
+    """
+    problems = Problems(marks)
+    form = form_of(config)
     form.check(config[form.name], (form.name,), problems)
     problems.raise_if_any()
     if config[form.name].get("resume") and config[form.name].get("checkpoint") is None:
@@ -383,51 +392,65 @@ def check_options(config: Mapping[str, Any], marks: Marks | None = None) -> None
     problems.raise_if_any()
 
 
-def with_part(key: str, value: Any, part: str, new: Any) -> dict[str, Any] | None:
-    """Return an option's value with another `part`, such as `options.graph` for the key `architecture`.
+def with_part(key: str, value: Any, dotted_path: str, new: Any) -> dict[str, Any] | None:
+    """Return the `value` of the option `key`, with the nested entry at `dotted_path` set to `new`.
 
-    Return None if the short form has no such part. The complete form may still have it.
+    This serves `--set architecture.options.graph=torus`. Return None if the option has no such entries; the
+    generated configuration of the actors may still have them.
     """
-    path = tuple(part.split("."))
+    path = tuple(dotted_path.split("."))
     value = value or _WITH_OPTIONS.get(key)
     if key in _WITH_OPTIONS and value and (path[0] in ("type", "options") or key == "architecture"):
-        value = value if isinstance(value, Mapping) else {"type": value}
-        path = path if path[0] in ("type", "options") else ("options", *path)
+        if not isinstance(value, Mapping):
+            value = {"type": value}
+        if path[0] not in ("type", "options"):
+            path = ("options", *path)
     elif key != "model_args":
         return None
-    return _with_value(value, path, new)
+    return _set_nested(value, path, new)
 
 
-def _with_value(value: Any, path: tuple[str, ...], new: Any) -> dict[str, Any]:
-    around = value if isinstance(value, Mapping) else {}
-    return {**around, path[0]: _with_value(around.get(path[0]), path[1:], new) if path[1:] else new}
+def _set_nested(value: Any, path: tuple[str, ...], new: Any) -> dict[str, Any]:
+    """Return a copy of nested mappings with `new` at a key path. Missing levels are created."""
+    mapping = value if isinstance(value, Mapping) else {}
+    key = path[0]
+    if len(path) > 1:
+        new = _set_nested(mapping.get(key), path[1:], new)
+    return {**mapping, key: new}
 
 
 def run_section(options: Mapping[str, Any], folder: Path = Path()) -> dict[str, Any]:
-    """Return the section `experiment` that the options of a short form in this folder stand for.
+    """Build a run configuration's section `experiment` from options of `train`, such as `seed` and `workers`.
+
+    The relative path of a file of devices starts at `folder`.
 
     Raises:
         ConfigError: the file of the devices cannot be read, or has errors.
     """
-    given = without_empty(options)
+    written = without_empty(options)
     section: dict[str, Any] = {"commands": ["call coordinator run"]}
     # an option with the name of a key of the section sets that key
-    section |= {key: given[key] for key in SECTION.fields if key in given and key in TRAINING.fields}
-    if "devices" in given:
-        section["devices"] = devices_section(given["devices"], folder, (FEDERATED, "devices"))
-    if "checkpoint" not in given:
+    section |= {key: written[key] for key in SECTION.fields if key in written and key in TRAINING.fields}
+    if "devices" in written:
+        section["devices"] = devices_section(written["devices"], folder, (FEDERATED, "devices"))
+    if "checkpoint" not in written:
         return section
-    actor = {"checkpoint": os.path.abspath(given["checkpoint"]), "resume": given.get("resume") or None}
+    actor = {"checkpoint": os.path.abspath(written["checkpoint"]), "resume": written.get("resume") or None}
     return {**section, "actor": without_empty(actor)}
 
 
 def refuse_misplaced(config: Any, marks: Marks | None = None) -> None:
-    """Raise ConfigError if a file has options of the short form, but not within their section."""
+    """Raise ConfigError if options such as `rounds` are at a file's top level, instead of under `federated`.
+
+    A misspelt section `federated` or `statistics` is refused too. `marks` has the YAML positions.
+    """
     if not isinstance(config, Mapping) or any(str(key).startswith(("name", "profiles")) for key in config):
         return
-    problems, short = Problems(marks), is_short(config)
+    problems = Problems(marks)
+    short = is_short(config)
     form = form_of(config) if short else TRAINING
-    if stray := [key for key in config if key in form.fields and (short or key not in ACTOR.fields)]:
+    stray = [key for key in config if key in form.fields and (short or key not in ACTOR.fields)]
+    if stray:
         if not short and stray == ["data"]:  # the file of a device or a hub
             return
         text = (
@@ -435,12 +458,14 @@ def refuse_misplaced(config: Any, marks: Marks | None = None) -> None:
             f"{form.name!r}; indent the options below a line '{form.name}:'"
         )
         problems.add((stray[0],), text, UnknownKeyError)
-    for key in () if short else config:
-        if near := nearest(str(key), (FEDERATED, STUDY.name), likeness=0.7):
-            problems.add((key,), f"unknown section {key!r}; did you mean {near!r}?", UnknownKeyError)
+    if not short:
+        for key in config:
+            near = nearest(str(key), (FEDERATED, STUDY.name), likeness=0.7)
+            if near:
+                problems.add((key,), f"unknown section {key!r}; did you mean {near!r}?", UnknownKeyError)
     problems.raise_if_any()
 
 
 def is_short(config: Any) -> bool:
-    """Tell whether a configuration has the short form."""
+    """Return True if a configuration has a section `federated` or `statistics`, which generates its roles."""
     return isinstance(config, Mapping) and form_of(config).name in config

@@ -1,4 +1,4 @@
-"""The options that a user wrote in the short form, for the record of a run."""
+"""The options of `train` or `statistics`, in the form in which a run stores them in `run.json`."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ __all__ = ["short_options"]
 
 
 def short_options(short: Mapping[str, Any] | None) -> dict[str, Any] | None:
-    """Return the options of a short form, and the parts that it changes. Return None without one.
+    """Return the options in a configuration's section `federated` or `statistics`, to store in `run.json`.
 
-    Trees and statistics have defaults of their own, which are left out.
+    Overrides beside the section, such as `roles`, are included. Defaults are filled in, except for trees and
+    statistics, which have their own. Return None if the configuration `short` is None.
     """
     if short is None:
         return None
@@ -23,8 +24,11 @@ def short_options(short: Mapping[str, Any] | None) -> dict[str, Any] | None:
     )
 
     form = form_of(short)
-    given = {name: value for name, value in short[form.name].items() if value is not None}
-    usual = {} if uses_columns(short) else {name: field.default for name, field in form.fields.items()}
-    options = {name: given.get(name, usual.get(name)) for name in form.fields}
-    changes = {key: value for key, value in short.items() if key not in (form.name, "experiment")}
-    return dict(plain({name: value for name, value in options.items() if value is not None} | changes))
+    written = {name: value for name, value in short[form.name].items() if value is not None}
+    if uses_columns(short):
+        defaults = {}
+    else:
+        defaults = {name: field.default for name, field in form.fields.items()}
+    options = {name: written.get(name, defaults.get(name)) for name in form.fields}
+    overrides = {key: value for key, value in short.items() if key not in (form.name, "experiment")}
+    return dict(plain({name: value for name, value in options.items() if value is not None} | overrides))

@@ -1,4 +1,4 @@
-"""The option `stack`: the runs that cannot have it, and those in which it would save time."""
+"""The option `stack`, which trains many clients' models as one computation: when it works, and pays."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ from roleml.shared.errors import option_error
 __all__ = ["check_stack", "suggested_stack"]
 
 #: A stack is suggested for so many clients in a round at each worker, and has at most the second number.
-FEWEST_CLIENTS, MOST_CLIENTS = 8, 100
+FEWEST_CLIENTS = 8
+MOST_CLIENTS = 100
 #: Except in a plain sequence, each size of a last batch takes a step, for which the others must make up.
 FEWEST_BATCHES = 8
 #: The steps of a larger model on the CPU are mostly arithmetic, which a stack does not save.
@@ -28,41 +29,57 @@ MOST_PARAMETERS = 100_000
 
 
 def check_stack(plan: Plan, model: Any, *, has_actors: bool) -> None:
-    """Raise ValueError if the options ask for a stack, and the clients would train one after the other."""
+    """Raise ValueError if the option `stack` is set, but the clients' models cannot train as one computation.
+
+    `has_actors` is True if each client is simulated as a separate actor, which rules that out.
+    """
     if plan.options.stack == 1:
         return
-    if reason := "each client is a separate actor" if has_actors else _obstacle(plan, model):
+    reason: str | None
+    if has_actors:
+        reason = "each client is a separate actor"
+    else:
+        reason = _why_not_stackable(plan, model)
+    if reason:
         raise option_error("stack", f"has no effect, since {reason}; remove it")
 
 
 def suggested_stack(plan: Plan, model: Any, per_round: int) -> int | None:
-    """Return a value for `stack` if it would make a training with so many clients in a round faster."""
+    """Return how many clients' models to train as one computation, with `per_round` clients in a round.
+
+    Return None if the user has set the option `stack`, or if it would not work or not save time.
+    """
     size = min(per_round // plan.options.workers, MOST_CLIENTS)
     if "stack" in plan.given or size < FEWEST_CLIENTS or not declared(model, "trains_in_stacks"):
         return None
     if plan.options.architecture not in ("server", "local"):  # others ask fewer clients at once
         return None
     samples = plan.data.size("train") / plan.clients if plan.data else 0
-    if samples < FEWEST_BATCHES * plan.options.batch_size and not is_a(
-        model.module, "torch.nn", "Sequential"
-    ):
+    has_few_batches = samples < FEWEST_BATCHES * plan.options.batch_size
+    if has_few_batches and not is_a(model.module, "torch.nn", "Sequential"):
         return None
     weights = list(model.module.parameters())
-    has_convolutions = any(each.dim() > 2 for each in weights)
-    if has_convolutions or sum(each.numel() for each in weights) > MOST_PARAMETERS:
+    has_convolutions = any(weight.dim() > 2 for weight in weights)
+    if has_convolutions or sum(weight.numel() for weight in weights) > MOST_PARAMETERS:
         return None
-    return None if _obstacle(plan, model) else size
+    if _why_not_stackable(plan, model):
+        return None
+    return size
 
 
-def _obstacle(plan: Plan, model: Any) -> str | None:
+def _why_not_stackable(plan: Plan, model: Any) -> str | None:
+    """Return the reason why the clients' models cannot train as one computation, or None if they can."""
     options = plan.options
-    if options.script or options.fit:
-        return f"{'script' if options.script else 'fit'!r} trains in its own way"
+    if options.script:
+        return "'script' trains in its own way"
+    if options.fit:
+        return "'fit' trains in its own way"
     if isinstance(architecture_of(plan), Async | Gossip | Pooled):
         return "this architecture does not ask many clients at once"
     if options.of == "records":
         return "'of: records' needs the gradient of each record"
-    if mu_of(algorithm := make_algorithm(method_of(plan).algorithm)) is None:
+    algorithm = make_algorithm(method_of(plan).algorithm)
+    if mu_of(algorithm) is None:
         return f"the algorithm {algorithm.spec['type']} trains in its own way"
     if not declared(model, "trains_in_stacks"):
         return "only RoleML's training loop for a torch module and pairs of tensors can be stacked"

@@ -31,17 +31,18 @@ def compare(
     from roleml.runs.compare.recorded_run import find_runs, read_run
     from roleml.runs.compare.table import ComparisonTable
 
-    folders = find_runs(_paths(runs or "runs"))
+    folders = find_runs(_run_paths(runs or "runs"))
     names = [metrics] if isinstance(metrics, str) else metrics
     return ComparisonTable(grouped([read_run(folder) for folder in folders], names, target=target), last)
 
 
-def _paths(run: Any) -> list[Path]:
+def _run_paths(run: Any) -> list[Path]:
+    """Return the paths for an argument of `compare`: a path or id, a result object, or a list of them."""
     if isinstance(run, str | os.PathLike):
         return [Path(run)]
     if run is None:
         raise ValueError("a run was not recorded, so it cannot be compared; run it with record=FOLDER")
     for name in ("folder", "run"):
         if hasattr(run, name):
-            return _paths(getattr(run, name))
-    return [path for each in run for path in _paths(each)]
+            return _run_paths(getattr(run, name))
+    return [path for item in run for path in _run_paths(item)]

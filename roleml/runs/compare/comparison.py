@@ -55,6 +55,7 @@ class Value(NamedTuple):
 
     @staticmethod
     def of(values: Sequence[float]) -> Value:
+        """Compute the mean and standard deviation. If any value is not finite, neither is the mean."""
         if math.inf in values:  # the epsilon of a model without a guarantee
             return Value(math.inf, None)
         if not all(map(math.isfinite, values)):  # a mean of the other runs would hide that one has diverged
@@ -71,48 +72,69 @@ class Group:
 
     @property
     def label(self) -> str:
-        """The values of the settings, with names if there are several."""
+        """The group's name in a legend: "0.1" if one setting differs, or "lr 0.1, epochs 2" if several do."""
         if len(self.settings) == 1:
             return next(iter(self.settings.values()))
         return ", ".join(f"{name} {value}" for name, value in self.settings.items())
 
     def curve(self, metric: str, axis: str = ROUNDS) -> dict[float, Value]:
-        """Return the metric by rounds, bytes or seconds, in the range that all runs cover: see `aligned`."""
+        """Return a metric's mean and deviation over the runs, by "rounds", "bytes" or "seconds" (`axis`).
+
+        The curve has only the range that all runs cover. It is empty if a run has not recorded that axis.
+        """
         curves = [against(run, metric, axis) for run in self.runs if run.curves.get(metric)]
-        return {x: Value.of(values) for x, values in aligned(curves).items()} if all(curves) else {}
+        if all(curves):
+            return {x: Value.of(values) for x, values in aligned(curves).items()}
+        return {}
 
     def interval(self, metric: str) -> Interval | None:
-        """Return the confidence interval of a test score. None unless each run has that of its test part."""
+        """Return the 95% confidence interval of a test score's mean over the runs.
+
+        Return None unless each run with this score has recorded an interval for its own test data.
+        """
         runs = [run for run in self.runs if run.curves.get(metric)]
-        names = [metric + end for end in ("", *ENDS)]
-        found = [[[math.nan, *run.curves.get(name, {}).values()][-1] for name in names] for run in runs]
-        if not found or not all(math.isfinite(value) for each in found for value in each):
+        scores = [run.last_value(metric) for run in runs]
+        lows = [run.last_value(metric + ENDS[0]) for run in runs]
+        highs = [run.last_value(metric + ENDS[1]) for run in runs]
+        if not runs or not all(map(math.isfinite, [*scores, *lows, *highs])):
             return None
-        low, high = over_seeds([each[0] for each in found], [(each[1], each[2]) for each in found])
+        low, high = over_seeds(scores, list(zip(lows, highs, strict=True)))
         name = plain_name(metric)
-        return low if name == "r2" else max(low, 0.0), min(high, 1.0) if name in (*SHARES, "r2") else high
+        if name != "r2":
+            low = max(low, 0.0)
+        if name in (*SHARES, "r2"):
+            high = min(high, 1.0)
+        return low, high
 
     def final(self, metric: str, last: int = 1) -> Value | None:
-        """Return the last value, or the mean of several last ones. None if no run has the metric."""
-        ends = [statistics.fmean(list(curve.values())[-last:]) for curve in self._curves(metric)]
-        return Value.of(ends) if ends else None
+        """Return the mean and deviation of the runs' final values, or None if no run has the metric.
+
+        A run's final value is the mean of its `last` steps.
+        """
+        finals = [statistics.fmean(list(curve.values())[-last:]) for curve in self._curves(metric)]
+        if finals:
+            return Value.of(finals)
+        return None
 
     def best(self, metric: str, mode: Mode | None = None) -> Value | None:
-        """Return the best value of each run. None if no run has the metric.
+        """Return the mean and deviation of the runs' best values, or None if no run has the metric.
 
         `mode` is needed if the name of the metric does not tell whether low values are better.
         """
         best = min if (mode or mode_of(metric)) == "min" else max
-        found = [
+        best_values = [
             best(filter(math.isfinite, curve.values()), default=math.nan) for curve in self._curves(metric)
         ]
-        return Value.of(found) if found else None
+        if best_values:
+            return Value.of(best_values)
+        return None
 
     def count(self, metric: str) -> int:
         """Return the number of runs that have a metric."""
         return len(self._curves(metric))
 
     def _curves(self, metric: str) -> list[Mapping[float, float]]:
+        """Return a metric's values by step, for each run of the group that has the metric."""
         return [run.curves[metric] for run in self.runs if run.curves.get(metric)]
 
 
@@ -147,13 +169,20 @@ class Comparison:
         return all(run.is_virtual for group in self.groups for run in group.runs)
 
     def time_unit(self, longest_s: float) -> TimeUnit:
-        """Return the unit for an axis or a column of times. Real times are always in seconds."""
-        return unit_for(longest_s) if self.is_virtual else SECOND
+        """Choose the unit for showing times of up to `longest_s` seconds, such as hours for simulated ones.
+
+        Real times are always shown in seconds.
+        """
+        if self.is_virtual:
+            return unit_for(longest_s)
+        return SECOND
 
     def title(self, metric: str) -> str:
         """Return the name of a metric, with the word `simulated` before a simulated time."""
         is_time = metric.rpartition(".")[2] in (SECONDS, TOTAL_SECONDS)
-        return f"simulated {metric}" if is_time and self.is_virtual else metric
+        if is_time and self.is_virtual:
+            return f"simulated {metric}"
+        return metric
 
 
 def compare(
@@ -172,86 +201,150 @@ def compare(
     Raises:
         CommandError: no run is complete, or none has one of the `metrics`, or the target is invalid.
     """
-    runs, left_out = _counting(runs, labels or {})
+    runs, left_out = _select_usable_runs(runs, labels or {})
     if not runs and left_out:
         raise CommandError("\n  ".join(["none of these runs is complete:", *left_out]))
-    runs, renamed = _with_common_names(runs)
-    configs = _configs(runs) if labels is None else labels
-    groups: dict[tuple[str, str | None], list[RecordedRun]] = {}
-    for run in runs:
-        key = str(run.folder) if configs[run.folder] is None else identity(configs[run.folder])
-        groups.setdefault((key, _code(run)), []).append(run)
-    firsts = [configs[each[0].folder] for each in groups.values()]
-    # the settings of a sweep have their columns, even if only one combination is complete
-    found = {} if None in firsts else differences([*firsts, *(labels or {}).values()])
-    found = {name: texts[: len(firsts)] for name, texts in found.items()}
-    if labels is None:
-        found = as_written([each[0].run for each in groups.values()], found)
-    # in a sweep, a setting may name a class in another module, which is not a change of the code
-    known = {
-        (code, module_names(own[0].folder / CODE) if labels else ())
-        for (_, code), own in groups.items()
-        if code
-    }
-    other_code = len({modules for _, modules in known}) < len(known)
-    if other_code or len({key for key, _ in groups}) < len(groups):
-        found["code"] = [code or "unknown" for _, code in groups]
-    columns = found
-    distinct = len(set(zip(*found.values(), strict=True))) == len(groups)
-    if len(groups) > 1 and labels is None and (len(found) > MOST_SETTINGS or not distinct):
-        columns = {"run": _names([each[0].folder for each in groups.values()])}
-    compared = [
-        Group({name: values[i] for name, values in columns.items()}, members)
-        for i, members in enumerate(groups.values())
-    ]
-    others = list(found) if columns is not found else []
-    given = dict(map(with_mode, metrics or ()))
-    names = _metrics(runs, list(given))
-    modes = {
-        name: mode
-        for name in names
-        for mode in (*(run.mode_of(name) for run in runs), given.get(name))  # the last one counts
-        if mode is not None
-    }
-    if any("chosen_step" in run.curves for run in runs):  # only the chosen model was tested
-        modes = {name: mode for name, mode in modes.items() if not is_test(name)}
-    warnings = [line for group in compared for line in _warnings(group, names)]
-    warnings += [
-        f"the row of {folder} has {', '.join(CLIENTS + name for name in shown)}, which its clients measured"
-        for folder, own in renamed.items()
-        if (shown := [name for name in names if name in own])
-    ]
-    warnings += _mixed_clocks(runs)
-    compared = _sorted(compared)
-    curves = list(dict.fromkeys(_curve_for(name, runs) for name in names)) if given else main_curves(runs)
-    other_names = _other_names(compared) if labels else {}
-    goal = None if target is None else _target(target, runs, [*curves, *main_curves(runs)], modes)
-    result = Comparison(
-        compared, list(columns), names, others, modes, left_out, warnings, curves, other_names
+    runs, renamed = _alias_client_metrics(runs)
+    groups, setting_names, hidden_settings = _group_runs(runs, labels)
+    requested = dict(map(with_mode, metrics or ()))
+    names = _choose_metrics(runs, list(requested))
+    modes = _metric_modes(runs, names, requested)
+
+    warnings = [line for group in groups for line in _repetition_warnings(group, names)]
+    for folder, aliases in renamed.items():
+        client_metrics = ", ".join(CLIENTS + name for name in names if name in aliases)
+        if client_metrics:
+            warnings.append(f"the row of {folder} has {client_metrics}, which its clients measured")
+    warnings += _mixed_clock_warnings(runs)
+
+    groups = _sort_groups(groups)
+    curves = main_curves(runs)
+    if requested:
+        curves = list(dict.fromkeys(_metric_to_plot(name, runs) for name in names))
+    other_names = _short_setting_columns(groups) if labels else {}
+    resolved_target = None
+    if target is not None:
+        resolved_target = _resolve_target(target, runs, [*curves, *main_curves(runs)], modes)
+    return Comparison(
+        groups=groups,
+        settings=setting_names,
+        metrics=names,
+        others=hidden_settings,
+        modes=modes,
+        left_out=left_out,
+        warnings=warnings,
+        curves=curves,
+        other_names=other_names,
+        target=resolved_target,
+        chosen=bool(requested),
     )
-    return replace(result, target=goal, chosen=bool(given))
 
 
-def _curve_for(metric: str, runs: Sequence[RecordedRun]) -> str:
-    """Return the metric to draw. A test score is a single point, so its validation curve stands for it."""
+def _group_runs(
+    runs: Sequence[RecordedRun], labels: Mapping[Path, Mapping[str, str]] | None
+) -> tuple[list[Group], list[str], list[str]]:
+    """Group runs with equal settings and code, and label each group with the settings that differ.
+
+    Return the groups, the names of the label columns, and the differing settings that have no column. If the
+    settings are too many, or do not tell the groups apart, the only column is the run's folder.
+
+    Args:
+        labels: a sweep's settings for each run folder, to group by instead of the whole configuration.
+    """
+    configs = _grouping_configs(runs) if labels is None else labels
+    members: dict[tuple[str, str | None], list[RecordedRun]] = {}
+    for run in runs:
+        config = configs[run.folder]
+        key = str(run.folder) if config is None else identity(config)
+        members.setdefault((key, _code_hash(run)), []).append(run)
+    first_runs = [group_runs[0] for group_runs in members.values()]
+    group_configs = [configs[run.folder] for run in first_runs]
+
+    columns = {}
+    if None not in group_configs:
+        # the settings of a sweep have their columns, even if only one combination is complete
+        all_columns = differences([*group_configs, *(labels or {}).values()])
+        columns = {name: texts[: len(members)] for name, texts in all_columns.items()}
+    if labels is None:
+        columns = as_written([run.run for run in first_runs], columns)
+    some_differ_only_in_code = len({key for key, _ in members}) < len(members)
+    if _code_differs(first_runs, in_sweep=bool(labels)) or some_differ_only_in_code:
+        columns["code"] = [code or "unknown" for _, code in members]
+
+    hidden_settings = []
+    are_usable = len(columns) <= MOST_SETTINGS and _count_distinct_rows(columns) == len(members)
+    if len(members) > 1 and labels is None and not are_usable:
+        hidden_settings = list(columns)
+        columns = {"run": _folder_labels([run.folder for run in first_runs])}
+    groups = []
+    for row, group_runs in enumerate(members.values()):
+        groups.append(Group({name: texts[row] for name, texts in columns.items()}, group_runs))
+    return groups, list(columns), hidden_settings
+
+
+def _code_differs(runs: Sequence[RecordedRun], *, in_sweep: bool) -> bool:
+    """Return True if the runs had different versions of the user's code.
+
+    In a sweep, only runs with the same files are compared: a setting may name a class in another module.
+    """
+    hashes_by_files: dict[tuple[str, ...], set[str]] = {}
+    for run in runs:
+        code_hash = _code_hash(run)
+        if code_hash:
+            files = module_names(run.folder / CODE) if in_sweep else ()
+            hashes_by_files.setdefault(files, set()).add(code_hash)
+    return any(len(hashes) > 1 for hashes in hashes_by_files.values())
+
+
+def _count_distinct_rows(columns: Mapping[str, Sequence[str]]) -> int:
+    """Return the number of different rows in a table that is given as columns."""
+    return len(set(zip(*columns.values(), strict=True)))
+
+
+def _metric_modes(
+    runs: Sequence[RecordedRun], metrics: Sequence[str], requested: Mapping[str, Mode | None]
+) -> dict[str, Mode]:
+    """Return "min" or "max" for each metric that has a best value. The user's `requested` modes win."""
+    only_chosen_model_was_tested = any("chosen_step" in run.curves for run in runs)
+    modes = {}
+    for metric in metrics:
+        if only_chosen_model_was_tested and is_test(metric):
+            continue
+        for mode in (*(run.mode_of(metric) for run in runs), requested.get(metric)):  # the last one counts
+            if mode is not None:
+                modes[metric] = mode
+    return modes
+
+
+def _metric_to_plot(metric: str, runs: Sequence[RecordedRun]) -> str:
+    """Return the metric to plot: `val_x` if `test_x` is a single point, or else itself."""
     curve = metric.replace("test_", "val_", 1)
     is_point = is_test(metric) and all(len(run.curves.get(metric, ())) < 2 for run in runs)
-    known = [each for each in (curve, curve.removeprefix(CLIENTS)) if any(each in run.curves for run in runs)]
-    return known[0] if is_point and known else metric
+    known = [name for name in (curve, curve.removeprefix(CLIENTS)) if any(name in run.curves for run in runs)]
+    if is_point and known:
+        return known[0]
+    return metric
 
 
-def _target(
-    given: float | str, runs: Sequence[RecordedRun], curves: Sequence[str], modes: Mapping[str, Mode]
+def _resolve_target(
+    target: float | str, runs: Sequence[RecordedRun], curves: Sequence[str], modes: Mapping[str, Mode]
 ) -> Target:
-    """Return the target that `0.9`, `loss=0.3` or `cost:min=5` means."""
-    written, value = parse_target(given)
+    """Turn a user's target, such as `0.9`, `loss=0.3` or `cost:min=5`, into a metric, value and direction.
+
+    A bare number refers to the first of the metrics `curves`. `modes` has the known directions. Raises
+    CommandError if no run has the metric, or its direction is unknown.
+    """
+    written, value = parse_target(target)
     name, mode = with_mode(written)
     known = [each for run in runs for each in run.curves if not is_test(each)]
-    candidates = [name, f"val_{name}", name.replace(".", ".val_", 1)] if name else curves
+    if name:
+        candidates = [name, f"val_{name}", name.replace(".", ".val_", 1)]
+    else:
+        candidates = list(curves)
     metric = next((each for each in candidates if each in known), None)
     if metric is None:
         hint = did_you_mean(name, dict.fromkeys(known), list_all_up_to=20)
-        raise CommandError(f"the target needs a metric with a curve, and no run has one for {given!r}{hint}")
+        raise CommandError(f"the target needs a metric with a curve, and no run has one for {target!r}{hint}")
     mode = mode or modes.get(metric) or next(filter(None, (run.mode_of(metric) for run in runs)), None)
     if mode is None:
         raise CommandError(
@@ -261,37 +354,50 @@ def _target(
     return Target(metric, value, mode)
 
 
-def parse_target(given: float | str) -> tuple[str, float]:
-    """Return the metric of a target, which may be empty, and its value. Raises CommandError."""
-    name, _, number = str(given).rpartition("=")
-    with suppress(ValueError):
-        if math.isfinite(value := float(number)):
-            return name.strip(), value
-    raise CommandError(f"the target is {given!r}; write a number such as 0.9, or a metric with one: loss=0.3")
+def parse_target(target: float | str) -> tuple[str, float]:
+    """Split a target such as "loss=0.3" into metric and value. A bare number has the metric "".
 
-
-def as_written(runs: Sequence[Run | None], found: dict[str, list[str]]) -> dict[str, list[str]]:
-    """Return the options in which runs of the short form differ, in place of the settings that were `found`.
-
-    The settings stay if the options cannot tell the same runs apart.
+    Raises CommandError if the value is not a finite number.
     """
-    if (options := compared_options(runs)) is not None:
-        written = differences(options) | {name: found[name] for name in ("after",) if name in found}
-        for name in written.keys() & found.keys():  # the settings have defaults that depend on other options
-            pairs = zip(written[name], found[name], strict=True)
+    name, _, number = str(target).rpartition("=")
+    with suppress(ValueError):
+        value = float(number)
+        if math.isfinite(value):
+            return name.strip(), value
+    raise CommandError(
+        f"the target is {target!r}; write a number such as 0.9, or a metric with one: loss=0.3"
+    )
+
+
+def as_written(runs: Sequence[Run | None], columns: dict[str, list[str]]) -> dict[str, list[str]]:
+    """Rewrite the table columns of differing settings in terms of the options that users passed to `train`.
+
+    `columns` has, by name, each run's value in its generated configuration. They are kept, without duplicates
+    of `clients`, if a run has no such options, or if the options tell fewer runs apart.
+    """
+    options = compared_options(runs)
+    if options is not None:
+        written = differences(options) | {name: columns[name] for name in ("after",) if name in columns}
+        for name in (
+            written.keys() & columns.keys()
+        ):  # the settings have defaults that depend on other options
+            pairs = zip(written[name], columns[name], strict=True)
             written[name] = [text if text != "default" or used == "none" else used for text, used in pairs]
-        if len(set(zip(*written.values(), strict=True))) >= len(set(zip(*found.values(), strict=True))):
+        if _count_distinct_rows(written) >= _count_distinct_rows(columns):
             return written
-    if "clients" not in found:
-        return found
+    if "clients" not in columns:
+        return columns
     # the number of clients is also in the count of their profile, and in the template of their numbers
-    templates = [f"$c[0-{int(each) - 1}]" if each.isdecimal() else None for each in found["clients"]]
-    implied = (("count", found["clients"]), ("client", templates))
-    return {name: texts for name, texts in found.items() if (name, texts) not in implied}
+    templates = [f"$c[0-{int(each) - 1}]" if each.isdecimal() else None for each in columns["clients"]]
+    implied = (("count", columns["clients"]), ("client", templates))
+    return {name: texts for name, texts in columns.items() if (name, texts) not in implied}
 
 
 def main_curves(runs: Sequence[RecordedRun]) -> list[str]:
-    """Return the metrics that have several steps, with those of validation data if there are any."""
+    """Choose up to four metrics to plot by default, among those that were logged at several steps.
+
+    Validation metrics are preferred, and so are those that at least half of the runs have.
+    """
     names = list(dict.fromkeys(name for run in runs for name in run.main if len(run.curves[name]) > 1))
     names = [
         name for name in names if name == name.removeprefix(CLIENTS) or name[len(CLIENTS) :] not in names
@@ -301,42 +407,60 @@ def main_curves(runs: Sequence[RecordedRun]) -> list[str]:
     return (common or names)[:MOST_METRICS]
 
 
-def _other_names(groups: Sequence[Group]) -> dict[str, list[str]]:
-    """Return the short names of a sweep's settings, such as `lr` for `trainer.lr`, as `compare` has them."""
-    own = groups[0].settings
+def _short_setting_columns(groups: Sequence[Group]) -> dict[str, list[str]]:
+    """Return extra CSV columns that repeat a sweep's settings under short names: `lr` for `trainer.lr`.
+
+    These are the names that `roleml compare` gives the same settings.
+    """
+    swept = groups[0].settings
     configs = comparable({group.runs[0].folder: group.runs[0].config for group in groups})
-    found = {} if None in configs.values() else differences(list(configs.values()))
-    ends = {name.rpartition(".")[2] for name in own}
+    if None in configs.values():
+        columns = {}
+    else:
+        columns = differences(list(configs.values()))
+    last_keys = {name.rpartition(".")[2] for name in swept}
     return {
-        name: texts for name, texts in found.items() if name not in own and name.rpartition(".")[2] in ends
+        name: texts
+        for name, texts in columns.items()
+        if name not in swept and name.rpartition(".")[2] in last_keys
     }
 
 
-def _with_common_names(runs: Sequence[RecordedRun]) -> tuple[list[RecordedRun], dict[Path, list[str]]]:
-    """Let `clients.accuracy` stand for the `accuracy` of other runs, in a run that only its clients test.
+def _alias_client_metrics(runs: Sequence[RecordedRun]) -> tuple[list[RecordedRun], dict[Path, list[str]]]:
+    """Copy `clients.accuracy` to `accuracy`, and the like, in runs that only the clients have evaluated.
 
-    Return all runs, and the new names of each.
+    They then share a column with the runs that a server has evaluated. Return all runs, and the added metric
+    names by run folder.
     """
-    usual, found, renamed = {name for run in runs for name in run.main}, [], {}
+    all_metrics = {name for run in runs for name in run.main}
+    updated = []
+    renamed = {}
     for run in runs:
-        own = {CLIENTS + name: name for name in usual - run.curves.keys() if CLIENTS + name in run.main}
+        aliases = {
+            CLIENTS + name: name for name in all_metrics - run.curves.keys() if CLIENTS + name in run.main
+        }
         curves = dict(run.curves)
-        for (old, new), role, end in product(own.items(), ("", f"{run.role}."), ("", *ENDS)):
-            if role + old + end in run.curves:
-                curves[role + new + end] = run.curves[role + old + end]
-        found.append(replace(run, curves=curves, main=[own.get(name, name) for name in run.main]))
-        renamed[run.folder] = list(own.values())
-    return found, renamed
+        for (old, new), role, suffix in product(aliases.items(), ("", f"{run.role}."), ("", *ENDS)):
+            if role + old + suffix in run.curves:
+                curves[role + new + suffix] = run.curves[role + old + suffix]
+        updated.append(replace(run, curves=curves, main=[aliases.get(name, name) for name in run.main]))
+        renamed[run.folder] = list(aliases.values())
+    return updated, renamed
 
 
-def _warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:
-    """Yield a line if the deviation of a group is not that of its seeds."""
-    described = [each.run for each in group.runs if each.run is not None]
-    if len({identity(run.details.get(AT_HUB, {}).get("devices")) for run in described}) > 1:
-        yield f"the runs {', '.join(run.id for run in described)} are in one mean, but had different devices"
-    if sites := sites_with_other_data(described):
-        named = ", ".join(run.id for run in described)
-        yield f"the runs {named} are in one mean, but had different data at {', '.join(sites)}"
+def _repetition_warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:
+    """Yield warnings if the runs averaged in a group are not true repetitions with different seeds.
+
+    They may have had different devices or data, or the same seed, or identical `metrics` despite different
+    seeds.
+    """
+    runs = [each.run for each in group.runs if each.run is not None]
+    if len({identity(run.details.get(AT_HUB, {}).get("devices")) for run in runs}) > 1:
+        yield f"the runs {', '.join(run.id for run in runs)} are in one mean, but had different devices"
+    sites = sites_with_other_data(runs)
+    if sites:
+        run_ids = ", ".join(run.id for run in runs)
+        yield f"the runs {run_ids} are in one mean, but had different data at {', '.join(sites)}"
     by_seed: dict[str, list[str]] = {}
     for each in group.runs:
         if each.run is not None and each.run.seed is not None:
@@ -354,8 +478,8 @@ def _warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:
         yield f"the runs {', '.join(ids)} have other seeds, and the same numbers: their seed has no effect"
 
 
-def _mixed_clocks(runs: Sequence[RecordedRun]) -> Iterator[str]:
-    """Yield a line if the runs have both real and simulated times."""
+def _mixed_clock_warnings(runs: Sequence[RecordedRun]) -> Iterator[str]:
+    """Yield a warning if some runs have real times and others have simulated ones."""
     timed = [run for run in runs if spent(run, SECONDS)]
     virtual = [run.folder.name for run in timed if run.is_virtual]
     if 0 < len(virtual) < len(timed):
@@ -365,60 +489,76 @@ def _mixed_clocks(runs: Sequence[RecordedRun]) -> Iterator[str]:
         )
 
 
-def _counting(runs: Sequence[RecordedRun], labels: Mapping[Path, Any]) -> tuple[list[RecordedRun], list[str]]:
-    """Return the runs that count, and a line about each other one. An exact repetition adds no evidence."""
-    counting: dict[str, RecordedRun] = {}
+def _select_usable_runs(
+    runs: Sequence[RecordedRun], labels: Mapping[Path, Any]
+) -> tuple[list[RecordedRun], list[str]]:
+    """Drop incomplete runs and exact duplicates. Return the other runs, and a reason for each dropped one.
+
+    `labels` has a sweep's settings by run folder. Runs with different labels are never duplicates.
+    """
+    usable: dict[str, RecordedRun] = {}
     left_out = []
     for run in runs:
         key = str(run.folder)
         if run.run is not None and run.run.seed is not None:
             curves = [run.curves[name] for name in run.main]
-            origin = [_code(run), run.run.seed, place_of(run.run)]
+            origin = [_code_hash(run), run.run.seed, place_of(run.run)]
             key = identity([relevant(run.config), labels.get(run.folder), *origin, curves])
         if run.fault is not None:
             left_out.append(f"{run.folder} ({run.fault})")
-        elif counting.setdefault(key, run) is not run:
-            left_out.append(f"{run.folder} (the same settings, seed and numbers as {counting[key].folder})")
-    return list(counting.values()), left_out
+        elif usable.setdefault(key, run) is not run:
+            left_out.append(f"{run.folder} (the same settings, seed and numbers as {usable[key].folder})")
+    return list(usable.values()), left_out
 
 
-def _configs(runs: Sequence[RecordedRun]) -> dict[Path, Any]:
-    """Return the settings to group by."""
+def _grouping_configs(runs: Sequence[RecordedRun]) -> dict[Path, Any]:
+    """Return, by run folder, a normalised configuration that is equal for repetitions of one experiment."""
     configs = comparable({run.folder: run.config for run in runs})
     for run in runs:
-        if isinstance(config := configs[run.folder], Mapping) and run.run is not None:
+        config = configs[run.folder]
+        if isinstance(config, Mapping) and run.run is not None:
             configs[run.folder] = {**config, "after": run.run.details.get("after")}
     placed = with_places([run.run for run in runs], [configs[run.folder] for run in runs])
     return {run.folder: config for run, config in zip(runs, placed, strict=True)}
 
 
 def comparable(configs: Mapping[Path, Any]) -> dict[Path, Any]:
-    """Return the settings that count, by the folders of runs.
+    """Strip the seeds, and the keys that cannot change results, from configurations given by run folder.
 
-    Earlier versions saved no defaults. With one of their runs, all settings are taken as they were written.
+    Earlier versions saved no defaults. If one run is that old, each run's `config.yaml` is used instead.
     """
     without_defaults = any(not (folder / RUN).exists() for folder in configs)
-    found = dict(configs)
+    to_compare = dict(configs)
     for folder in configs:
         if without_defaults and (folder / CONFIG).exists():
             with reading(folder / CONFIG):
-                found[folder] = load_yaml(folder / CONFIG)
-    return {folder: without_seeds(relevant(config), folder) for folder, config in found.items()}
+                to_compare[folder] = load_yaml(folder / CONFIG)
+    return {folder: without_seeds(relevant(config), folder) for folder, config in to_compare.items()}
 
 
-def _code(run: RecordedRun) -> str | None:
-    return None if run.run is None else run.run.code_hash
+def _code_hash(run: RecordedRun) -> str | None:
+    """Return the hash of the user's code in a run, or None if it is unknown."""
+    if run.run is None:
+        return None
+    return run.run.code_hash
 
 
 def with_mode(metric: str) -> tuple[str, Mode | None]:
-    """Split `perplexity:min` into the name of the metric and its direction."""
+    """Split `perplexity:min` into the metric's name and "min" or "max".
+
+    Without a suffix, the mode is None.
+    """
     for mode in MODES:
         if metric.endswith(f":{mode}"):
             return metric.removesuffix(f":{mode}"), mode
     return metric, None
 
 
-def _metrics(runs: Sequence[RecordedRun], wanted: Sequence[str] | None) -> list[str]:
+def _choose_metrics(runs: Sequence[RecordedRun], wanted: Sequence[str] | None) -> list[str]:
+    """Return the metrics for the table: the `wanted` ones, or the first four and the privacy budget.
+
+    Raises CommandError if no run has one of the wanted metrics.
+    """
     known = dict.fromkeys(name for run in runs for name in run.curves)
     for name in wanted or ():
         if name not in known:
@@ -433,18 +573,23 @@ def _metrics(runs: Sequence[RecordedRun], wanted: Sequence[str] | None) -> list[
     return [*main[:MOST_METRICS], *costs]
 
 
-def _names(folders: Sequence[Path]) -> list[str]:
-    """Return the names of folders, with their parents if they are not unique."""
+def _folder_labels(folders: Sequence[Path]) -> list[str]:
+    """Return the last name of each folder, or the whole paths if those names are not unique."""
     names = [folder.name for folder in folders]
-    return names if len(set(names)) == len(names) else [str(folder) for folder in folders]
+    if len(set(names)) == len(names):
+        return names
+    return [str(folder) for folder in folders]
 
 
-def _sorted(groups: list[Group]) -> list[Group]:
-    """Sort by the settings if all of their values are numbers. Otherwise, keep the order of a sweep."""
+def _sort_groups(groups: list[Group]) -> list[Group]:
+    """Sort table rows by their settings if all are numbers, or else by their position in a sweep, if any."""
     try:
         return sorted(groups, key=lambda group: [float(value) for value in group.settings.values()])
     except ValueError:
-        places = [group.runs[0].run and group.runs[0].run.details.get(IN_SWEEP) for group in groups]
-        if None in places:
+        positions = [group.runs[0].run and group.runs[0].run.details.get(IN_SWEEP) for group in groups]
+        if None in positions:
             return groups
-        return [groups[at] for at in sorted(range(len(groups)), key=lambda at: cast("int", places[at]))]
+        return [
+            groups[index]
+            for index in sorted(range(len(groups)), key=lambda index: cast("int", positions[index]))
+        ]

@@ -24,7 +24,10 @@ class Target(NamedTuple):
     mode: Mode
 
     def is_met(self, value: float) -> bool:
-        return value <= self.value if self.mode == "min" else value >= self.value
+        """Return True if a value of the metric is at least as good as the target."""
+        if self.mode == "min":
+            return value <= self.value
+        return value >= self.value
 
 
 class Needed(NamedTuple):
@@ -35,55 +38,80 @@ class Needed(NamedTuple):
 
 
 def spent(run: RecordedRun, axis: str) -> Curve:
-    """Return the bytes or seconds from the start of a run to the end of each step, if they are known."""
-    if totals := run.curves.get(f"total_{axis}"):
+    """Return a run's cumulative "bytes" or "seconds" (the `axis`) by step, or {} if they are unknown."""
+    totals = run.curves.get(f"total_{axis}")
+    if totals:
         return totals
-    each = run.curves.get(axis, {})
-    if list(each) != list(range(1, len(each) + 1)):  # such as a run that continues another one
+    per_step = run.curves.get(axis, {})
+    if list(per_step) != list(range(1, len(per_step) + 1)):  # such as a run that continues another one
         return {}
-    return dict(zip(each, accumulate(each.values()), strict=True))
+    return dict(zip(per_step, accumulate(per_step.values()), strict=True))
 
 
 def against(run: RecordedRun, metric: str, axis: str) -> Curve:
-    """Return a metric by rounds, bytes or seconds. Of several values at one cost, the last one counts."""
-    costs = _costs(run, metric, axis)
+    """Return a metric's curve with cumulative "rounds", "bytes" or "seconds" (the `axis`) as its x values.
+
+    Of several values at the same x, the last one counts.
+    """
+    costs = _cost_by_step(run, metric, axis)
     return {costs[step]: value for step, value in run.curves.get(metric, {}).items() if step in costs}
 
 
 def needed(run: RecordedRun, target: Target, axis: str) -> Needed | None:
-    """Return the cost of the first step that meets a target. None if the run does not tell."""
-    costs, curve = _costs(run, target.metric, axis), run.curves.get(target.metric, {})
+    """Return the "rounds", "bytes" or "seconds" (the `axis`) that a run took to first reach a target score.
+
+    If it never did, return its total, with `reached` false. Return None if the run has not recorded that
+    cost.
+    """
+    costs = _cost_by_step(run, target.metric, axis)
+    curve = run.curves.get(target.metric, {})
     first = next((step for step, value in curve.items() if target.is_met(value)), None)
     step = max(curve, default=math.nan) if first is None else first
-    return Needed(costs[step], first is not None) if step in costs else None
+    if step in costs:
+        return Needed(costs[step], first is not None)
+    return None
 
 
-def _costs(run: RecordedRun, metric: str, axis: str) -> Curve:
+def _cost_by_step(run: RecordedRun, metric: str, axis: str) -> Curve:
+    """Map the steps of a metric to the cumulative rounds, bytes or seconds.
+
+    Return {} if these are unknown.
+    """
     if axis == ROUNDS:
         return {step: step for step in run.curves.get(metric, ())}
     # other roles count their own steps, which are not those of the totals
     is_leading = metric.startswith(f"{run.role}.") or f"{run.role}.{metric}" in run.curves
-    return spent(run, axis) if is_leading else {}
+    if is_leading:
+        return spent(run, axis)
+    return {}
 
 
 def aligned(curves: Sequence[Curve]) -> Mapping[float, list[float]]:
-    """Return the values of all curves at each x that one of them has, within the range that all cover.
+    """Interpolate curves at common x values, and return for each x the list of all curves' y values.
 
-    A curve is a straight line between its points. Without a common range, the ends give one mean point.
+    The x values are those of any curve, within the range that all cover. If the curves do not overlap, return
+    their last values, at the mean of their last x.
     """
     if not curves:
         return {}
-    places = [sorted(curve) for curve in curves]
-    first, last = max(each[0] for each in places), min(each[-1] for each in places)
+    grids = [sorted(curve) for curve in curves]
+    first = max(grid[0] for grid in grids)
+    last = min(grid[-1] for grid in grids)
     if first > last:
-        return {sum(each[-1] for each in places) / len(places): [curve[max(curve)] for curve in curves]}
-    common = sorted({x for each in places for x in each if first <= x <= last})
-    return {x: [_at(x, curve, own) for curve, own in zip(curves, places, strict=True)] for x in common}
+        mean_end = sum(grid[-1] for grid in grids) / len(grids)
+        return {mean_end: [curve[max(curve)] for curve in curves]}
+    common_grid = sorted({x for grid in grids for x in grid if first <= x <= last})
+    values = {}
+    for x in common_grid:
+        values[x] = [_interpolate(x, curve, grid) for curve, grid in zip(curves, grids, strict=True)]
+    return values
 
 
-def _at(x: float, curve: Curve, places: Sequence[float]) -> float:
+def _interpolate(x: float, curve: Curve, sorted_xs: Sequence[float]) -> float:
+    """Return a curve's value at `x`, interpolated linearly. `sorted_xs` has the curve's own x values."""
     if x in curve:
         return curve[x]
-    after = bisect_left(places, x)
-    left, right = places[after - 1], places[after]
+    after = bisect_left(sorted_xs, x)
+    left = sorted_xs[after - 1]
+    right = sorted_xs[after]
     return curve[left] + (curve[right] - curve[left]) * (x - left) / (right - left)

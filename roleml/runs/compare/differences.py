@@ -21,39 +21,47 @@ __all__ = ["MISSING", "differences", "differing", "identity", "labels", "relevan
 MISSING: Any = object()
 
 #: Keys that do not change a result: those of an actor, and of any object.
-_OF_ACTOR = "broker src checkpoint resume debug tracing address contacts allow_pickle pickle_key_file".split()
-_OF_ANY = ("num_threads", "serializer_destination", STORED_DECISIONS)
+_IGNORED_ACTOR_KEYS = (
+    "broker src checkpoint resume debug tracing address contacts allow_pickle pickle_key_file".split()
+)
+_IGNORED_ANYWHERE = ("num_threads", "serializer_destination", STORED_DECISIONS)
 #: An argument `device` may also be a sensor or a phone, whose data change the result.
 _TORCH_DEVICE = re.compile(r"None|((auto|cpu|cuda|mps|xpu)(:\d+)?,? ?)+")
 
 
 def relevant(config: Any, path: tuple[Any, ...] = ()) -> Any:
-    """Return the settings that can change a result. Left out is where a run computes, and what it writes."""
+    """Return a configuration without the keys that cannot change a result, such as `workers` and logging.
+
+    `path` is for the recursion: it has the keys that lead to `config`.
+    """
     if isinstance(config, list):
-        return [relevant(each, (*path, position)) for position, each in enumerate(config)]
+        return [relevant(value, (*path, position)) for position, value in enumerate(config)]
     if not isinstance(config, Mapping):
         return config
-    left_out = set(_OF_ANY)
+    left_out = set(_IGNORED_ANYWHERE)
     if path == ("experiment",):
-        left_out |= {
-            *EXPERIMENT_NOT_COMPARED,
-            *(key for key, usual in EXPERIMENT_ABSENT_IN_OLD_RUNS.items() if config.get(key) == usual),
-        }
+        left_out.update(EXPERIMENT_NOT_COMPARED)
+        for key, default in EXPERIMENT_ABSENT_IN_OLD_RUNS.items():
+            if config.get(key) == default:
+                left_out.add(key)
     if _TORCH_DEVICE.fullmatch(str(config.get("device"))):
         left_out.add("device")
     if config.get("baselines") is None:  # the settings of earlier versions lack this default
         left_out.add("baselines")
     if path == ("experiment", "actor") or (len(path) == 2 and path[0] == "profiles"):
-        left_out |= {*_OF_ACTOR, *(key for key in config if key.startswith("log_"))}
-    return {key: relevant(each, (*path, key)) for key, each in config.items() if key not in left_out}
+        left_out |= {*_IGNORED_ACTOR_KEYS, *(key for key in config if key.startswith("log_"))}
+    return {key: relevant(value, (*path, key)) for key, value in config.items() if key not in left_out}
 
 
 def without_seeds(config: Any, folder: Path) -> Any:
-    """Return a configuration without what differs between repetitions: seeds, and the folder of the run."""
+    """Return a configuration without its `seed` keys, and with paths in the run `folder` written as `$run/`.
+
+    Repetitions of one experiment then have equal configurations.
+    """
     if isinstance(config, Mapping):
-        return {key: without_seeds(each, folder) for key, each in config.items() if key != "seed"}
+        return {key: without_seeds(value, folder) for key, value in config.items() if key != "seed"}
     if isinstance(config, list):
-        return [without_seeds(each, folder) for each in config]
+        return [without_seeds(value, folder) for value in config]
     if (
         isinstance(config, str)
         and "/" in config
@@ -64,51 +72,76 @@ def without_seeds(config: Any, folder: Path) -> Any:
 
 
 def identity(value: Any) -> str:
-    """Return a text that only equal values have. 1 and 1.0 differ, as a number of clients and a share do."""
-    return "default" if value is MISSING else json.dumps(plain(value), sort_keys=True)
+    """Return a value as canonical JSON, to compare or group by. 1 (a count) and 1.0 (a fraction) differ."""
+    if value is MISSING:
+        return "default"
+    return json.dumps(plain(value), sort_keys=True)
 
 
 def differences(configs: Sequence[Any]) -> dict[str, list[str]]:
-    """Return the settings that are not the same in all configurations, with the value of each one.
+    """Return a table column for each setting in which configurations differ: `{"lr": ["0.1", "0.2"]}`.
 
-    Settings that change together are one, such as the learning rate of a model that several roles have.
+    Settings that change together share a column, such as the learning rate of a model that several roles
+    have.
     """
-    found: dict[tuple[str, ...], Setting] = {}
+    distinct: dict[tuple[str, ...], Setting] = {}
     for names, values in differing(configs):
-        found.setdefault((names[-1], *labels(values)), Setting(names, (), None))
-    last = Counter(key[0] for key in found)
+        distinct.setdefault((names[-1], *labels(values)), Setting(names, (), None))
+    name_counts = Counter(key[0] for key in distinct)
     columns: dict[str, list[str]] = {}
-    for (name, *texts), place in found.items():
-        names = place.plain
-        candidates = [names[-1:], (*names[:1], *names[1:][-1:]), names, place.names]
-        if name in ("class", "constructor") or name.isdigit():
-            candidates[:2] = [names[-2:]] * 2
-        short = map(".".join, candidates[1:] if last[name] > 1 else candidates)
-        columns[next((each for each in short if each not in columns), str(place.names))] = texts
-    allowed, chosen = columns.get("algorithms"), columns.get("algorithm")
+    for (name, *texts), setting in distinct.items():
+        titles = _column_titles(setting)
+        if name_counts[name] > 1:  # the last key alone would be ambiguous
+            del titles[0]
+        unused_titles = (title for title in titles if title not in columns)
+        columns[next(unused_titles, str(setting.names))] = texts
+    allowed = columns.get("algorithms")
+    chosen = columns.get("algorithm")
     if allowed and chosen and len(set(zip(allowed, chosen, strict=True))) == len(set(chosen)):
         del columns["algorithms"]  # the trainers only allow what the server has chosen
     return columns
 
 
+def _column_titles(setting: Setting) -> list[str]:
+    """Return possible titles for a setting's column, shortest first: `lr`, `trainer.lr`, and so on."""
+    names = setting.plain
+    first_and_last = (*names[:1], *names[1:][-1:])
+    candidates = [names[-1:], first_and_last, names, setting.names]
+    if names[-1] in ("class", "constructor") or names[-1].isdigit():  # such a key needs its parent
+        candidates[:2] = [names[-2:]] * 2
+    return [".".join(candidate) for candidate in candidates]
+
+
 def differing(
     values: Sequence[Any], names: tuple[str, ...] = ()
 ) -> Iterator[tuple[tuple[str, ...], Sequence[Any]]]:
-    """Yield the keys of each setting that differs, with its values."""
-    if _same(values):
+    """Compare nested configurations, and yield the key path of each difference with its value in each one.
+
+    A configuration that lacks the key has `MISSING`. `names` is for the recursion: the keys that lead to
+    `values`.
+    """
+    if _all_equal(values):
         return
-    given = [value for value in values if value is not MISSING]
-    if all(isinstance(value, Mapping) for value in given) and _same([each.get("type") for each in given]):
+    present = [value for value in values if value is not MISSING]
+    if all(isinstance(value, Mapping) for value in present) and _all_equal(
+        [each.get("type") for each in present]
+    ):
         mappings = [{} if value is MISSING else value for value in values]
-        one_class = _same([[each.get("class"), each.get("constructor")] for each in given])
+        one_class = _all_equal([[each.get("class"), each.get("constructor")] for each in present])
         for key in dict.fromkeys(key for each in mappings for key in each):
-            for place, found in differing([each.get(key, MISSING) for each in mappings], (*names, str(key))):
+            for key_path, variants in differing(
+                [each.get(key, MISSING) for each in mappings], (*names, str(key))
+            ):
                 # that another class has other arguments says nothing new
                 is_argument = key in ("options", "constructor_args")
-                if one_class or not is_argument or not _same([each for each in found if each is not MISSING]):
-                    yield place, found
+                if (
+                    one_class
+                    or not is_argument
+                    or not _all_equal([each for each in variants if each is not MISSING])
+                ):
+                    yield key_path, variants
     elif names[-1:] == ("profiles",) and all(
-        isinstance(each, list) and len(each) == len(given[0]) for each in values
+        isinstance(each, list) and len(each) == len(present[0]) for each in values
     ):
         for items in zip(*values, strict=True):
             yield from differing(items, (*names, str(items[0].get("name"))))
@@ -117,34 +150,47 @@ def differing(
 
 
 def labels(values: Sequence[Any]) -> list[str]:
-    """Return a text for each value. Different values have different texts."""
-    texts, exact = list(map(shown, values)), list(map(identity, values))
-    first = dict(zip(exact, texts, strict=True))
-    return [first[each] for each in exact] if len(set(first.values())) == len(first) else exact
+    """Format configuration values for a table. If two different values would look alike, use JSON for all."""
+    texts = list(map(shown, values))
+    exact = list(map(identity, values))
+    text_by_json = dict(zip(exact, texts, strict=True))
+    if len(set(text_by_json.values())) == len(text_by_json):
+        return [text_by_json[key] for key in exact]
+    return exact
 
 
 def shown(value: Any) -> str:
-    """Return a whole value of a configuration as text: `fedprox(mu=0.1)` for a name with options."""
+    """Format a configuration value: `fedprox(mu=0.1)` for `{type: fedprox, options: {mu: 0.1}}`."""
     if value is MISSING:
         return "default"
     if value is None or value == []:
         return "none"
     if isinstance(value, str):
-        value = str(unescaped(value))
-        return value if value and value.isprintable() and value == value.strip() else identity(value)
+        text = str(unescaped(value))
+        if text and text.isprintable() and text == text.strip():
+            return text
+        return identity(text)
     if isinstance(value, Mapping):
-        name, options = next(iter(value.items())) if len(value) == 1 else (None, None)
+        name = options = None
+        if len(value) == 1:
+            name, options = next(iter(value.items()))
         if "type" in value and value.keys() <= {"type", "options"}:
-            name, options = value["type"], value.get("options") or {}
+            name = value["type"]
+            options = value.get("options") or {}
         if not isinstance(options, Mapping):
-            return "{" + ", ".join(f"{shown(key)}: {shown(each)}" for key, each in value.items()) + "}"
-        arguments = ", ".join(f"{shown(key)}={shown(each)}" for key, each in options.items())
-        return f"{shown(name)}({arguments})" if arguments else shown(name)
+            return "{" + ", ".join(f"{shown(key)}: {shown(item)}" for key, item in value.items()) + "}"
+        arguments = ", ".join(f"{shown(key)}={shown(item)}" for key, item in options.items())
+        if arguments:
+            return f"{shown(name)}({arguments})"
+        return shown(name)
     if isinstance(value, list):
         text = ", ".join(map(shown, value))
-        return text if all(isinstance(each, str | Mapping) for each in value) else f"[{text}]"
+        if all(isinstance(item, str | Mapping) for item in value):
+            return text
+        return f"[{text}]"
     return str(value)
 
 
-def _same(values: Sequence[Any]) -> bool:
+def _all_equal(values: Sequence[Any]) -> bool:
+    """Return True if all values are equal as JSON, where 1 differs from 1.0."""
     return len(set(map(identity, values))) <= 1

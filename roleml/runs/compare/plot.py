@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import statistics
 from collections.abc import Sequence
 from pathlib import Path
@@ -32,7 +33,8 @@ DASHES = ("-", (0, (5, 1.5)), (0, (1, 1.2)), (0, (5, 1.2, 1, 1.2)), (0, (2.5, 2.
 MARKERS = "os^DvPX*"
 MARKERS_IN_A_LINE = 7
 #: in inches; two panels have the width of a page
-PANEL_WIDTH, PANEL_HEIGHT = 3.5, 2.7
+PANEL_WIDTH = 3.5
+PANEL_HEIGHT = 2.7
 #: An axis is logarithmic if one group has spent this many times as much as another.
 LOGARITHMIC_FROM = 8
 #: Names of values may contain dollar signs. Publishers refuse the fonts of type 3, which are the default.
@@ -41,7 +43,11 @@ _STYLE: Any = {"text.parse_math": False, "pdf.fonttype": 42, "ps.fonttype": 42, 
 
 @rc_context(_STYLE)
 def plot(comparison: Comparison, file: Path, x: Sequence[str] = ()) -> Figure:
-    """Save `figure_of`. The suffix of the file is the format. Raises ValueError for an unknown one."""
+    """Plot the curves of compared runs, save the figure to a file, and return it.
+
+    `x` names the x-axes: "rounds", "bytes" or "seconds". The file's suffix is the format, and an unknown one
+    raises ValueError.
+    """
     figure = figure_of(comparison, x)
     file.parent.mkdir(parents=True, exist_ok=True)
     with replacing(file) as draft:
@@ -51,16 +57,17 @@ def plot(comparison: Comparison, file: Path, x: Sequence[str] = ()) -> Figure:
 
 @rc_context(_STYLE)
 def figure_of(comparison: Comparison, x: Sequence[str] = ()) -> Figure:
-    """Draw a panel for each curve and axis, with the mean of each group, and its deviation as a band.
+    """Draw a panel for each metric and x-axis, with each group's mean over seeds and its deviation as a band.
 
     `x` has some of `AXES`. By default it has the rounds, and the bytes if the groups differ in them.
 
     Raises:
         CommandError: an axis is unknown, or no run has a curve along it.
     """
-    groups, metrics = comparison.groups, comparison.curves or comparison.metrics
-    along = list(dict.fromkeys(x)) or _usual_axes(groups)
-    for axis in along:
+    groups = comparison.groups
+    metrics = comparison.curves or comparison.metrics
+    x_axes = list(dict.fromkeys(x)) or _default_x_axes(groups)
+    for axis in x_axes:
         if axis not in AXES:
             raise CommandError(f"the axis {axis!r} is unknown; write {', '.join(AXES[:-1])} or {AXES[-1]}")
         if x and not any(group.curve(metric, axis) for group in groups for metric in metrics):
@@ -68,29 +75,38 @@ def figure_of(comparison: Comparison, x: Sequence[str] = ()) -> Figure:
                 f"no run has {' or '.join(metrics)} by {axis}; the role that logs the metric must also log "
                 f"'total_{axis}' in each step"
             )
-    columns = len(along) if len(along) > 1 else min(len(metrics), 2)
-    rows = -(-len(metrics) * len(along) // columns)
+    columns = len(x_axes) if len(x_axes) > 1 else min(len(metrics), 2)
+    rows = math.ceil(len(metrics) * len(x_axes) / columns)
     width = PANEL_WIDTH * max(columns, 1.3)
-    labels = [fill(group.label, 40) for group in groups] if len(groups) > 1 else []
-    abreast = _legend_columns(labels, width)
-    lines = -(-len(labels) // abreast) * max((label.count("\n") + 1 for label in labels), default=0)
-    figure = Figure(figsize=(width, PANEL_HEIGHT * rows + 0.2 * (lines + bool(lines))), layout="constrained")
+    if len(groups) > 1:
+        labels = [fill(group.label, 40) for group in groups]
+    else:
+        labels = []
+    legend_columns = _legend_columns(labels, width)
+    lines_per_label = max((label.count("\n") + 1 for label in labels), default=0)
+    legend_lines = math.ceil(len(labels) / legend_columns) * lines_per_label
+    height = PANEL_HEIGHT * rows
+    if legend_lines:
+        height += 0.2 * (legend_lines + 1)
+    figure = Figure(figsize=(width, height), layout="constrained")
     FigureCanvasAgg(figure)
-    panels = list(figure.subplots(rows, columns, squeeze=False, sharey="row" if along[1:] else False).flat)
+    panels = list(figure.subplots(rows, columns, squeeze=False, sharey="row" if x_axes[1:] else False).flat)
     for metric in metrics:
-        for axis in along:
-            _panel(panels.pop(0), comparison, metric, axis)
+        for axis in x_axes:
+            _draw_panel(panels.pop(0), comparison, metric, axis)
     for axes in panels:
         axes.set_visible(False)
     if labels:
-        handles = [Line2D([], [], **_style(number, len(groups))) for number in range(len(groups))]
-        order = [at for column in range(abreast) for at in range(column, len(labels), abreast)]  # row by row
+        handles = [Line2D([], [], **_line_style(number, len(groups))) for number in range(len(groups))]
+        order = [
+            index for column in range(legend_columns) for index in range(column, len(labels), legend_columns)
+        ]  # row by row
         figure.legend(
-            [handles[at] for at in order],
-            [labels[at] for at in order],
+            [handles[index] for index in order],
+            [labels[index] for index in order],
             title=comparison.settings[0] if len(comparison.settings) == 1 else None,
             loc="outside upper center",
-            ncols=abreast,
+            ncols=legend_columns,
             frameon=False,
             handlelength=3.2,
             columnspacing=1.2,
@@ -98,42 +114,59 @@ def figure_of(comparison: Comparison, x: Sequence[str] = ()) -> Figure:
     return figure
 
 
-def _usual_axes(groups: Sequence[Group]) -> list[str]:
-    """Return the rounds, and also the bytes if a round costs clearly more in some groups."""
-    totals = [[each for run in group.runs if (each := spent(run, BYTES))] for group in groups]
-    rates = [statistics.fmean(each[max(each)] / max(*each, 1) for each in own) for own in totals if own]
-    return [ROUNDS, BYTES] if rates and max(rates) > 1.1 * min(rates) else [ROUNDS]
+def _default_x_axes(groups: Sequence[Group]) -> list[str]:
+    """Return the x-axes to plot: rounds, and also bytes if the traffic per round differs by over 10%."""
+    rates = []
+    for group in groups:
+        totals = [spent(run, BYTES) for run in group.runs]
+        bytes_per_round = [total[max(total)] / max(*total, 1) for total in totals if total]
+        if bytes_per_round:
+            rates.append(statistics.fmean(bytes_per_round))
+    if rates and max(rates) > 1.1 * min(rates):
+        return [ROUNDS, BYTES]
+    return [ROUNDS]
 
 
-def _legend_columns(labels: Sequence[str], width: float) -> int:
+def _legend_columns(labels: Sequence[str], width_inches: float) -> int:
     """Return the number of labels in a row of the legend, such that the rows are about equally long."""
     longest = max((len(line) for label in labels for line in label.splitlines()), default=0)
-    rows = -(-len(labels) // max(1, int(width / (0.62 + 0.065 * longest))))
-    return -(-len(labels) // rows) if rows else 1
+    if not labels:
+        return 1
+    most_in_a_row = max(1, int(width_inches / (0.62 + 0.065 * longest)))
+    rows = math.ceil(len(labels) / most_in_a_row)
+    return math.ceil(len(labels) / rows)
 
 
-def _style(number: int, count: int) -> dict[str, Any]:
-    color = COLORS[number] if count <= len(COLORS) else colormaps["viridis"](0.9 * number / count)
-    line = {"color": color, "linestyle": DASHES[number % len(DASHES)], "linewidth": 1.4}
-    return {**line, "marker": MARKERS[number % len(MARKERS)], "markersize": 4.5, "markerfacecolor": "white"}
+def _line_style(index: int, count: int) -> dict[str, Any]:
+    """Return matplotlib's colour, dash and marker arguments for the line with this index among `count`."""
+    color: Any
+    if count <= len(COLORS):
+        color = COLORS[index]
+    else:
+        color = colormaps["viridis"](0.9 * index / count)
+    line = {"color": color, "linestyle": DASHES[index % len(DASHES)], "linewidth": 1.4}
+    return {**line, "marker": MARKERS[index % len(MARKERS)], "markersize": 4.5, "markerfacecolor": "white"}
 
 
-def _panel(axes: Axes, comparison: Comparison, metric: str, axis: str) -> None:
-    groups, ends = comparison.groups, []
+def _draw_panel(axes: Axes, comparison: Comparison, metric: str, axis: str) -> None:
+    """Draw one metric of all groups against "rounds", "bytes" or "seconds" (`axis`), in one subplot."""
+    groups = comparison.groups
+    ends = []
     curves = [group.curve(metric, axis) for group in groups]
     unit = comparison.time_unit(max((x for curve in curves for x in curve), default=0))
     if axis == SECONDS:
         curves = [{x / unit.seconds: value for x, value in curve.items()} for curve in curves]
     for number, (group, curve) in enumerate(zip(groups, curves, strict=True)):
-        style = _style(number, len(groups))
-        turn = number, len(groups)
+        style = _line_style(number, len(groups))
+        line_position = number, len(groups)
         if axis == BYTES and list(curve) == [0]:  # a reference without traffic, across the whole panel
             across = {step / 100: curve[0] for step in range(101)}
-            _draw(axes, across, turn, group.label, style, transform=axes.get_yaxis_transform())
+            _draw_curve(axes, across, line_position, group.label, style, transform=axes.get_yaxis_transform())
         elif curve:
-            _draw(axes, curve, turn, group.label, style)
+            _draw_curve(axes, curve, line_position, group.label, style)
             ends.append(max(curve))
-    if (target := comparison.target) is not None and target.metric == metric:
+    target = comparison.target
+    if target is not None and target.metric == metric:
         axes.axhline(target.value, color=INK, linewidth=0.6, zorder=1)
         # Curves end on the good side of a target that they reach, so the other side has room.
         side, offset = ("top", -2) if target.mode == "max" else ("bottom", 2)
@@ -144,10 +177,11 @@ def _panel(axes: Axes, comparison: Comparison, metric: str, axis: str) -> None:
         }
         axes.annotate("target", (1, target.value), fontsize=8, ha="right", va=side, **place)  # type: ignore[arg-type]  # mixed values
     in_rounds = all(run.in_rounds for group in groups for run in group.runs)
-    time = f"{_clocks(groups)}training time ({unit.symbol})"
+    time = f"{_time_label_prefix(groups)}training time ({unit.symbol})"
     names = {ROUNDS: "round" if in_rounds else "step", BYTES: "bytes sent", SECONDS: time}
-    axes.set(xlabel=names[axis], ylabel=_title(comparison.title(metric)))
-    if unknown := [group.label for group in groups if group.count(metric) and not group.curve(metric, axis)]:
+    axes.set(xlabel=names[axis], ylabel=_metric_in_words(comparison.title(metric)))
+    unknown = [group.label for group in groups if group.count(metric) and not group.curve(metric, axis)]
+    if unknown:
         axes.set_title(fill(f"not shown, as their {axis} are unknown: {some_of(unknown)}", 50), fontsize=8)
     axes.xaxis.set_major_locator(MaxNLocator(6, integer=axis == ROUNDS, steps=[1, 2, 5, 10]))
     if axis != ROUNDS and ends and max(ends) > LOGARITHMIC_FROM * min(ends) > 0:
@@ -165,35 +199,52 @@ def _panel(axes: Axes, comparison: Comparison, metric: str, axis: str) -> None:
     axes.spines[["top", "right"]].set_visible(False)
 
 
-def _clocks(groups: Sequence[Group]) -> str:
-    """Return the words before a time that is not real in all runs."""
+def _time_label_prefix(groups: Sequence[Group]) -> str:
+    """Return "simulated ", "real or simulated " or "" for a time axis, by the clocks that the runs used."""
     virtual = [run.is_virtual for group in groups for run in group.runs]
-    return "simulated " if all(virtual) else "real or simulated " if any(virtual) else ""
+    if all(virtual):
+        return "simulated "
+    if any(virtual):
+        return "real or simulated "
+    return ""
 
 
-def _title(metric: str) -> str:
+def _metric_in_words(metric: str) -> str:
     """Return the name of a metric in words, such as `validation accuracy` for `val_accuracy`."""
-    part = part_of(metric)
-    if part is None or not metric.endswith(name := plain_name(metric)):
+    split = part_of(metric)
+    name = plain_name(metric)
+    if split is None or not metric.endswith(name):
         return metric
-    return f"{part} {name}" + " at the clients" * metric.startswith(CLIENTS)
+    if metric.startswith(CLIENTS):
+        return f"{split} {name} at the clients"
+    return f"{split} {name}"
 
 
-def _draw(
+def _draw_curve(
     axes: Axes,
     curve: dict[float, Value],
-    turn: tuple[int, int],
+    line_position: tuple[int, int],
     label: str,
     style: dict[str, Any],
-    **place: Any,
+    **plot_options: Any,
 ) -> None:
+    """Draw a curve's means as a line, with a band of one standard deviation around it.
+
+    `line_position` is the index of this line and the number of lines, which staggers their markers. `style`
+    and `plot_options` are passed to matplotlib.
+    """
     every = max(1, len(curve) // MARKERS_IN_A_LINE + (len(curve) > MARKERS_IN_A_LINE))
-    number, count = turn  # the lines take turns, so that the markers of equal curves do not hide each other
+    number, count = (
+        line_position  # the lines take turns, so that the markers of equal curves do not hide each other
+    )
     first = number * max(1, every // count) % every
-    x, means = list(curve), [value.mean for value in curve.values()]
-    axes.plot(x, means, label=label, markevery=(first, every), **style, **place)
-    if any(deviations := [value.deviation or 0.0 for value in curve.values()]):
+    x = list(curve)
+    means = [value.mean for value in curve.values()]
+    axes.plot(x, means, label=label, markevery=(first, every), **style, **plot_options)
+    deviations = [value.deviation or 0.0 for value in curve.values()]
+    if any(deviations):
         if len(x) == 1:
             axes.errorbar(x, means, deviations, color=style["color"], linewidth=1, capsize=2)
-        low, high = ([a + sign * b for a, b in zip(means, deviations, strict=True)] for sign in (-1, 1))
-        axes.fill_between(x, low, high, color=style["color"], alpha=0.15, linewidth=0, **place)
+        low = [mean - deviation for mean, deviation in zip(means, deviations, strict=True)]
+        high = [mean + deviation for mean, deviation in zip(means, deviations, strict=True)]
+        axes.fill_between(x, low, high, color=style["color"], alpha=0.15, linewidth=0, **plot_options)

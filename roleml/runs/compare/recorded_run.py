@@ -56,10 +56,15 @@ class RecordedRun:
 
     @property
     def fault(self) -> str | None:
-        """The reason why the run's numbers are not a result, or None."""
+        """The reason to exclude the run from comparisons: it is incomplete, or its log has gaps.
+
+        Else None.
+        """
         if self.run is not None and self.run.state != "complete":
             return ": ".join([self.run.state, *(self.run.reason or "").splitlines()[:1]])
-        return f"its record has gaps: {self.gaps[0]}" if self.gaps else None
+        if self.gaps:
+            return f"its record has gaps: {self.gaps[0]}"
+        return None
 
     @property
     def is_virtual(self) -> bool:
@@ -67,32 +72,54 @@ class RecordedRun:
         return self.run is not None and self.run.is_virtual
 
     def ranking_metric(self, wanted: str | None = None) -> str | None:
-        """Return the metric to rank runs by, measured on validation data if possible.
+        """Return the name of the metric to rank runs by, in its validation variant if the run has one.
 
-        It is the `wanted` one, or that of the coordinator, or the first whose direction is known.
+        It is the `wanted` one, or else the run's option `metric`, or the first for which it is known whether
+        high or low is better. Return None if the run has no such metric.
         """
-        chosen = [each.value for each in settings(self.config) if each.path[-1] == "metric"]
-        usual = [name for name in self.main if self.mode_of(name) and not is_test(name)]
-        for name in [wanted] if wanted else [*map(str, chosen), *filter(is_validation, usual), *usual]:
-            for each in (f"val_{name}", name.replace(".", ".val_", 1), name):
-                if each in self.curves and (wanted or self.mode_of(each)):
-                    return each
+        if wanted:
+            candidates = [wanted]
+        else:
+            configured = [str(each.value) for each in settings(self.config) if each.path[-1] == "metric"]
+            rankable = [name for name in self.main if self.mode_of(name) and not is_test(name)]
+            candidates = [*configured, *filter(is_validation, rankable), *rankable]
+        for name in candidates:
+            for variant in (f"val_{name}", name.replace(".", ".val_", 1), name):
+                if variant in self.curves and (wanted or self.mode_of(variant)):
+                    return variant
         return None
 
     def logged(self, metric: str) -> Curve:
-        """Return the curve that was logged under a name, even if the run's result has taken that name."""
+        """Return a metric's values by step, as they were logged during the run, or {} if there are none.
+
+        In `curves`, a final result with the same name may hide them, as a test loss hides the training loss.
+        """
         return self.curves.get(f"{self.role}.{metric}") or self.curves.get(metric, {})
 
     def result(self, metric: str) -> float:
-        """Return a metric of the model that the run has chosen, or else its last value, or NaN."""
+        """Return a metric's value in the run's final result, or else its last logged value, or NaN."""
         result = None if self.run is None else self.run.result
         if isinstance(result, Mapping) and isinstance(result.get(metric), int | float):
             return float(result[metric])
-        return [math.nan, *self.curves.get(metric, {}).values()][-1]
+        return self.last_value(metric)
+
+    def last_value(self, metric: str) -> float:
+        """Return a metric's value at its last step, or NaN if the run lacks the metric."""
+        values = list(self.curves.get(metric, {}).values())
+        if values:
+            return values[-1]
+        return math.nan
 
     def mode_of(self, metric: str) -> Mode | None:
-        """Return the direction of a metric, by the option `mode` of the run or by its name."""
-        return next(filter(None, (goal.mode_of(metric) for goal in _goals(self.config))), mode_of(metric))
+        """Return "min" if lower values of a metric are better, "max" if higher ones are, or None if unknown.
+
+        The run's option `mode` decides, or else the metric's name.
+        """
+        for goal in _configured_goals(self.config):
+            mode = goal.mode_of(metric)
+            if mode:
+                return mode
+        return mode_of(metric)
 
 
 def is_validation(metric: str) -> bool:
@@ -111,55 +138,67 @@ def find_runs(paths: Iterable[Path]) -> list[Path]:
     Raises:
         CommandError: a folder does not exist, or there is no run at all.
     """
-    found: dict[Path, Path] = {}
+    folders: dict[Path, Path] = {}
     for path in map(find_folder, paths):
-        for name in in_order(str(run.folder) for run in runs_in(path)) if path.is_dir() else ():
-            found.setdefault(Path(name).resolve(), Path(name))
-    if not found:
+        if not path.is_dir():
+            continue
+        for name in in_order(str(run.folder) for run in runs_in(path)):
+            folders.setdefault(Path(name).resolve(), Path(name))
+    if not folders:
         raise CommandError(f"no run has a {RECORD} there; 'roleml simulate' records runs")
-    return list(found.values())
+    return list(folders.values())
 
 
 def read_run(folder: Path) -> RecordedRun:
-    """Read the description and the record of a run. Raises CommandError if a file is damaged."""
-    run, sums = Run.read(folder), Curves()
+    """Read a run's metadata and metric curves from its folder. Raises CommandError if a file is damaged."""
+    run = Run.read(folder)
+    collector = Curves()
     unit = LossUnit(run)
     try:
-        for entry in RecordReader(folder / RECORD).new() if (folder / RECORD).exists() else ():
-            sums.add(unit.converted_entry(entry))
+        if (folder / RECORD).exists():
+            for entry in RecordReader(folder / RECORD).new():
+                collector.add(unit.converted_entry(entry))
     except (OSError, ValueError) as error:
         raise CommandError(str(error), of=error) from error
-    curves, main = sums.means()
+    curves, main = collector.means()
     run = unit.converted(run)
-    role, result = sums.role, run.result if isinstance(run.result, Mapping) else {}
+    role = collector.role
+    result = run.result if isinstance(run.result, Mapping) else {}
     returned = {
-        name: float(value) if name == MODEL_EPSILON else _mean([float(value)])
+        name: float(value) if name == MODEL_EPSILON else _finite_mean([float(value)])
         for name, value in result.items()
         if isinstance(value, float) or value in ("nan", "inf", "-inf")
     }
     # other numbers under the name of a result, such as the training loss beside the loss of a test
-    others = [name for name in main if name in returned and not _has_value(curves[name], returned[name])]
-    new = [name for name in returned if name not in curves or name in others]
-    curves |= {name: {0: returned[name]} for name in new}
-    logged = [f"{role}.{name}" if name in others else name for name in main]
-    main = [*new, *logged] if others else [*logged, *new]
-    return RecordedRun(folder, run.settings, curves, main, run, gaps_of(folder), role, sums.in_rounds)
+    shadowed = [
+        name for name in main if name in returned and not _curve_contains(curves[name], returned[name])
+    ]
+    only_in_result = [name for name in returned if name not in curves or name in shadowed]
+    curves |= {name: {0: returned[name]} for name in only_in_result}
+    logged = [f"{role}.{name}" if name in shadowed else name for name in main]
+    if shadowed:
+        main = [*only_in_result, *logged]
+    else:
+        main = [*logged, *only_in_result]
+    return RecordedRun(folder, run.settings, curves, main, run, gaps_of(folder), role, collector.in_rounds)
 
 
-def _has_value(curve: Curve, value: float) -> bool:
+def _curve_contains(curve: Curve, value: float) -> bool:
+    """Return True if a curve has this value at some step, up to rounding. NaN matches NaN."""
     return any(
-        math.isclose(each, value) or (math.isnan(each) and math.isnan(value)) for each in curve.values()
+        math.isclose(point, value) or (math.isnan(point) and math.isnan(value)) for point in curve.values()
     )
 
 
 class Curves:
-    """The values of each role, metric and step, over all actors.
+    """A collector of logged metrics, which averages each role's values at each step over its actors.
 
     If an actor goes back to an earlier step, as after a restart or a second command, its new values replace
     those from that step on. A mean of both would belong to no model.
     """
 
     def __init__(self) -> None:
+        """Start without any metrics. `add` collects the entries of a run's metrics log."""
         #: by role and metric, actor, and step; the steps ascend
         self._values: dict[tuple[str, str], dict[str, dict[float, list[float]]]] = {}
         #: the names in the last test of a chosen model, by its source
@@ -169,23 +208,27 @@ class Curves:
 
     @property
     def role(self) -> str:
-        """The role whose metrics are those of the run."""
+        """The name of the role whose metrics represent the whole run, usually the coordinator."""
         return leading_role(self._actors, self._in_rounds)
 
     @property
     def in_rounds(self) -> bool:
+        """True if the steps of the run's main metrics are federated rounds, which log their participants."""
         return self.role in self._in_rounds
 
     def add(self, entry: Entry) -> None:
-        """Add the numbers of an entry. Entries without a step are counted for each actor."""
+        """Collect the numbers in an entry of the metrics log. Without a step, its position is the step."""
         actor, role = entry.source
-        logged = self._actors.setdefault(role, {})
-        logged[actor] = logged.get(actor, 0) + 1
+        entry_counts = self._actors.setdefault(role, {})
+        entry_counts[actor] = entry_counts.get(actor, 0) + 1
         if PARTICIPANTS in entry.values:
             self._in_rounds.add(role)
-        step = float(logged[actor]) if entry.step_number is None else entry.step_number
+        if entry.step_number is None:
+            step = float(entry_counts[actor])
+        else:
+            step = entry.step_number
         if entry.begins_rounds:
-            self._begin(actor, role, step)
+            self._discard_superseded(actor, role, step)
         if CHOSEN_STEP in entry.values:
             self._tested[actor, role] = list(entry.values)
         for name, value in entry.numbers():
@@ -194,34 +237,40 @@ class Curves:
                 steps.pop(step, None)
             steps.setdefault(step, []).append(value)
 
-    def _begin(self, actor: str, role: str, step: float) -> None:
+    def _discard_superseded(self, actor: str, role: str, step: float) -> None:
+        """Forget what an actor's role logged after `step`, and its final test, as its rounds restart there."""
         tested = self._tested.pop((actor, role), ())
         for (owner, name), actors in self._values.items():
             if owner == role and actor in actors:
                 _drop_after(actors[actor], -math.inf if name in tested else step)
 
-    def _means(self) -> dict[tuple[str, str], Curve]:
+    def _mean_curves(self) -> dict[tuple[str, str], Curve]:
+        """Return the curve of each (role, metric), with the values at each step averaged over the actors."""
         means: dict[tuple[str, str], Curve] = {}
         for key, actors in self._values.items():
             values: dict[float, list[float]] = {}
             for steps in actors.values():
-                for step, own in steps.items():
-                    values.setdefault(step, []).extend(own)
+                for step, actor_values in steps.items():
+                    values.setdefault(step, []).extend(actor_values)
             if values:
-                means[key] = {step: _mean(values[step]) for step in sorted(values)}
+                means[key] = {step: _finite_mean(values[step]) for step in sorted(values)}
         return means
 
     def steps(self) -> Iterator[tuple[str, float, dict[str, float]]]:
-        """Yield each role and step, with the means of its metrics."""
+        """Yield (role, step, metrics) in sorted order, with each metric averaged over the role's actors."""
         rows: dict[tuple[str, float], dict[str, float]] = {}
-        for (role, name), curve in self._means().items():
+        for (role, name), curve in self._mean_curves().items():
             for step, mean in curve.items():
                 rows.setdefault((role, step), {})[name] = mean
         return ((role, step, rows[role, step]) for role, step in sorted(rows))
 
     def means(self) -> tuple[dict[str, Curve], list[str]]:
-        """Return the curve of each metric, and the names of the main metrics, those of the test first."""
-        means = self._means()
+        """Return all curves averaged over actors, and the names of the metrics to show, test scores first.
+
+        A curve's key is `role.metric`. The main role's curves, usually the coordinator's, also have the key
+        `metric`.
+        """
+        means = self._mean_curves()
         curves = {f"{role}.{name}": curve for (role, name), curve in means.items()}
         leading = self.role
         main = [name for role, name in means if role == leading]
@@ -233,30 +282,37 @@ class Curves:
 
 
 def _drop_after(steps: dict[float, Any], step: float) -> bool:
-    """Remove the steps after this one, and tell whether there were any."""
+    """Remove the entries after `step` from a dictionary with ascending keys.
+
+    Return True if it had any.
+    """
     before = len(steps)
     while steps and next(reversed(steps)) > step:
         steps.popitem()
     return len(steps) < before
 
 
-def _mean(values: Iterable[float]) -> float:
+def _finite_mean(values: Iterable[float]) -> float:
     """Return the mean of the values that are finite, or NaN."""
     finite = [value for value in values if math.isfinite(value)]
-    return sum(finite) / len(finite) if finite else math.nan
+    if finite:
+        return sum(finite) / len(finite)
+    return math.nan
 
 
-def _goals(config: Any) -> Iterator[Goal]:
-    """Yield the goals in a configuration that define the direction of their metric."""
+def _configured_goals(config: Any) -> Iterator[Goal]:
+    """Yield a `Goal` for each mapping in a nested configuration with a `metric` and a `mode`, min or max."""
     if isinstance(config, Mapping):
-        metric, mode = config.get("metric"), config.get("mode")
+        metric = config.get("metric")
+        mode = config.get("mode")
         if isinstance(metric, str) and mode in MODES:
             yield Goal(metric, mode=mode)
         config = list(config.values())
-    for each in config if isinstance(config, list) else ():
-        yield from _goals(each)
+    if isinstance(config, list):
+        for child in config:
+            yield from _configured_goals(child)
 
 
 def _is_detail(name: str, names: Iterable[str]) -> bool:
-    """Tell whether a metric belongs to another one, such as `accuracy.worst` to `accuracy`."""
+    """Return True if a metric's name extends one of `names`, as `accuracy.worst` extends `accuracy`."""
     return any(name.startswith(f"{other}.") for other in names)

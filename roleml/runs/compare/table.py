@@ -25,12 +25,13 @@ __all__ = ["ComparisonTable", "aligned", "to_csv", "to_latex", "to_markdown", "t
 
 _MOST_DECIMALS = 6
 #: Other numbers are written with an exponent.
-_SMALLEST, _LARGEST = 1e-4, 1e9
+_SMALLEST = 1e-4
+_LARGEST = 1e9
 
-_UNITS = (("GB", 1e9), ("MB", 1e6), ("kB", 1e3))
-_NEVER = "not reached"
+_BYTE_UNITS = (("GB", 1e9), ("MB", 1e6), ("kB", 1e3))
+_NOT_REACHED = "not reached"
 
-_ESCAPES = str.maketrans(
+_LATEX_ESCAPES = str.maketrans(
     {
         "\\": r"\textbackslash{}",
         "~": r"\textasciitilde{}",
@@ -45,14 +46,17 @@ _ESCAPES = str.maketrans(
 
 @dataclass(frozen=True, repr=False)
 class ComparisonTable:
-    """A comparison that is shown as a table."""
+    """The result of `runs.compare`: a table with a row for each group of runs that differ only in seed.
+
+    A run's final value of a metric is the mean of its `last` steps.
+    """
 
     comparison: Comparison
     last: int = 1
 
     def rows(self) -> list[dict[str, Any]]:
-        """Return the rows of :meth:`to_csv`, for `pandas.DataFrame`."""
-        header, *rows = _exact_rows(self.comparison, self.last)
+        """Return a dictionary of unrounded values for each row, ready for `pandas.DataFrame`."""
+        header, *rows = _csv_rows(self.comparison, self.last)
         return [dict(zip(header, row, strict=True)) for row in rows]
 
     def to_csv(self) -> str:
@@ -75,10 +79,13 @@ class ComparisonTable:
         from roleml.runs.compare.plot import figure_of, plot  # needs the extra `plot`
 
         axes = [x] if isinstance(x, str) else x
-        return figure_of(self.comparison, axes) if file is None else plot(self.comparison, Path(file), axes)
+        if file is None:
+            return figure_of(self.comparison, axes)
+        return plot(self.comparison, Path(file), axes)
 
     def __repr__(self) -> str:
-        return "\n".join([to_text(self.comparison, self.last), *_remarks(self.comparison)])
+        """Return the table as aligned text, followed by the excluded runs and the warnings."""
+        return "\n".join([to_text(self.comparison, self.last), *_footnotes(self.comparison)])
 
 
 class _Column(NamedTuple):
@@ -93,35 +100,50 @@ class _Column(NamedTuple):
     of_metric: bool = False
 
 
-def _decimals(values: Sequence[Value]) -> int:
-    """Return the decimals for two digits of the largest deviation, or four of the largest mean."""
+def _decimal_places(values: Sequence[Value]) -> int:
+    """Choose the decimal places for a column of means and standard deviations.
+
+    They show two significant digits of the largest deviation or, without any, four of the largest mean.
+    """
     deviations = [value.deviation for value in values if value.deviation]
     means = [abs(value.mean) for value in values if 0 < abs(value.mean) < math.inf]
-    largest, digits = (max(deviations), 2) if deviations else (max(means, default=1.0), 4)
+    if deviations:
+        largest = max(deviations)
+        digits = 2
+    else:
+        largest = max(means, default=1.0)
+        digits = 4
     return max(0, min(_MOST_DECIMALS, digits - 1 - math.floor(math.log10(largest))))
 
 
-def _numbers(value: Value, decimals: int) -> list[str]:
-    """Return the mean and the deviation as text. A row that has diverged must not round the others to 0."""
-    numbers, size = [each for each in value if each is not None], abs(value.mean)
+def _format_value(value: Value, decimals: int) -> list[str]:
+    """Format a mean, and its standard deviation if it has one, with `decimals` decimal places.
+
+    A value that would round to 0, as beside a diverged run, gets more places. Extreme values get an exponent.
+    """
+    numbers = [number for number in value if number is not None]
+    size = abs(value.mean)
     if size >= _LARGEST or 0 < max(size, value.deviation or 0) < _SMALLEST:
-        return [f"{each:.2e}" for each in numbers]
+        return [f"{number:.2e}" for number in numbers]
     unit = 10.0**-decimals
-    vanishes = value.deviation < unit if value.deviation else 0 < size < 10 * unit
+    if value.deviation:
+        vanishes = value.deviation < unit
+    else:
+        vanishes = 0 < size < 10 * unit
     if vanishes:
-        decimals = _decimals([value])
-    return [f"{each:.{decimals}f}" for each in numbers]
+        decimals = _decimal_places([value])
+    return [f"{number:.{decimals}f}" for number in numbers]
 
 
-def _remarks(comparison: Comparison) -> list[str]:
-    """Return the lines below a table."""
-    left_out = (f"left out: {each}" for each in comparison.left_out)
-    return [printable(each) for each in (*left_out, *(f"warning: {each}" for each in comparison.warnings))]
+def _footnotes(comparison: Comparison) -> list[str]:
+    """Return the lines below a comparison table: the runs that were left out, and the warnings."""
+    left_out = (f"left out: {line}" for line in comparison.left_out)
+    return [printable(line) for line in (*left_out, *(f"warning: {line}" for line in comparison.warnings))]
 
 
 def to_text(comparison: Comparison, last: int = 1) -> str:
-    """Return the table with aligned columns."""
-    return aligned(_rows(comparison, last, printable))
+    """Format a comparison as a plain-text table. Final values are means of each run's `last` steps."""
+    return aligned(_display_rows(comparison, last, printable))
 
 
 def aligned(rows: Sequence[Sequence[str]]) -> str:
@@ -133,14 +155,17 @@ def aligned(rows: Sequence[Sequence[str]]) -> str:
 
 
 def to_latex(comparison: Comparison, last: int = 1) -> str:
-    """Return the table for the package booktabs."""
-    header, *rows = _rows(comparison, last, escaped)
+    """Format a comparison as a LaTeX table for booktabs.
+
+    Final values are means of each run's `last` steps.
+    """
+    header, *rows = _display_rows(comparison, last, _escape_latex)
     header = [
         each.replace(r"\textless{}=", r"$\le$").replace(r"\textgreater{}=", r"$\ge$") for each in header
     ]
-    texts = len(comparison.settings)
-    lines = [[*row[: texts + 1], *map(_formula, row[texts + 1 :])] for row in rows]
-    columns = "l" * texts + "r" * (len(header) - texts)
+    setting_count = len(comparison.settings)
+    lines = [[*row[: setting_count + 1], *map(_latex_math, row[setting_count + 1 :])] for row in rows]
+    columns = "l" * setting_count + "r" * (len(header) - setting_count)
     return "\n".join(
         [
             r"% needs \usepackage{booktabs}",
@@ -151,200 +176,291 @@ def to_latex(comparison: Comparison, last: int = 1) -> str:
             *(f"  {'{}' * line[0].startswith(('[', '*'))}{' & '.join(line)} \\\\" for line in lines),
             r"  \bottomrule",
             r"\end{tabular}",
-            *(f"% runs of row {i}: {_ids(group)}" for i, group in enumerate(comparison.groups, 1)),
-            *(f"% {each}" for each in _remarks(comparison)),
+            *(f"% runs of row {i}: {_run_ids(group)}" for i, group in enumerate(comparison.groups, 1)),
+            *(f"% {each}" for each in _footnotes(comparison)),
             "",
         ]
     )
 
 
-def _formula(cell: str) -> str:
-    if not cell or cell == _NEVER:
+def _latex_math(cell: str) -> str:
+    """Convert a numeric table cell such as "0.95 ± 0.01" to LaTeX math."""
+    if not cell or cell == _NOT_REACHED:
         return cell
     cell = re.sub(r"e\+?(-?)0*(\d+)", r" \\cdot 10^{\1\2}", cell).replace("±", r"\pm")
     return "$" + cell.replace(" of ", r" \mbox{ of } ") + "$"
 
 
 def to_markdown(comparison: Comparison, last: int = 1) -> str:
-    """Return the table as Markdown, with its remarks below it."""
-    header, *rows = _rows(comparison, last, _for_markdown)
-    texts = len(comparison.settings)
-    lines = [header, ["---"] * texts + ["--:"] * (len(header) - texts), *rows]
-    remarks = (f"\n{_for_markdown(each)}\n" for each in _remarks(comparison))
+    """Format a comparison and its warnings as Markdown. Final values are means of each run's `last` steps."""
+    header, *rows = _display_rows(comparison, last, _escape_markdown)
+    setting_count = len(comparison.settings)
+    lines = [header, ["---"] * setting_count + ["--:"] * (len(header) - setting_count), *rows]
+    remarks = (f"\n{_escape_markdown(each)}\n" for each in _footnotes(comparison))
     return "".join([*(f"| {' | '.join(line)} |\n" for line in lines), *remarks])
 
 
-def _for_markdown(text: str) -> str:
+def _escape_markdown(text: str) -> str:
     return re.sub(r"[\\|*`<$]|(?<!\w)_", r"\\\g<0>", printable(text))
 
 
 def to_csv(comparison: Comparison, last: int = 1) -> str:
-    """Return a row for each group, with unrounded means and standard deviations, and the ids of its runs."""
+    """Format a comparison as CSV, with unrounded means and standard deviations, and the ids of the runs.
+
+    Final values are means of each run's `last` steps.
+    """
     text = io.StringIO()
-    write_rows(text, _exact_rows(comparison, last))
+    write_rows(text, _csv_rows(comparison, last))
     return text.getvalue()
 
 
-def _exact_rows(comparison: Comparison, last: int) -> list[list[Any]]:
+def _csv_rows(comparison: Comparison, last: int) -> list[list[Any]]:
+    """Return the header and an unrounded row for each group. Final values are means of the `last` steps."""
     groups = comparison.groups
     columns: list[list[Any]] = [
         [name, *(each.settings[name] for each in groups)] for name in comparison.settings
     ]
     columns.append(["runs", *(len(each.runs) for each in groups)])
-    found = list(_columns(comparison, last))
-    columns += [[name, *each.exact[name]] for each in found if each.of_metric for name in each.exact]
-    columns.append(["ids", *map(_ids, groups)])
+    result_columns = list(_result_columns(comparison, last))
+    columns += [[name, *each.exact[name]] for each in result_columns if each.of_metric for name in each.exact]
+    columns.append(["ids", *map(_run_ids, groups)])
     taken = {column[0] for column in columns}
     columns += [[name, *texts] for name, texts in comparison.other_names.items() if name not in taken]
-    columns += [[name, *each.exact[name]] for each in found if not each.of_metric for name in each.exact]
-    if "clock" not in taken and any(virtual := [each.runs[0].is_virtual for each in groups]):
-        columns.append(["clock", *("virtual" if each else "real" for each in virtual)])
+    columns += [
+        [name, *each.exact[name]] for each in result_columns if not each.of_metric for name in each.exact
+    ]
+    virtual = [group.runs[0].is_virtual for group in groups]
+    if "clock" not in taken and any(virtual):
+        columns.append(["clock", *("virtual" if is_virtual else "real" for is_virtual in virtual)])
     return [list(row) for row in zip(*columns, strict=True)]
 
 
-def _ids(group: Group) -> str:
-    return " ".join(each.run.id for each in group.runs if each.run is not None)
+def _run_ids(group: Group) -> str:
+    """Return the ids of a group's runs, separated by spaces."""
+    return " ".join(recorded.run.id for recorded in group.runs if recorded.run is not None)
 
 
-def escaped(text: str) -> str:
-    """Return text with the characters escaped that have a meaning in LaTeX."""
-    return text.translate(_ESCAPES)
+def _escape_latex(text: str) -> str:
+    """Escape the characters that have a meaning in LaTeX."""
+    return text.translate(_LATEX_ESCAPES)
 
 
-def _rows(comparison: Comparison, last: int, escape: Callable[[str], str]) -> list[list[str]]:
-    columns = [column for column in _columns(comparison, last) if column.cells]
+def _display_rows(comparison: Comparison, last: int, escape: Callable[[str], str]) -> list[list[str]]:
+    """Return the header and a row of formatted cells for each group of runs.
+
+    Final values are means of the `last` steps. `escape` is applied to the header and the settings.
+    """
+    columns = [column for column in _result_columns(comparison, last) if column.cells]
     header = [*comparison.settings, "runs", *(column.name for column in columns)]
-    return [
-        [escape(name) for name in header],
-        *(
-            [*map(escape, group.settings.values()), str(len(group.runs)), *row]
-            for group, *row in zip(comparison.groups, *(column.cells for column in columns), strict=True)
-        ),
-    ]
+    rows = [[escape(name) for name in header]]
+    for index, group in enumerate(comparison.groups):
+        settings = [escape(value) for value in group.settings.values()]
+        results = [column.cells[index] for column in columns]
+        rows.append([*settings, str(len(group.runs)), *results])
+    return rows
 
 
-def _columns(comparison: Comparison, last: int) -> Iterator[_Column]:
-    """Yield the columns of each metric, and then those of the costs."""
+def _result_columns(comparison: Comparison, last: int) -> Iterator[_Column]:
+    """Yield the table's columns for each metric, and then those for bytes and seconds.
+
+    Final values are means of each run's `last` steps.
+    """
     groups = comparison.groups
     for name in comparison.metrics:
         hidden = not comparison.chosen and (
-            _repeats_the_server(comparison, name, last) or _is_rare(comparison, name)
+            _duplicates_server_metric(comparison, name, last) or _is_mostly_missing(comparison, name)
         )
-        for column in _of_metric(comparison, name, last):
+        for column in _metric_columns(comparison, name, last):
             yield column._replace(cells=()) if hidden else column
     if comparison.target is not None:
-        yield from _of_target(comparison, comparison.target)
+        yield from _target_columns(comparison, comparison.target)
     elif not comparison.chosen:
         for axis in (BYTES, SECONDS):
             name = f"total_{axis}"
-            if any(values := [group.final(name) for group in groups]):
-                yield _of_costs(comparison, name, axis, values)
+            values = [group.final(name) for group in groups]
+            if any(values):
+                yield _cost_column(comparison, name, axis, values)
 
 
-def _is_rare(comparison: Comparison, name: str) -> bool:
-    """Tell whether most rows lack a test score, while all have another one."""
+def _is_mostly_missing(comparison: Comparison, metric: str) -> bool:
+    """Return True for a test metric that under half of the rows have, if all rows have another one."""
     groups = comparison.groups
-    rows = {
-        each: sum(group.count(each) > 0 for group in groups) for each in comparison.metrics if is_test(each)
-    }
-    return name in rows and 2 * rows[name] < len(groups) == max(rows.values())
+    row_counts = {}
+    for test_metric in filter(is_test, comparison.metrics):
+        row_counts[test_metric] = sum(group.count(test_metric) > 0 for group in groups)
+    if metric not in row_counts:
+        return False
+    return 2 * row_counts[metric] < len(groups) and max(row_counts.values()) == len(groups)
 
 
-def _repeats_the_server(comparison: Comparison, name: str, last: int) -> bool:
-    """Tell whether the clients' data together give the server's numbers, as they do in most simulations."""
-    own = name.removeprefix(CLIENTS)
-    pairs = ((group.final(name, last), group.final(own, last)) for group in comparison.groups)
-    return (
-        own != name
-        and own in comparison.metrics
-        and all(a is None or (b is not None and math.isclose(a.mean, b.mean, rel_tol=1e-5)) for a, b in pairs)
-    )
+def _duplicates_server_metric(comparison: Comparison, metric: str, last: int) -> bool:
+    """Return True if a metric such as `clients.accuracy` equals the server's `accuracy` in every row.
+
+    That is so in most simulations. The means of the `last` steps are compared.
+    """
+    server_metric = metric.removeprefix(CLIENTS)
+    if server_metric == metric or server_metric not in comparison.metrics:
+        return False
+    for group in comparison.groups:
+        at_clients = group.final(metric, last)
+        at_server = group.final(server_metric, last)
+        if at_clients is None:
+            continue
+        if at_server is None or not math.isclose(at_clients.mean, at_server.mean, rel_tol=1e-5):
+            return False
+    return True
 
 
-def _of_metric(comparison: Comparison, name: str, last: int) -> Iterator[_Column]:
-    """Yield the final values of a metric, their intervals, and the best ones if its direction is known."""
+def _metric_columns(comparison: Comparison, metric: str, last: int) -> Iterator[_Column]:
+    """Yield a metric's table columns: its final value and, if known, its confidence interval and best value.
+
+    The final value is the mean of each run's `last` steps.
+    """
     groups = comparison.groups
-    counts = [group.count(name) for group in groups]
-    title = f"final {name}" if name in (*comparison.settings, "runs", "ids") else name
-    finals = [group.final(name, last) for group in groups]
-    column = _of_values(title, finals, groups, counts)
+    counts = [group.count(metric) for group in groups]
+    if metric in (*comparison.settings, "runs", "ids"):
+        title = f"final {metric}"
+    else:
+        title = metric
+    finals = [group.final(metric, last) for group in groups]
+    column = _mean_column(title, finals, groups, counts)
     yield column._replace(name=comparison.title(title))
-    if any(intervals := [group.interval(name) for group in groups]):
-        halves = [Value(each[1], (each[1] - each[0]) / 2) for each in intervals if each]
-        decimals = max(_decimals(halves), min(3, _decimals([each for each in finals if each])))
-        ends = [each and [_numbers(Value(end, None), decimals)[0] for end in each] for each in intervals]
-        exact = {name + end: [each and each[at] for each in intervals] for at, end in enumerate(ENDS)}
-        yield _Column("95% CI", [f"[{', '.join(each)}]" if each else "" for each in ends], exact)
-    if mode := comparison.modes.get(name):
-        yield _of_values(f"best {name}", [group.best(name, mode) for group in groups], groups, counts)
+    intervals = [group.interval(metric) for group in groups]
+    if any(intervals):
+        half_widths = [Value(high, (high - low) / 2) for low, high in filter(None, intervals)]
+        final_decimals = _decimal_places([final for final in finals if final])
+        decimals = max(_decimal_places(half_widths), min(3, final_decimals))
+        cells = [_format_interval(interval, decimals) for interval in intervals]
+        exact = {}
+        for index, suffix in enumerate(ENDS):
+            exact[metric + suffix] = [interval and interval[index] for interval in intervals]
+        yield _Column("95% CI", cells, exact)
+    mode = comparison.modes.get(metric)
+    if mode:
+        yield _mean_column(f"best {metric}", [group.best(metric, mode) for group in groups], groups, counts)
 
 
-def _of_values(
+def _format_interval(interval: Sequence[float] | None, decimals: int) -> str:
+    """Format a confidence interval as "[0.91, 0.95]", or None as an empty cell."""
+    if not interval:
+        return ""
+    bounds = [_format_value(Value(bound, None), decimals)[0] for bound in interval]
+    return f"[{', '.join(bounds)}]"
+
+
+def _mean_column(
     name: str, values: Sequence[Value | None], groups: Sequence[Group], counts: Sequence[int]
 ) -> _Column:
-    """Return a column of means, with the same number of decimals where that keeps their digits."""
-    usual = _decimals([value for value in values if value is not None])
-    fewer = [f" (n={n})" if 0 < n < len(group.runs) else "" for group, n in zip(groups, counts, strict=True)]
-    cells = [
-        " ± ".join(_numbers(each, usual)) + n if each else "" for each, n in zip(values, fewer, strict=True)
-    ]
-    return _Column(name, cells, _exact(name, values) | ({f"{name} runs": counts} if any(fewer) else {}), True)
+    """Build a table column with a cell "mean ± deviation" for each group of runs.
+
+    `counts` has the number of runs behind each value. If that is not the whole group, the cell adds "(n=2)".
+    """
+    decimals = _decimal_places([value for value in values if value is not None])
+    exact = _csv_columns(name, values)
+    cells = []
+    for value, group, count in zip(values, groups, counts, strict=True):
+        suffix = ""
+        if 0 < count < len(group.runs):
+            suffix = f" (n={count})"
+            exact[f"{name} runs"] = counts
+        if value is None:
+            cells.append("")
+        else:
+            cells.append(" ± ".join(_format_value(value, decimals)) + suffix)
+    return _Column(name, cells, exact, of_metric=True)
 
 
-def _exact(name: str, values: Sequence[Value | None]) -> dict[str, Sequence[Any]]:
+def _csv_columns(name: str, values: Sequence[Value | None]) -> dict[str, Sequence[Any]]:
+    """Return two unrounded columns for the CSV file: the means as `name`, and `<name> deviation`."""
     return {
-        name: [each and each.mean for each in values],
-        f"{name} deviation": [each and each.deviation for each in values],
+        name: [value and value.mean for value in values],
+        f"{name} deviation": [value and value.deviation for value in values],
     }
 
 
-def _of_target(comparison: Comparison, target: Target) -> Iterator[_Column]:
-    """Yield how many runs have reached a target, and at what cost.
+def _target_columns(comparison: Comparison, target: Target) -> Iterator[_Column]:
+    """Yield the columns with the number of runs that reached a target score, and the cost of reaching it.
 
     The mean of only the runs that have reached it would flatter a group. So the others count with all that
     they have spent, and the mean is a lower bound.
     """
     groups = comparison.groups
-    counts = [
-        sum(each.reached for run in group.runs if (each := needed(run, target, ROUNDS))) for group in groups
-    ]
+    counts = []
+    for group in groups:
+        outcomes = [needed(run, target, ROUNDS) for run in group.runs]
+        counts.append(sum(outcome.reached for outcome in outcomes if outcome))
     name = f"{target.metric} {'<=' if target.mode == 'min' else '>='} {target.value:g}"
-    cells = [f"{n} of {len(group.runs)}" for group, n in zip(groups, counts, strict=True)]
+    cells = [f"{count} of {len(group.runs)}" for group, count in zip(groups, counts, strict=True)]
     yield _Column(name, cells, {"runs at target": counts})
     for axis in AXES:
-        found = [[needed(run, target, axis) for run in group.runs] for group in groups]
-        values = [None if None in own else Value.of([each.cost for each in own if each]) for own in found]
-        if not any(values):
-            continue
-        short = [
-            value is not None and n < len(own) for value, n, own in zip(values, counts, found, strict=True)
-        ]
-        name = f"{axis} to target"
-        bounds = [Value(a.mean, None) if a and b else a for a, b in zip(values, short, strict=True)]
-        column = _of_costs(comparison, name, axis, bounds)
-        cells = [
-            cell if not is_short else f"> {cell}" if n and value and value.mean else cell if n else _NEVER
-            for cell, is_short, n, value in zip(column.cells, short, counts, values, strict=True)
-        ]
-        exact = _exact(name, [None if b else a for a, b in zip(values, short, strict=True)])
-        exact[f"{name} at least"] = [a.mean if a and b else None for a, b in zip(values, short, strict=True)]
-        yield _Column(column.name, cells, exact)
+        costs = [_mean_cost_to_target(group, target, axis) for group in groups]
+        if any(costs):
+            yield _cost_to_target_column(comparison, axis, costs, counts)
 
 
-def _of_costs(comparison: Comparison, name: str, axis: str, values: Sequence[Value | None]) -> _Column:
-    """Return a column of rounds, bytes or seconds. Its title has the unit."""
-    unit, size = axis, 1.0
+def _mean_cost_to_target(group: Group, target: Target, axis: str) -> Value | None:
+    """Average the rounds, bytes or seconds that runs took to reach a target. None if any is unknown."""
+    outcomes = [needed(run, target, axis) for run in group.runs]
+    if None in outcomes:
+        return None
+    return Value.of([outcome.cost for outcome in outcomes if outcome])
+
+
+def _cost_to_target_column(
+    comparison: Comparison, axis: str, costs: Sequence[Value | None], reached_counts: Sequence[int]
+) -> _Column:
+    """Build a column such as "rounds to target", from each group's mean cost and number of successful runs.
+
+    If only some runs of a group reached the target, its cell is a lower bound, such as "> 12".
+    """
+    name = f"{axis} to target"
+    shown_costs = list(costs)
+    exact_costs = list(costs)
+    lower_bounds: dict[int, float] = {}
+    for row, cost in enumerate(costs):
+        if cost is not None and reached_counts[row] < len(comparison.groups[row].runs):
+            lower_bounds[row] = cost.mean
+            shown_costs[row] = Value(cost.mean, None)
+            exact_costs[row] = None
+    column = _cost_column(comparison, name, axis, shown_costs)
+    cells = list(column.cells)
+    for row, bound in lower_bounds.items():
+        if not reached_counts[row]:
+            cells[row] = _NOT_REACHED
+        elif bound:
+            cells[row] = f"> {cells[row]}"
+    exact = _csv_columns(name, exact_costs)
+    exact[f"{name} at least"] = [lower_bounds.get(row) for row in range(len(costs))]
+    return _Column(column.name, cells, exact)
+
+
+def _cost_column(comparison: Comparison, name: str, axis: str, values: Sequence[Value | None]) -> _Column:
+    """Build a table column of "rounds", "bytes" or "seconds" (the `axis`), with a value for each group.
+
+    The values are scaled to a readable unit, which the title shows: `total_bytes` becomes "total MB".
+    """
+    unit = axis
+    unit_size = 1.0
     if axis == BYTES:
         least = min((each.mean for each in values if each and each.mean > 0), default=0)
-        unit, size = next((each for each in _UNITS if least >= each[1] / 10), (axis, size))
+        unit, unit_size = next((each for each in _BYTE_UNITS if least >= each[1] / 10), (axis, unit_size))
     elif axis == SECONDS:
-        _, unit, size = comparison.time_unit(max((each.mean for each in values if each), default=0))
-        unit = f"simulated {unit}" if comparison.is_virtual else unit
+        _, unit, unit_size = comparison.time_unit(max((each.mean for each in values if each), default=0))
+        if comparison.is_virtual:
+            unit = f"simulated {unit}"
     cells = []
-    for each in values:
-        mean = each.mean / size if each else 0.0
-        decimals = max(0, 2 - math.floor(math.log10(mean))) if 0 < mean < math.inf else 0
-        decimals = min(decimals, 1) if axis == ROUNDS else decimals
-        numbers = [mean, each.deviation / size] if each and each.deviation else [mean]
-        cells.append(" ± ".join(f"{number:.{decimals}f}" for number in numbers) if each else "")
-    return _Column(name.replace(axis, unit).replace("_", " "), cells, _exact(name, values))
+    for value in values:
+        if value is None:
+            cells.append("")
+            continue
+        mean = value.mean / unit_size
+        decimals = 0
+        if 0 < mean < math.inf:
+            decimals = max(0, 2 - math.floor(math.log10(mean)))
+        if axis == ROUNDS:
+            decimals = min(decimals, 1)
+        cell = f"{mean:.{decimals}f}"
+        if value.deviation:
+            cell += f" ± {value.deviation / unit_size:.{decimals}f}"
+        cells.append(cell)
+    return _Column(name.replace(axis, unit).replace("_", " "), cells, _csv_columns(name, values))
