@@ -226,7 +226,7 @@ class Overview:
         return text
 
     def _inferred_argument_notes(self) -> Iterator[Line]:
-        """Yield a note on the constructor arguments that RoleML filled in, such as `num_classes`."""
+        """Yield a note on the constructor arguments that RoleML filled in, like `num_classes`."""
         arguments = value_at(self._model.element, "constructor_args", "arguments") or {}
         not_inferred = {*(self.plan.options.model_args or ()), "lr"}
         sizes = [f"{name}={size}" for name, size in arguments.items() if name not in not_inferred]
@@ -269,7 +269,7 @@ class Overview:
                 yield "note", f"the scores take each output for a {kind}; else use 'evaluate'"
 
     def _has_one_hot_labels(self) -> bool:
-        """Tell whether RoleML has guessed the task `multilabel` for samples that have one label each."""
+        """Return True if RoleML guessed the task `multilabel` for samples that have one label each."""
         data = self.plan.data
         if data is None or data.options.task or data.schema.task != "multilabel":
             return False
@@ -283,12 +283,12 @@ class Overview:
             trained = Entries.of(self.model).trained(params)
         else:
             trained = params
-        parameter_count = sum(math.prod(getattr(tensor, "shape", ())) for tensor in leaves(trained))
+        trained_count = sum(math.prod(getattr(tensor, "shape", ())) for tensor in leaves(trained))
         if getattr(self.model, "skip_frozen", False):
             total = sum(tensor.numel() for tensor in self.model.module.parameters())
-            yield f"{parameter_count:,} of {total:,} parameters are trained and sent ({size(size_of(params))})"
+            yield f"{trained_count:,} of {total:,} parameters are trained and sent ({size(size_of(params))})"
         else:
-            yield f"{parameter_count:,} parameters"
+            yield f"{trained_count:,} parameters"
         if options.script:
             return
         if options.fit:
@@ -304,7 +304,7 @@ class Overview:
             yield getattr(loss, "__name__", type(loss).__name__)
 
     def summary(self, outcome: Outcome, command: str | None = None) -> str:
-        """Return the text to print after a run: its scores, its cost, and what the user can do next.
+        """Return the text to print after a run: its scores, its cost, and the next steps.
 
         `command` is the command line that started the run, from which follow-up commands are built. It is
         None for a call from Python.

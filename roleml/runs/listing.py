@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from roleml.runs.compare.comparison import Group, as_written, comparable
+from roleml.runs.compare.comparison import Group, columns_as_options, comparable_configs
 from roleml.runs.compare.differences import MISSING, differences
 from roleml.runs.compare.recorded_run import read_run
-from roleml.runs.compare.table import aligned
+from roleml.runs.compare.table import align_columns
 from roleml.runs.finding import shown_path
 from roleml.runs.place import with_places
 from roleml.runs.report.data import Reader
@@ -30,7 +30,7 @@ def table(runs: Sequence[Run]) -> str:
         for row, cell in zip(rows, ["simulated", *map(_simulated_time_cell, runs)], strict=True):
             row.insert(-2, cell)
     reasons = [printable(f"{run.id}: {run.reason.splitlines()[0]}") for run in runs if run.reason]
-    lines = aligned([[printable(cell) for cell in row] for row in rows])
+    lines = align_columns([[printable(cell) for cell in row] for row in rows])
     if reasons:
         return "\n".join([lines, "", *reasons])
     return lines
@@ -76,9 +76,9 @@ def _difference_cells(runs: Sequence[Run]) -> list[str]:
     If many settings differ, each text has only the values that are not the most common ones.
     """
     with_settings = {i: run for i, run in enumerate(runs) if run.settings is not None}
-    configs = comparable({run.folder: run.settings for run in with_settings.values()})
+    configs = comparable_configs({run.folder: run.settings for run in with_settings.values()})
     columns = differences(with_places(list(with_settings.values()), list(configs.values())))
-    columns = as_written(list(with_settings.values()), columns)
+    columns = columns_as_options(list(with_settings.values()), columns)
     columns |= differences([_provenance(run) for run in with_settings.values()])
     most_common = {}
     if len(columns) > MOST_SETTINGS:

@@ -9,7 +9,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from roleml.runs.compare.differences import MISSING, differing, labels, relevant
+from roleml.runs.compare.differences import MISSING, differing_settings, format_distinctly, relevant_settings
 from roleml.runs.finding import runs_in, shown_path
 from roleml.runs.input_files import with_moved_paths
 from roleml.runs.run import Run
@@ -96,12 +96,12 @@ class Saved:
         commands and moved folders are allowed.
         """
         other_command = commands_of(self.settings) != commands_of(now.settings)
-        changed_by_user = [names for names, _ in differing([self.given, now.given])]
+        changed_by_user = [names for names, _ in differing_settings([self.given, now.given])]
         if self.seed != now.seed:
             yield ("seed",), f"seed was {self.seed}, and is {now.seed}"
-        settings = relevant(now.settings)
-        earlier = with_moved_paths(relevant(self.settings), settings, [folder, Path.cwd()])
-        for names, values in differing([earlier, settings]):
+        settings = relevant_settings(now.settings)
+        earlier = with_moved_paths(relevant_settings(self.settings), settings, [folder, Path.cwd()])
+        for names, values in differing_settings([earlier, settings]):
             is_rounds = names[-2:] in (("options", "rounds"), ("federated", "rounds"))
             if names == _COMMANDS or (is_rounds and (other_command or _has_increased(values))):
                 continue
@@ -111,7 +111,7 @@ class Saved:
                 names[: len(each)] == each[: len(names)] for each in changed_by_user
             ):
                 continue  # a newer version of a class has another option, which nobody has set
-            before, after = labels(values)
+            before, after = format_distinctly(values)
             yield names, f"{'.'.join(Setting(names, (), None).plain)} was {before}, and is {after}"
 
 

@@ -13,7 +13,7 @@ from roleml import federated
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.federated.training import experiment_of
-from roleml.runs.compare.differences import differences, relevant
+from roleml.runs.compare.differences import differences, relevant_settings
 from roleml.runs.options import compared_options
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
@@ -113,10 +113,12 @@ def test_a_run_from_before_the_virtual_clock_compares_as_equal_and_resumes() -> 
         file.write_text(json.dumps(without_new_keys(json.loads(file.read_text()))))
     old = Run.read(new.folder)
     assert old.settings != new.settings
-    assert not differences([relevant(old.settings), relevant(new.settings)])
+    assert not differences([relevant_settings(old.settings), relevant_settings(new.settings)])
     assert not differences(compared_options([old, new]) or [1, 2])
     virtual = {**new.settings, "experiment": {**new.settings["experiment"], "clock": "virtual"}}
-    assert differences([relevant(old.settings), relevant(virtual)]) == {"clock": ["default", "virtual"]}
+    assert differences([relevant_settings(old.settings), relevant_settings(virtual)]) == {
+        "clock": ["default", "virtual"]
+    }
     resumed = federated.train(**{**options, "rounds": 2}, resume=True, clock="real")
     assert [row["round"] for row in resumed.metrics] == [2]
 

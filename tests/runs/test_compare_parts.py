@@ -11,7 +11,14 @@ import pytest
 from matplotlib.figure import Figure
 
 from roleml.runs.compare.comparison import compare
-from roleml.runs.compare.differences import MISSING, differences, labels, relevant, shown, without_seeds
+from roleml.runs.compare.differences import (
+    MISSING,
+    differences,
+    format_distinctly,
+    relevant_settings,
+    shown,
+    without_seeds,
+)
 from roleml.runs.compare.plot import plot
 from roleml.runs.compare.recorded_run import RecordedRun, read_run
 from roleml.runs.compare.table import ComparisonTable, to_text
@@ -37,7 +44,7 @@ def test_where_a_run_computes_and_what_it_writes_is_not_a_setting() -> None:
         "experiment": {"workers": 2, "actor": actor},
         "other": [actor | {"workers": 2}],
     }
-    assert relevant(config | {"num_threads": 1}) == {
+    assert relevant_settings(config | {"num_threads": 1}) == {
         "profiles": [{"name": "a"}],
         "experiment": {"actor": {"name": "a"}},
         "other": [actor | {"workers": 2}],
@@ -61,12 +68,12 @@ def test_a_setting_is_shown_in_its_shortest_form(value: Any, text: str) -> None:
 
 
 def test_a_name_is_shown_without_its_escapes() -> None:
-    assert labels(["$t[@][kg]", ["a$t[$]c[0-1]"]]) == ["@[kg]", "a$c[0-1]"]
-    assert len(set(labels(["$t[$]c[0-1]", "$c[0-1]"]))) == 2
+    assert format_distinctly(["$t[@][kg]", ["a$t[$]c[0-1]"]]) == ["@[kg]", "a$c[0-1]"]
+    assert len(set(format_distinctly(["$t[$]c[0-1]", "$c[0-1]"]))) == 2
 
 
 def test_different_values_never_have_the_same_label() -> None:
-    assert (labels([1, "a", 1]), labels([1, "1"])) == (["1", "a", "1"], ["1", '"1"'])
+    assert (format_distinctly([1, "a", 1]), format_distinctly([1, "1"])) == (["1", "a", "1"], ["1", '"1"'])
 
 
 @pytest.mark.parametrize(

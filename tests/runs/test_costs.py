@@ -13,7 +13,7 @@ from scipy import stats
 
 from roleml import runs
 from roleml.cli.main import main
-from roleml.runs.compare.costs import aligned
+from roleml.runs.compare.costs import align_curves
 from roleml.runs.options import IN_SWEEP
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
@@ -69,11 +69,11 @@ def _study() -> None:
 
 
 def test_curves_at_different_places_are_interpolated_where_all_have_values() -> None:
-    found = aligned([{1: 0.0, 3: 4.0, 7: 0.0}, {2: 1.0, 6: 9.0}])
+    found = align_curves([{1: 0.0, 3: 4.0, 7: 0.0}, {2: 1.0, 6: 9.0}])
     places = [2, 3, 6]
     expected = np.c_[np.interp(places, [1, 3, 7], [0, 4, 0]), np.interp(places, [2, 6], [1, 9])]
     assert found == dict(zip(places, expected.tolist(), strict=True))
-    assert aligned([{1: 5.0}, {3: 7.0}]) == {2: [5, 7]}
+    assert align_curves([{1: 5.0}, {3: 7.0}]) == {2: [5, 7]}
 
 
 @pytest.mark.usefixtures("_study")

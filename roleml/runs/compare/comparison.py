@@ -14,8 +14,8 @@ from typing import Any, NamedTuple, cast
 from roleml.library.recorder.entries import TOTAL_SECONDS
 from roleml.library.rounds.metrics import CLIENTS, MODES, Mode, mode_of, plain_name
 from roleml.library.rounds.metrics import lower_is_better as is_lower_better
-from roleml.runs.compare.costs import ROUNDS, SECONDS, Target, against, aligned, spent
-from roleml.runs.compare.differences import differences, identity, relevant, without_seeds
+from roleml.runs.compare.costs import ROUNDS, SECONDS, Target, align_curves, cumulative_cost, curve_by_cost
+from roleml.runs.compare.differences import canonical_json, differences, relevant_settings, without_seeds
 from roleml.runs.compare.recorded_run import RecordedRun, is_test, is_validation
 from roleml.runs.folder import CODE, CONFIG, RUN
 from roleml.runs.options import IN_SWEEP, compared_options
@@ -33,13 +33,13 @@ __all__ = [
     "Comparison",
     "Group",
     "Value",
-    "as_written",
-    "comparable",
+    "columns_as_options",
+    "comparable_configs",
     "compare",
     "is_lower_better",
     "main_curves",
     "parse_target",
-    "with_mode",
+    "split_mode_suffix",
 ]
 
 #: With more different settings, runs are called by their folders.
@@ -82,9 +82,9 @@ class Group:
 
         The curve has only the range that all runs cover. It is empty if a run has not recorded that axis.
         """
-        curves = [against(run, metric, axis) for run in self.runs if run.curves.get(metric)]
+        curves = [curve_by_cost(run, metric, axis) for run in self.runs if run.curves.get(metric)]
         if all(curves):
-            return {x: Value.of(values) for x, values in aligned(curves).items()}
+            return {x: Value.of(values) for x, values in align_curves(curves).items()}
         return {}
 
     def interval(self, metric: str) -> Interval | None:
@@ -206,7 +206,7 @@ def compare(
         raise CommandError("\n  ".join(["none of these runs is complete:", *left_out]))
     runs, renamed = _alias_client_metrics(runs)
     groups, setting_names, hidden_settings = _group_runs(runs, labels)
-    requested = dict(map(with_mode, metrics or ()))
+    requested = dict(map(split_mode_suffix, metrics or ()))
     names = _choose_metrics(runs, list(requested))
     modes = _metric_modes(runs, names, requested)
 
@@ -255,7 +255,7 @@ def _group_runs(
     members: dict[tuple[str, str | None], list[RecordedRun]] = {}
     for run in runs:
         config = configs[run.folder]
-        key = str(run.folder) if config is None else identity(config)
+        key = str(run.folder) if config is None else canonical_json(config)
         members.setdefault((key, _code_hash(run)), []).append(run)
     first_runs = [group_runs[0] for group_runs in members.values()]
     group_configs = [configs[run.folder] for run in first_runs]
@@ -266,7 +266,7 @@ def _group_runs(
         all_columns = differences([*group_configs, *(labels or {}).values()])
         columns = {name: texts[: len(members)] for name, texts in all_columns.items()}
     if labels is None:
-        columns = as_written([run.run for run in first_runs], columns)
+        columns = columns_as_options([run.run for run in first_runs], columns)
     some_differ_only_in_code = len({key for key, _ in members}) < len(members)
     if _code_differs(first_runs, in_sweep=bool(labels)) or some_differ_only_in_code:
         columns["code"] = [code or "unknown" for _, code in members]
@@ -335,7 +335,7 @@ def _resolve_target(
     CommandError if no run has the metric, or its direction is unknown.
     """
     written, value = parse_target(target)
-    name, mode = with_mode(written)
+    name, mode = split_mode_suffix(written)
     known = [each for run in runs for each in run.curves if not is_test(each)]
     if name:
         candidates = [name, f"val_{name}", name.replace(".", ".val_", 1)]
@@ -369,7 +369,7 @@ def parse_target(target: float | str) -> tuple[str, float]:
     )
 
 
-def as_written(runs: Sequence[Run | None], columns: dict[str, list[str]]) -> dict[str, list[str]]:
+def columns_as_options(runs: Sequence[Run | None], columns: dict[str, list[str]]) -> dict[str, list[str]]:
     """Rewrite the table columns of differing settings in terms of the options that users passed to `train`.
 
     `columns` has, by name, each run's value in its generated configuration. They are kept, without duplicates
@@ -413,7 +413,7 @@ def _short_setting_columns(groups: Sequence[Group]) -> dict[str, list[str]]:
     These are the names that `roleml compare` gives the same settings.
     """
     swept = groups[0].settings
-    configs = comparable({group.runs[0].folder: group.runs[0].config for group in groups})
+    configs = comparable_configs({group.runs[0].folder: group.runs[0].config for group in groups})
     if None in configs.values():
         columns = {}
     else:
@@ -455,7 +455,7 @@ def _repetition_warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:
     seeds.
     """
     runs = [each.run for each in group.runs if each.run is not None]
-    if len({identity(run.details.get(AT_HUB, {}).get("devices")) for run in runs}) > 1:
+    if len({canonical_json(run.details.get(AT_HUB, {}).get("devices")) for run in runs}) > 1:
         yield f"the runs {', '.join(run.id for run in runs)} are in one mean, but had different devices"
     sites = sites_with_other_data(runs)
     if sites:
@@ -464,14 +464,16 @@ def _repetition_warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:
     by_seed: dict[str, list[str]] = {}
     for each in group.runs:
         if each.run is not None and each.run.seed is not None:
-            by_seed.setdefault(identity([relevant(each.config), each.run.seed]), []).append(each.run.id)
+            by_seed.setdefault(canonical_json([relevant_settings(each.config), each.run.seed]), []).append(
+                each.run.id
+            )
     for ids in by_seed.values():
         if len(ids) > 1:
             yield (
                 f"the runs {', '.join(ids)} have the same settings, code and seed, and other numbers. They "
                 "are in one mean: check whether their data or packages differ"
             )
-    numbers = {identity([run.curves.get(name) for name in metrics]) for run in group.runs}
+    numbers = {canonical_json([run.curves.get(name) for name in metrics]) for run in group.runs}
     # with the virtual clock, the seed decides the order of events, which should not change the numbers
     if len(by_seed) > 1 and len(numbers) == 1 and not group.runs[0].is_virtual:
         ids = [each for same in by_seed.values() for each in same]
@@ -480,7 +482,7 @@ def _repetition_warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:
 
 def _mixed_clock_warnings(runs: Sequence[RecordedRun]) -> Iterator[str]:
     """Yield a warning if some runs have real times and others have simulated ones."""
-    timed = [run for run in runs if spent(run, SECONDS)]
+    timed = [run for run in runs if cumulative_cost(run, SECONDS)]
     virtual = [run.folder.name for run in timed if run.is_virtual]
     if 0 < len(virtual) < len(timed):
         yield (
@@ -503,7 +505,7 @@ def _select_usable_runs(
         if run.run is not None and run.run.seed is not None:
             curves = [run.curves[name] for name in run.main]
             origin = [_code_hash(run), run.run.seed, place_of(run.run)]
-            key = identity([relevant(run.config), labels.get(run.folder), *origin, curves])
+            key = canonical_json([relevant_settings(run.config), labels.get(run.folder), *origin, curves])
         if run.fault is not None:
             left_out.append(f"{run.folder} ({run.fault})")
         elif usable.setdefault(key, run) is not run:
@@ -513,7 +515,7 @@ def _select_usable_runs(
 
 def _grouping_configs(runs: Sequence[RecordedRun]) -> dict[Path, Any]:
     """Return, by run folder, a normalised configuration that is equal for repetitions of one experiment."""
-    configs = comparable({run.folder: run.config for run in runs})
+    configs = comparable_configs({run.folder: run.config for run in runs})
     for run in runs:
         config = configs[run.folder]
         if isinstance(config, Mapping) and run.run is not None:
@@ -522,7 +524,7 @@ def _grouping_configs(runs: Sequence[RecordedRun]) -> dict[Path, Any]:
     return {run.folder: config for run, config in zip(runs, placed, strict=True)}
 
 
-def comparable(configs: Mapping[Path, Any]) -> dict[Path, Any]:
+def comparable_configs(configs: Mapping[Path, Any]) -> dict[Path, Any]:
     """Strip the seeds, and the keys that cannot change results, from configurations given by run folder.
 
     Earlier versions saved no defaults. If one run is that old, each run's `config.yaml` is used instead.
@@ -533,7 +535,7 @@ def comparable(configs: Mapping[Path, Any]) -> dict[Path, Any]:
         if without_defaults and (folder / CONFIG).exists():
             with reading(folder / CONFIG):
                 to_compare[folder] = load_yaml(folder / CONFIG)
-    return {folder: without_seeds(relevant(config), folder) for folder, config in to_compare.items()}
+    return {folder: without_seeds(relevant_settings(config), folder) for folder, config in to_compare.items()}
 
 
 def _code_hash(run: RecordedRun) -> str | None:
@@ -543,7 +545,7 @@ def _code_hash(run: RecordedRun) -> str | None:
     return run.run.code_hash
 
 
-def with_mode(metric: str) -> tuple[str, Mode | None]:
+def split_mode_suffix(metric: str) -> tuple[str, Mode | None]:
     """Split `perplexity:min` into the metric's name and "min" or "max".
 
     Without a suffix, the mode is None.

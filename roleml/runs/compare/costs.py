@@ -11,7 +11,18 @@ from typing import NamedTuple
 from roleml.library.rounds.metrics import Mode
 from roleml.runs.compare.recorded_run import Curve, RecordedRun
 
-__all__ = ["AXES", "BYTES", "ROUNDS", "SECONDS", "Needed", "Target", "against", "aligned", "needed", "spent"]
+__all__ = [
+    "AXES",
+    "BYTES",
+    "ROUNDS",
+    "SECONDS",
+    "CostToTarget",
+    "Target",
+    "align_curves",
+    "cost_to_target",
+    "cumulative_cost",
+    "curve_by_cost",
+]
 
 AXES = ROUNDS, BYTES, SECONDS = "rounds", "bytes", "seconds"
 
@@ -30,14 +41,14 @@ class Target(NamedTuple):
         return value >= self.value
 
 
-class Needed(NamedTuple):
+class CostToTarget(NamedTuple):
     """The cost at which a run has first met a target. If it never has, `cost` is all that it has spent."""
 
     cost: float
     reached: bool
 
 
-def spent(run: RecordedRun, axis: str) -> Curve:
+def cumulative_cost(run: RecordedRun, axis: str) -> Curve:
     """Return a run's cumulative "bytes" or "seconds" (the `axis`) by step, or {} if they are unknown."""
     totals = run.curves.get(f"total_{axis}")
     if totals:
@@ -48,7 +59,7 @@ def spent(run: RecordedRun, axis: str) -> Curve:
     return dict(zip(per_step, accumulate(per_step.values()), strict=True))
 
 
-def against(run: RecordedRun, metric: str, axis: str) -> Curve:
+def curve_by_cost(run: RecordedRun, metric: str, axis: str) -> Curve:
     """Return a metric's curve with cumulative "rounds", "bytes" or "seconds" (the `axis`) as its x values.
 
     Of several values at the same x, the last one counts.
@@ -57,7 +68,7 @@ def against(run: RecordedRun, metric: str, axis: str) -> Curve:
     return {costs[step]: value for step, value in run.curves.get(metric, {}).items() if step in costs}
 
 
-def needed(run: RecordedRun, target: Target, axis: str) -> Needed | None:
+def cost_to_target(run: RecordedRun, target: Target, axis: str) -> CostToTarget | None:
     """Return the "rounds", "bytes" or "seconds" (the `axis`) that a run took to first reach a target score.
 
     If it never did, return its total, with `reached` false. Return None if the run has not recorded that
@@ -68,7 +79,7 @@ def needed(run: RecordedRun, target: Target, axis: str) -> Needed | None:
     first = next((step for step, value in curve.items() if target.is_met(value)), None)
     step = max(curve, default=math.nan) if first is None else first
     if step in costs:
-        return Needed(costs[step], first is not None)
+        return CostToTarget(costs[step], first is not None)
     return None
 
 
@@ -82,11 +93,11 @@ def _cost_by_step(run: RecordedRun, metric: str, axis: str) -> Curve:
     # other roles count their own steps, which are not those of the totals
     is_leading = metric.startswith(f"{run.role}.") or f"{run.role}.{metric}" in run.curves
     if is_leading:
-        return spent(run, axis)
+        return cumulative_cost(run, axis)
     return {}
 
 
-def aligned(curves: Sequence[Curve]) -> Mapping[float, list[float]]:
+def align_curves(curves: Sequence[Curve]) -> Mapping[float, list[float]]:
     """Interpolate curves at common x values, and return for each x the list of all curves' y values.
 
     The x values are those of any curve, within the range that all cover. If the curves do not overlap, return

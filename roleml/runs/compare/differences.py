@@ -15,7 +15,16 @@ from roleml.runs.json_values import plain
 from roleml.runs.option_facts import EXPERIMENT_ABSENT_IN_OLD_RUNS, EXPERIMENT_NOT_COMPARED
 from roleml.runs.settings import Setting
 
-__all__ = ["MISSING", "differences", "differing", "identity", "labels", "relevant", "shown", "without_seeds"]
+__all__ = [
+    "MISSING",
+    "canonical_json",
+    "differences",
+    "differing_settings",
+    "format_distinctly",
+    "relevant_settings",
+    "shown",
+    "without_seeds",
+]
 
 #: The value of a setting that a configuration does not have.
 MISSING: Any = object()
@@ -29,13 +38,13 @@ _IGNORED_ANYWHERE = ("num_threads", "serializer_destination", STORED_DECISIONS)
 _TORCH_DEVICE = re.compile(r"None|((auto|cpu|cuda|mps|xpu)(:\d+)?,? ?)+")
 
 
-def relevant(config: Any, path: tuple[Any, ...] = ()) -> Any:
+def relevant_settings(config: Any, path: tuple[Any, ...] = ()) -> Any:
     """Return a configuration without the keys that cannot change a result, such as `workers` and logging.
 
     `path` is for the recursion: it has the keys that lead to `config`.
     """
     if isinstance(config, list):
-        return [relevant(value, (*path, position)) for position, value in enumerate(config)]
+        return [relevant_settings(value, (*path, position)) for position, value in enumerate(config)]
     if not isinstance(config, Mapping):
         return config
     left_out = set(_IGNORED_ANYWHERE)
@@ -50,7 +59,9 @@ def relevant(config: Any, path: tuple[Any, ...] = ()) -> Any:
         left_out.add("baselines")
     if path == ("experiment", "actor") or (len(path) == 2 and path[0] == "profiles"):
         left_out |= {*_IGNORED_ACTOR_KEYS, *(key for key in config if key.startswith("log_"))}
-    return {key: relevant(value, (*path, key)) for key, value in config.items() if key not in left_out}
+    return {
+        key: relevant_settings(value, (*path, key)) for key, value in config.items() if key not in left_out
+    }
 
 
 def without_seeds(config: Any, folder: Path) -> Any:
@@ -71,7 +82,7 @@ def without_seeds(config: Any, folder: Path) -> Any:
     return config
 
 
-def identity(value: Any) -> str:
+def canonical_json(value: Any) -> str:
     """Return a value as canonical JSON, to compare or group by. 1 (a count) and 1.0 (a fraction) differ."""
     if value is MISSING:
         return "default"
@@ -85,8 +96,8 @@ def differences(configs: Sequence[Any]) -> dict[str, list[str]]:
     have.
     """
     distinct: dict[tuple[str, ...], Setting] = {}
-    for names, values in differing(configs):
-        distinct.setdefault((names[-1], *labels(values)), Setting(names, (), None))
+    for names, values in differing_settings(configs):
+        distinct.setdefault((names[-1], *format_distinctly(values)), Setting(names, (), None))
     name_counts = Counter(key[0] for key in distinct)
     columns: dict[str, list[str]] = {}
     for (name, *texts), setting in distinct.items():
@@ -112,7 +123,7 @@ def _column_titles(setting: Setting) -> list[str]:
     return [".".join(candidate) for candidate in candidates]
 
 
-def differing(
+def differing_settings(
     values: Sequence[Any], names: tuple[str, ...] = ()
 ) -> Iterator[tuple[tuple[str, ...], Sequence[Any]]]:
     """Compare nested configurations, and yield the key path of each difference with its value in each one.
@@ -129,7 +140,7 @@ def differing(
         mappings = [{} if value is MISSING else value for value in values]
         one_class = _all_equal([[each.get("class"), each.get("constructor")] for each in present])
         for key in dict.fromkeys(key for each in mappings for key in each):
-            for key_path, variants in differing(
+            for key_path, variants in differing_settings(
                 [each.get(key, MISSING) for each in mappings], (*names, str(key))
             ):
                 # that another class has other arguments says nothing new
@@ -144,15 +155,15 @@ def differing(
         isinstance(each, list) and len(each) == len(present[0]) for each in values
     ):
         for items in zip(*values, strict=True):
-            yield from differing(items, (*names, str(items[0].get("name"))))
+            yield from differing_settings(items, (*names, str(items[0].get("name"))))
     else:
         yield names or ("configuration",), values
 
 
-def labels(values: Sequence[Any]) -> list[str]:
+def format_distinctly(values: Sequence[Any]) -> list[str]:
     """Format configuration values for a table. If two different values would look alike, use JSON for all."""
     texts = list(map(shown, values))
-    exact = list(map(identity, values))
+    exact = list(map(canonical_json, values))
     text_by_json = dict(zip(exact, texts, strict=True))
     if len(set(text_by_json.values())) == len(text_by_json):
         return [text_by_json[key] for key in exact]
@@ -169,7 +180,7 @@ def shown(value: Any) -> str:
         text = str(unescaped(value))
         if text and text.isprintable() and text == text.strip():
             return text
-        return identity(text)
+        return canonical_json(text)
     if isinstance(value, Mapping):
         name = options = None
         if len(value) == 1:
@@ -193,4 +204,4 @@ def shown(value: Any) -> str:
 
 def _all_equal(values: Sequence[Any]) -> bool:
     """Return True if all values are equal as JSON, where 1 differs from 1.0."""
-    return len(set(map(identity, values))) <= 1
+    return len(set(map(canonical_json, values))) <= 1

@@ -18,7 +18,7 @@ from matplotlib.ticker import EngFormatter, LogLocator, MaxNLocator, NullFormatt
 
 from roleml.library.rounds.metrics import CLIENTS, part_of, plain_name
 from roleml.runs.compare.comparison import Comparison, Group, Value
-from roleml.runs.compare.costs import AXES, BYTES, ROUNDS, SECONDS, spent
+from roleml.runs.compare.costs import AXES, BYTES, ROUNDS, SECONDS, cumulative_cost
 from roleml.runs.plot_style import GRID, INK
 from roleml.shared.replacing import replacing
 from roleml.shared.units import some_of
@@ -118,7 +118,7 @@ def _default_x_axes(groups: Sequence[Group]) -> list[str]:
     """Return the x-axes to plot: rounds, and also bytes if the traffic per round differs by over 10%."""
     rates = []
     for group in groups:
-        totals = [spent(run, BYTES) for run in group.runs]
+        totals = [cumulative_cost(run, BYTES) for run in group.runs]
         bytes_per_round = [total[max(total)] / max(*total, 1) for total in totals if total]
         if bytes_per_round:
             rates.append(statistics.fmean(bytes_per_round))

@@ -238,7 +238,7 @@ class Curves:
             steps.setdefault(step, []).append(value)
 
     def _discard_superseded(self, actor: str, role: str, step: float) -> None:
-        """Forget what an actor's role logged after `step`, and its final test, as its rounds restart there."""
+        """Forget what an actor's role logged after `step`, and its final test, when rounds restart."""
         tested = self._tested.pop((actor, role), ())
         for (owner, name), actors in self._values.items():
             if owner == role and actor in actors:
@@ -265,7 +265,7 @@ class Curves:
         return ((role, step, rows[role, step]) for role, step in sorted(rows))
 
     def means(self) -> tuple[dict[str, Curve], list[str]]:
-        """Return all curves averaged over actors, and the names of the metrics to show, test scores first.
+        """Return all curves averaged over actors, and the metrics to show, test scores first.
 
         A curve's key is `role.metric`. The main role's curves, usually the coordinator's, also have the key
         `metric`.
@@ -282,9 +282,9 @@ class Curves:
 
 
 def _drop_after(steps: dict[float, Any], step: float) -> bool:
-    """Remove the entries after `step` from a dictionary with ascending keys.
+    """Remove the entries after `step` from a dict with ascending keys.
 
-    Return True if it had any.
+    Return True if any existed.
     """
     before = len(steps)
     while steps and next(reversed(steps)) > step:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from roleml.library.rounds.metrics import CLIENTS
 from roleml.runs.compare.comparison import Comparison, Group, Value
-from roleml.runs.compare.costs import AXES, BYTES, ROUNDS, SECONDS, Target, needed
+from roleml.runs.compare.costs import AXES, BYTES, ROUNDS, SECONDS, Target, cost_to_target
 from roleml.runs.compare.recorded_run import is_test
 from roleml.shared.intervals import ENDS
 from roleml.shared.printable import printable, write_rows
@@ -21,7 +21,7 @@ from roleml.shared.printable import printable, write_rows
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-__all__ = ["ComparisonTable", "aligned", "to_csv", "to_latex", "to_markdown", "to_text"]
+__all__ = ["ComparisonTable", "align_columns", "to_csv", "to_latex", "to_markdown", "to_text"]
 
 _MOST_DECIMALS = 6
 #: Other numbers are written with an exponent.
@@ -143,10 +143,10 @@ def _footnotes(comparison: Comparison) -> list[str]:
 
 def to_text(comparison: Comparison, last: int = 1) -> str:
     """Format a comparison as a plain-text table. Final values are means of each run's `last` steps."""
-    return aligned(_display_rows(comparison, last, printable))
+    return align_columns(_display_rows(comparison, last, printable))
 
 
-def aligned(rows: Sequence[Sequence[str]]) -> str:
+def align_columns(rows: Sequence[Sequence[str]]) -> str:
     """Return rows of cells as lines with aligned columns."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return "\n".join(
@@ -387,7 +387,7 @@ def _target_columns(comparison: Comparison, target: Target) -> Iterator[_Column]
     groups = comparison.groups
     counts = []
     for group in groups:
-        outcomes = [needed(run, target, ROUNDS) for run in group.runs]
+        outcomes = [cost_to_target(run, target, ROUNDS) for run in group.runs]
         counts.append(sum(outcome.reached for outcome in outcomes if outcome))
     name = f"{target.metric} {'<=' if target.mode == 'min' else '>='} {target.value:g}"
     cells = [f"{count} of {len(group.runs)}" for group, count in zip(groups, counts, strict=True)]
@@ -400,7 +400,7 @@ def _target_columns(comparison: Comparison, target: Target) -> Iterator[_Column]
 
 def _mean_cost_to_target(group: Group, target: Target, axis: str) -> Value | None:
     """Average the rounds, bytes or seconds that runs took to reach a target. None if any is unknown."""
-    outcomes = [needed(run, target, axis) for run in group.runs]
+    outcomes = [cost_to_target(run, target, axis) for run in group.runs]
     if None in outcomes:
         return None
     return Value.of([outcome.cost for outcome in outcomes if outcome])

@@ -15,7 +15,13 @@ from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.recorded_options import short_options
 from roleml.experiments.validation import require_valid
-from roleml.runs.compare.differences import differences, identity, labels, relevant, shown
+from roleml.runs.compare.differences import (
+    canonical_json,
+    differences,
+    format_distinctly,
+    relevant_settings,
+    shown,
+)
 from roleml.runs.compat import LossUnit, has_first_guesses
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, file_name, holds_run
 from roleml.runs.input_files import DATA_CHECKSUM, data_checksum, with_moved_paths
@@ -55,7 +61,7 @@ class PlannedRun:
     @property
     def label(self) -> str:
         """A text that the runs of one combination have in common."""
-        return identity(self.settings)
+        return canonical_json(self.settings)
 
     @property
     def ended_early(self) -> bool:
@@ -154,7 +160,7 @@ def planned(
         combinations = [dict(zip(values, each, strict=True)) for each in itertools.product(*values.values())]
     else:
         combinations = random_combinations(values, count // seeds, experiment.seed)
-    different = {identity(each): each for each in combinations}.values()
+    different = {canonical_json(each): each for each in combinations}.values()
     experiments = [(each, require_valid(experiment.changed(settings=each))) for each in different]
     _refuse_equal(experiments)
     runs = []
@@ -175,7 +181,7 @@ def planned(
 def _changes(folder: Path, config: Mapping[str, Any]) -> list[str]:
     """Return the settings in which the run in a folder differs from a configuration, with its values."""
     with reading(folder / CONFIG):
-        before, now = relevant(load_yaml(folder / CONFIG)), relevant(config)
+        before, now = relevant_settings(load_yaml(folder / CONFIG)), relevant_settings(config)
     before = with_moved_paths(before, now, [folder, Path.cwd()], has_checksum=(folder / RUN).exists())
     if not (folder / RUN).exists():  # earlier versions added no seed to the other parts of a dataset
         written = {each.path for each in settings(before)}
@@ -190,7 +196,7 @@ def _changes(folder: Path, config: Mapping[str, Any]) -> list[str]:
 def columns_of(runs: Sequence[PlannedRun]) -> dict[Path, dict[str, str]]:
     """Return the settings of each run as texts, by its folder. Seeds are left out: they only repeat."""
     names = [name for name in runs[0].settings if name.split(".")[-1] != "seed"]
-    texts = {name: labels([run.settings[name] for run in runs]) for name in names}
+    texts = {name: format_distinctly([run.settings[name] for run in runs]) for name in names}
     return {run.folder: {name: texts[name][i] for name in names} for i, run in enumerate(runs)}
 
 
@@ -198,8 +204,8 @@ def _refuse_equal(experiments: Sequence[tuple[Mapping[str, Any], Experiment]]) -
     """Raise SettingError if two combinations give the same configuration: their labels would be untrue."""
     seen: dict[str, Mapping[str, Any]] = {}
     for chosen, experiment in experiments:
-        first = seen.setdefault(identity([experiment.config, experiment.short]), chosen)
-        if lost := [name for name in chosen if identity(chosen[name]) != identity(first[name])]:
+        first = seen.setdefault(canonical_json([experiment.config, experiment.short]), chosen)
+        if lost := [name for name in chosen if canonical_json(chosen[name]) != canonical_json(first[name])]:
             raise SettingError(f"{lost[0]!r} has no effect, because a later setting replaces it; remove one")
 
 
@@ -224,4 +230,4 @@ def _folder_name(chosen: Mapping[str, Any], seed: int | str) -> str:
         for each in chosen.values()
     ):
         return text
-    return f"{file_name(text).lstrip('.')},{hashlib.sha256(identity(chosen).encode()).hexdigest()[:10]}"
+    return f"{file_name(text).lstrip('.')},{hashlib.sha256(canonical_json(chosen).encode()).hexdigest()[:10]}"

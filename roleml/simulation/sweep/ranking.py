@@ -8,7 +8,7 @@ from pathlib import Path
 
 from roleml.library.recorder.entries import RECORD, RecordReader
 from roleml.library.rounds.metrics import Mode
-from roleml.runs.compare.comparison import Comparison, Value, with_mode
+from roleml.runs.compare.comparison import Comparison, Value, split_mode_suffix
 from roleml.runs.compare.recorded_run import Curves, RecordedRun, is_test, is_validation, read_run
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.usage import CommandError
@@ -88,7 +88,7 @@ class EarlyEnd:
 
 
 def _goal(run: RecordedRun, wanted: str | None) -> tuple[str, Mode]:
-    name, mode = with_mode(wanted) if wanted else (None, None)
+    name, mode = split_mode_suffix(wanted) if wanted else (None, None)
     metric = run.ranking_metric(name)
     if metric is None:
         hint = did_you_mean(name or "", run.curves, list_all_up_to=20)

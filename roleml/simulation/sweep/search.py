@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.library.rounds.metrics import Mode
-from roleml.runs.compare.differences import identity
+from roleml.runs.compare.differences import canonical_json
 from roleml.shared.usage import CommandError
 
 __all__ = ["MedianRule", "random_combinations", "require_optuna"]
@@ -38,7 +38,7 @@ def random_combinations(settings: Mapping[str, Any], number: int, seed: int) -> 
     for _ in range(number * _MOST_DRAWS):
         trial = study.ask()
         drawn = {name: _draw(trial, name, values) for name, values in settings.items()}
-        found[identity(drawn)] = drawn
+        found[canonical_json(drawn)] = drawn
         if len(found) == number:
             break
     return list(found.values())
