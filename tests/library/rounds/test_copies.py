@@ -34,7 +34,7 @@ HARMLESS_QUESTIONS = {
     "library.algorithms.registry._inherits",  # finds missing and misspelt methods, to tell the user
     "library.data.templates.reader_of",  # calls an overridden `take`, and else does the same faster
     "library.mergers.robust.why_plain_mean",  # leaves out a warning that may be untrue of another rule
-    "library.models.torch.base._signature",  # the inherited constructor passes options on to `build_model`
+    "library.models.torch.base._constructor_signature",  # the inherited one passes on options
 }
 
 
