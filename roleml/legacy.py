@@ -56,6 +56,7 @@ MOVED: dict[str, str] = {
     "roleml.cli.compare.runs": "roleml.runs.compare.recorded_run",
     "roleml.cli.compare.table": "roleml.runs.compare.table",
     "roleml.cli.console": "roleml.hosting.console",
+    "roleml.cli.demo.roles": "roleml.cli.demo.compat",
     "roleml.cli.doctor.overview": "roleml.monitoring.diagnosis",
     "roleml.cli.foreground": "roleml.hosting.foreground",
     "roleml.cli.graph.channels": "roleml.experiments.checks.calls",

@@ -193,6 +193,11 @@ class RuntimeCLI(Runnable):
         if not self._stopping.is_set():
             self.on_eof()
 
+    @property
+    def is_stopped(self) -> bool:
+        """True once :meth:`stop` has been called."""
+        return self._stopping.is_set()
+
     def stop(self) -> None:
         """End :meth:`run` after the current command, without waiting for another line."""
         self._stopping.set()

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Future
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -12,6 +14,7 @@ from itertools import chain
 from pathlib import Path
 from typing import cast
 
+from roleml.core.actor.actor import Actor
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.builders.keys import ActorBootstrapSpec
 from roleml.core.context import RoleInstanceID
@@ -20,8 +23,11 @@ from roleml.core.role.types import ErrorHandlingStrategy
 from roleml.experiments.commands import conduct, conductor_of
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.experiments.lifecycle import as_run
-from roleml.experiments.outcome import Outcome, total
+from roleml.experiments.outcome import Outcome, total, total_in
+from roleml.experiments.unfinished import RunEndedError
+from roleml.hosting.foreground import when_all_returned
 from roleml.hosting.session import running_apart
+from roleml.library.conductor.base import Conductor
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.recording import recorded
 from roleml.messaging.observers import new_session
@@ -29,6 +35,7 @@ from roleml.messaging.stats import Sent
 from roleml.runs.run import Run
 from roleml.shared.importing import importing_from
 from roleml.shared.usage import CommandError
+from roleml.shared.waiting import first_result
 
 __all__ = ["require_separable", "run_apart"]
 
@@ -126,3 +133,44 @@ def _execute(
             actors=names,
         )
         return replace(outcome, warnings=list(dict.fromkeys(chain(logged_warnings.texts(), warned))))
+
+
+def execute_actor_list(
+    experiment: Experiment,
+    folder: Path,
+    broker: str,
+    on_progress: OnProgress | None,
+    report: Callable[[str], object],
+) -> Outcome:
+    """Run a list of actors in separate processes, until `run()` has returned in the actor `conductor`.
+
+    That actor starts last, in this process. The run is recorded in `folder`. `report` gets a line for each
+    process that ends.
+
+    Raises:
+        EndedTooEarlyError: one of the actors could not start.
+        RunEndedError: `run()` has raised an error, which is the cause.
+    """
+    names = experiment.actor_names
+    configs = experiment.config["profiles"]
+    errors_by_role: Future[dict[str, BaseException]] = Future()
+    with _one_thread(), recorded(broker, folder, on_progress, name=new_session(CONDUCTOR)) as recording:
+
+        def before_start(actors: Mapping[str, Actor]) -> None:
+            recording.follow(names)
+            when_all_returned(actors[CONDUCTOR], errors_by_role.set_result)
+
+        with running_apart(configs, CONDUCTOR, broker, report, before_start) as actors:
+            began_s = time.monotonic()
+            try:
+                errors = first_result(errors_by_role)
+            finally:
+                # this cancels its task, for whose clients a stopping server would otherwise wait
+                cast(Conductor, actors[CONDUCTOR].roles[CONDUCTOR]).stop()
+            for role, error in errors.items():
+                raise RunEndedError(f"run() of {CONDUCTOR}/{role} failed: {error}") from error
+            seconds = time.monotonic() - began_s
+            recording.finish()
+            sent = total_in(actors[CONDUCTOR].reports_of(names))
+    roles = sum(len(config["roles"]) for config in configs)
+    return Outcome(None, seconds, len(names), roles, sent.nbytes, sent.messages)

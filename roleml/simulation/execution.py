@@ -40,8 +40,9 @@ def execute(
     *,
     keep_metrics: bool,
     on_hosts: Callable[[Hosts], object] = lambda hosts: None,
+    stop_gracefully: bool = False,
 ) -> Outcome:
-    """Run the actors of a prepared experiment from this process, by its present clock."""
+    """Run the actors of a prepared experiment from this process, by its present clock. See `Hosts`."""
     logged_warnings.clear()
     url = broker or f"embedded://simulation-{uuid.uuid4().hex}"
     with (
@@ -49,7 +50,7 @@ def execute(
         importing_from(experiment.sources),
         _Restored(),
         record as written,
-        Hosts(experiment, url, written, keep_metrics=keep_metrics) as hosts,
+        Hosts(experiment, url, written, keep_metrics=keep_metrics, stop_gracefully=stop_gracefully) as hosts,
         ExitStack() as before_cleanup,
     ):
         before_cleanup.callback(interruptions.hold)

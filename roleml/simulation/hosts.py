@@ -69,13 +69,21 @@ class Hosts:
     """A context manager that creates all actors of an experiment, and stops them on exit.
 
     It fills the `record`, and finishes it on exit. Without `keep_metrics`, :meth:`metrics` returns nothing.
+    With `stop_gracefully`, handlers have the usual time to finish even after a failure or an interruption.
     The exit raises OSError if an element, such as the model, cannot be written to its destination.
     """
 
     @_without_collection()
     def __init__(
-        self, experiment: Experiment, broker: str, record: Record | None = None, *, keep_metrics: bool = True
+        self,
+        experiment: Experiment,
+        broker: str,
+        record: Record | None = None,
+        *,
+        keep_metrics: bool = True,
+        stop_gracefully: bool = False,
     ) -> None:
+        self._stop_gracefully = stop_gracefully
         self._record = record or Record(None)
         self._keep_metrics = keep_metrics
         self._experiment = experiment
@@ -328,7 +336,7 @@ class Hosts:
 
     def _stop(self, *, failed: bool) -> None:
         self._rescue.is_running = False
-        timeout_s = BROKEN_OFF_S if failed else STOP_TIMEOUT_S
+        timeout_s = BROKEN_OFF_S if failed and not self._stop_gracefully else STOP_TIMEOUT_S
         if failed and self._experiment.clock == "virtual":
             timeout_s = 0.0  # computing takes no time, so all remaining rounds would fit into any other
         with self._stack as steps:  # in reverse order; each runs even if the one before was interrupted

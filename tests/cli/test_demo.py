@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import Future
 from pathlib import Path
 
 import numpy as np
@@ -16,6 +17,7 @@ import pytest
 import roleml.essentials as rml
 from roleml.cli.main import main
 from roleml.hosting import session
+from roleml.hosting.foreground import when_all_returned
 from roleml.shared.output import NOBODY_READS
 from roleml.shared.yaml_files import load_yaml
 
@@ -90,9 +92,31 @@ def test_a_run_with_a_single_client_works(tmp_path: Path) -> None:
 def test_running_the_written_configuration_gives_the_same_result(run: Path) -> None:
     before = metrics(run)
     profiles = load_yaml(str(run / "config.yaml"))["profiles"]
+    errors: Future[dict[str, BaseException]] = Future()
+    with session.running(
+        profiles, before_start=lambda actors: when_all_returned(actors["conductor"], errors.set_result)
+    ):
+        assert errors.result(timeout=200) == {}
+    assert metrics(run) != before  # the file was written again
+    assert without_seconds(metrics(run)) == without_seconds(before)
+
+
+def test_the_configuration_of_a_released_demo_gives_the_same_result(run: Path, tmp_path: Path) -> None:
+    profiles = load_yaml(str(run / "config.yaml"))["profiles"]
+    del profiles[-2]["roles"]["recorder"]
+    profiles[-1]["roles"] = {
+        "recorder": {
+            "class": "roleml.cli.demo.roles.Recorder",
+            "options": {"metrics_path": str(tmp_path / "metrics.jsonl")},
+        },
+        "conductor": {
+            "class": "roleml.cli.demo.roles.Conductor",
+            "options": {"rounds": 3, "select_ratio": 0.6},
+        },
+    }
     with session.running(profiles) as actors:
         actors["conductor"].roles["conductor"].outcome.result(timeout=200)
-    assert without_seconds(metrics(run)) == without_seconds(before)
+    assert without_seconds(metrics(tmp_path)) == without_seconds(metrics(run))
 
 
 def test_a_failed_run_names_its_log(
@@ -106,7 +130,9 @@ def test_a_failed_run_names_its_log(
 
     monkeypatch.setattr(EpochTrainer, "train2", train2)
     assert main(["demo", "--rounds", "1", "--output", str(tmp_path)]) == 1
-    assert "roleml demo: the run failed: " in capsys.readouterr().err
+    printed = capsys.readouterr()
+    assert "roleml demo: the run failed: " in printed.err
+    assert "Traceback" not in printed.out + printed.err
     (log,) = run_folder(tmp_path).glob("*.log")
     assert "the disk is full" in log.read_text(encoding="utf-8")
 

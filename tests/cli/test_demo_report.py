@@ -7,7 +7,9 @@ import pytest
 from matplotlib.figure import Figure
 
 from roleml.cli.demo.plot import plot_metrics
-from roleml.cli.demo.report import RoundRecord, write_csv
+from roleml.cli.demo.report import RoundRecord, RoundWriter, read_rounds, write_csv
+from roleml.core.context import RoleInstanceID
+from roleml.library.recorder.entries import Entry
 
 RECORDS = [
     RoundRecord(1, 0.5, 2.0, ("client1",), 0.1),
@@ -22,6 +24,15 @@ def test_the_table_has_all_records(tmp_path: Path) -> None:
     assert [row["round"] for row in rows] == ["1", "2"]
     assert [float(row["accuracy"]) for row in rows] == [0.5, 0.75]
     assert rows[1]["participants"].split() == ["client1", "client2"]
+
+
+def test_rounds_and_participants_are_written_in_order(tmp_path: Path) -> None:
+    (tmp_path / "metrics.jsonl").write_text("an earlier run\n")
+    values = {"accuracy": 0.5, "loss": 2.0, "seconds": 0.1, "participants": ["c10/trainer", "c2/trainer"]}
+    writer = RoundWriter()
+    for step in (0, 2, 1):
+        writer.write(Entry(0.0, RoleInstanceID("server", "coordinator"), step, values), tmp_path, ())
+    assert read_rounds(tmp_path) == [RoundRecord(step, 0.5, 2.0, ("c2", "c10"), 0.1) for step in (1, 2)]
 
 
 def test_a_plot_can_have_a_single_round(tmp_path: Path) -> None:

@@ -25,7 +25,7 @@ HERE = "roleml.cli.demo"
 def actor_configs(options: DemoOptions, folder: Path) -> list[rml.ActorBootstrapSpec]:
     """Return the actors in starting order: clients, server, and the conductor, which begins the run."""
     clients = [client(options, name, index) for index, name in enumerate(options.client_names)]
-    return [*clients, server(options, folder), conductor(options, folder)]
+    return [*clients, with_recorder(server(options, folder), folder), conductor(options)]
 
 
 def client(options: DemoOptions, name: str, index: int) -> rml.ActorBootstrapSpec:
@@ -76,23 +76,33 @@ def server(options: DemoOptions, folder: Path) -> rml.ActorBootstrapSpec:
     )
 
 
-def conductor(options: DemoOptions, folder: Path) -> rml.ActorBootstrapSpec:
-    """Return the configuration of the conductor, which begins the run and records it."""
+def conductor(options: DemoOptions) -> rml.ActorBootstrapSpec:
+    """Return the configuration of the conductor, which tells the server to begin the rounds."""
+    command = f"call coordinator run num_rounds={options.rounds} select_ratio={options.select_ratio}"
     return actor(
         options,
         "conductor",
         relationships={"coordinator": ["server/coordinator"]},
+        log_console_level="CRITICAL",  # `roleml demo` reports a failed run itself, without a traceback
         roles={
-            "recorder": {
-                "class": f"{HERE}.roles.Recorder",
-                "options": {"metrics_path": str(folder / "metrics.jsonl")},
-            },
-            "conductor": {
-                "class": f"{HERE}.roles.Conductor",
-                "options": {"rounds": options.rounds, "select_ratio": options.select_ratio},
-            },
+            "conductor": {"class": f"{LIBRARY}.conductor.base.Conductor", "options": {"commands": [command]}}
         },
     )
+
+
+def with_recorder(server: Any, folder: Path) -> rml.ActorBootstrapSpec:
+    """Add a role to the server's configuration that writes each round to `metrics.jsonl`, and return it.
+
+    Beside the coordinator, the recorder gets the first and the last round without a race through the broker.
+    """
+    recorder = {
+        "class": f"{LIBRARY}.recorder.base.MetricsRecorder",
+        "options": {"folder": str(folder)},
+        "impl": {"writers": {"class": f"{HERE}.report.RoundWriter"}},
+    }
+    server["roles"]["recorder"] = recorder
+    server["relationships"]["recorded"] = ["server/coordinator"]
+    return cast(rml.ActorBootstrapSpec, server)
 
 
 def actor(options: DemoOptions, name: str, **rest: Any) -> rml.ActorBootstrapSpec:

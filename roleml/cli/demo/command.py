@@ -5,12 +5,11 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from roleml.cli.demo.options import DemoOptions, add_arguments, from_arguments
 from roleml.cli.watching import watching
@@ -21,11 +20,8 @@ from roleml.runs.folder import new_run_folder
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
-from roleml.shared.waiting import first_result
 
 if TYPE_CHECKING:
-    from roleml.cli.demo.report import RoundRecord
-    from roleml.core.actor.actor import Actor
     from roleml.experiments.experiment import Experiment
     from roleml.experiments.outcome import Outcome
     from roleml.library.recorder.progress import OnProgress
@@ -57,9 +53,9 @@ def run(arguments: argparse.Namespace) -> int:
     # these imports are slow, and `roleml --help` does not need numpy and matplotlib
     from roleml.cli.demo.application import actor_configs
     from roleml.cli.launch import chosen_broker
-    from roleml.core.role.exceptions import RoleInteractionError
     from roleml.experiments.experiment import Experiment
     from roleml.experiments.lifecycle import as_run, begin_run
+    from roleml.experiments.unfinished import RunEndedError
     from roleml.messaging.exceptions import MsgConnectionError
 
     try:
@@ -70,14 +66,13 @@ def run(arguments: argparse.Namespace) -> int:
         ) from error
     configs = actor_configs(options, folder)
     experiment = Experiment(folder.absolute() / "demo.yaml", {"profiles": configs}, seed=options.seed)
-    records: list[RoundRecord] = []
     try:
         broker = chosen_broker(options.broker)
         tasks = RunTasks([(config, broker) for config in configs], say)
         print(f"{counted(options.clients, 'client')}, {counted(options.rounds, 'round')}", flush=True)
         own = begin_run(experiment, folder)
         with StopSignals(), own, tasks, watching(arguments, folder) as on_progress:
-            as_run(experiment, own, partial(_execute, options, broker, on_progress, records))
+            as_run(experiment, own, partial(_simulate, options, broker, on_progress))
     except Interruption as interruption:
         print(f"\ninterrupted; the results so far are in {folder}{os.sep}", flush=True)
         return interruption.exit_code
@@ -86,63 +81,49 @@ def run(arguments: argparse.Namespace) -> int:
     except EndedTooEarlyError as error:
         say(str(error))
         return error.exit_code
-    except RoleInteractionError as error:
-        print(f"roleml demo: the run failed: {error}\nthe log is in {folder}{os.sep}", file=sys.stderr)
+    except RunEndedError as error:
+        reason = error.__cause__ or error
+        print(f"roleml demo: the run failed: {reason}\nthe log is in {folder}{os.sep}", file=sys.stderr)
         return 1
-    report(options, folder, records)
+    report(options, folder)
     return 0
 
 
-def _execute(
+def _simulate(
     options: DemoOptions,
     broker: str,
     on_progress: OnProgress | None,
-    records: list[RoundRecord],
     experiment: Experiment,
     folder: Path | None,
 ) -> Outcome:
-    """Run the actors until the last round, and add its records to `records`."""
-    from roleml.cli.demo.roles import Conductor
-    from roleml.experiments.outcome import Outcome, total_in
-    from roleml.hosting.session import running, running_apart
-    from roleml.library.recorder.recording import Recording
+    """Let the simulation run the actors. Return its outcome, with the last round's metrics as the result."""
+    from roleml.cli.demo.report import read_rounds
+    from roleml.library.recorder.record import Record
+    from roleml.simulation.apart import execute_actor_list
+    from roleml.simulation.execution import execute
 
-    configs = experiment.config["profiles"]
-    names, recordings = experiment.actor_names, []
-    with ExitStack() as stack:
-
-        def record(_: Mapping[str, Actor]) -> None:
-            recordings.append(stack.enter_context(Recording(broker, folder, on_progress=on_progress)))
-            recordings[0].follow(names)
-
-        if options.processes:
-            session = running_apart(configs, "conductor", options.broker, say, record)
-        else:
-            session = running(configs, options.broker, record)
-        with session as actors:
-            conductor = cast(Conductor, actors["conductor"].roles["conductor"])
-            try:
-                found = first_result(conductor.outcome)
-            finally:
-                conductor.cancel()
-            recordings[0].finish()
-            sent = total_in(actors["conductor"].reports_of(names))
-    records += found
+    assert folder is not None
+    if options.processes:
+        outcome = execute_actor_list(experiment, folder, broker, on_progress, say)
+    else:
+        run_record = Record(folder, on_progress=on_progress)
+        outcome = execute(experiment, run_record, broker, keep_metrics=False, stop_gracefully=True)
+    records = read_rounds(folder)
     result = {"accuracy": records[-1].accuracy, "loss": records[-1].loss}
-    seconds, roles = sum(each.seconds for each in records), sum(len(each["roles"]) for each in configs)
-    return Outcome(result, seconds, len(names), roles, sent.nbytes, sent.messages)
+    return replace(outcome, result=result, seconds=sum(record.seconds for record in records))
 
 
 def say(text: str) -> None:
     print(f"roleml demo: {text}", file=sys.stderr, flush=True)
 
 
-def report(options: DemoOptions, folder: Path, records: Sequence[RoundRecord]) -> None:
+def report(options: DemoOptions, folder: Path) -> None:
     """Write the table and the plot, show the final table, and list the files."""
     from roleml.cli.demo.plot import plot_metrics
-    from roleml.cli.demo.report import write_csv
+    from roleml.cli.demo.report import read_rounds, write_csv
     from roleml.runs.report.page import PAGE, write
 
+    records = read_rounds(folder)
     write_csv(folder / "metrics.csv", records)
     plot_metrics(folder / "metrics.png", records, describe(options))
     write(folder)

@@ -10,7 +10,7 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, cast
 
@@ -18,7 +18,7 @@ from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.context import ActorProfile, RoleInstanceID
 from roleml.core.role.base import MAX_KEY_BYTES, Role
 from roleml.core.role.channels import MemberChange, MemberHandler
-from roleml.core.role.exceptions import HandlerError
+from roleml.core.role.exceptions import HandlerError, RoleInteractionError
 from roleml.core.role.types import TaskInvocation
 from roleml.library.conductor.deployment import Deployment, DeploymentError
 from roleml.library.conductor.expansion import expand
@@ -55,6 +55,11 @@ class Conductor(Role, Runnable):
 
     If the process of an actor ends and is started again, the Conductor deploys its roles and relationships
     again.
+
+    Args:
+        name: the text of the prompt.
+        commands: commands to execute as soon as the role starts, instead of reading the standard input. The
+            first one that fails ends them. The actor keeps running after the last one.
     """
 
     deploys_as_configured = True
@@ -66,8 +71,9 @@ class Conductor(Role, Runnable):
     await_restart: Added[Callable[[str], bool] | None] = Added(None)
     """In a simulation, waits for a crashed actor. Returns False if it will not continue from a checkpoint."""
 
-    def __init__(self, name: str = "RoleML") -> None:
+    def __init__(self, name: str = "RoleML", *, commands: Sequence[str] = ()) -> None:
         super().__init__()
+        self.__commands = tuple(commands)
         self.cli = RuntimeCLI(name)
         self._deployed: RunSpec = {}
         #: the actors of the last deployment, even if it failed
@@ -79,7 +85,7 @@ class Conductor(Role, Runnable):
         self.resumes = False
         self._keys = Counter[str]()
         #: whether `run` reads commands from the standard input; otherwise, use `cli.execute`
-        self.takes_input = True
+        self.takes_input = not commands
         self.cli.on_eof = self._leave
         self.cli.add_command("configure", self.configure, expand_arguments=True, essential=True)
         call = self.cli.add_command("call", self._call_task, replaceable=True)
@@ -89,9 +95,21 @@ class Conductor(Role, Runnable):
 
     def run(self) -> None:
         self.take_charge()
+        self.__execute_commands()
         if self.takes_input:
             self.cli.ends_at_failure = self.cli.lines is None and not sys.stdin.isatty()
             self.cli.run()
+
+    def __execute_commands(self) -> None:
+        """Execute the option `commands` in order, until one raises an error or the role is stopped."""
+        for command in self.__commands:
+            if self.cli.is_stopped:
+                return
+            try:
+                self.cli.execute(command)
+            except RoleInteractionError:
+                if not self.cli.is_stopped:  # otherwise, the stop itself has cancelled the command's task
+                    raise
 
     def stop(self) -> None:
         self.cli.stop()

@@ -518,3 +518,28 @@ def test_an_error_is_printed_in_its_lines(
     cli.lines = [f"configure {workers(tmp_path, offline='Worker')}"]
     cli.run()
     assert "nothing was changed:\n  offline: " in capsys.readouterr().err
+
+
+def end_of_run(actor: Actor) -> str | None:
+    """Wait until `run()` of the actor's Conductor has ended, and return its error."""
+    wait_until(lambda: not actor.report()["roles"]["conductor"]["run"]["running"])
+    return actor.report()["roles"]["conductor"]["run"]["error"]
+
+
+def test_configured_commands_run_in_order_until_one_fails(group: Group) -> None:
+    words: list[str] = []
+    conductor = Conductor(commands=["note a", "note b", "mistyped", "note c"])
+    conductor.cli.add_command("note", lambda _, rest: words.extend(rest))
+    actor = group.actors.start("scripted", {"conductor": conductor})
+    assert "unknown command 'mistyped'" in str(end_of_run(actor))
+    assert words == ["a", "b"]
+
+
+def test_a_stop_ends_configured_commands_without_an_error(group: Group) -> None:
+    busy = Busy()
+    group.actors.start("busy", {"busy": busy})
+    conductor = Conductor(commands=["call busy/busy work", "mistyped"])
+    actor = group.actors.start("scripted", {"conductor": conductor})
+    wait_until(lambda: busy in BEGUN)
+    conductor.stop()
+    assert end_of_run(actor) is None

@@ -1,4 +1,4 @@
-"""The two roles that the demo adds to those of the library: one begins the run, and one records it."""
+"""The two roles that the `config.yaml` of a released version's demo names. Only such files use them."""
 
 from __future__ import annotations
 
