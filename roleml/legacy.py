@@ -119,6 +119,7 @@ MOVED: dict[str, str] = {
     "roleml.library.federated.stopping": "roleml.library.rounds.stopping",
     "roleml.library.federated.summed": "roleml.library.federated.compat",
     "roleml.library.federated.sums": "roleml.library.rounds.secure_sums",
+    "roleml.library.models.hints": "roleml.library.models.name_advice",
     "roleml.library.models.mistakes": "roleml.library.models.data_errors",
     "roleml.library.models.torch.batching": "roleml.library.models.torch.compat",
     "roleml.library.models.torch.kinds": "roleml.library.models.torch.entry_kinds",

@@ -110,7 +110,7 @@ def loss_warnings(plan: Plan, description: Description, model: Any) -> Iterator[
         return
     if description.model is None or description.model.element.get("class") != "torch-module":
         return
-    from roleml.library.models.torch.rehearsal import weights_of_loss  # needs torch
+    from roleml.library.models.torch.rehearsal import untrained_loss_weights  # needs torch
 
     data = plan.data
     classes_last = trial_findings(description.model.element).get("match") == "classes-last"
@@ -118,7 +118,9 @@ def loss_warnings(plan: Plan, description: Description, model: Any) -> Iterator[
         batch = None
         if data is not None:
             batch = data.sample(min(data.options.batch_size, 5))
-    untrained = weights_of_loss(model, batch, as_definition(plan.options.model), classes_last=classes_last)
+    untrained = untrained_loss_weights(
+        model, batch, as_definition(plan.options.model), classes_last=classes_last
+    )
     names = untrained.of_original
     if names:
         yield (

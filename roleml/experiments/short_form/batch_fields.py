@@ -14,7 +14,7 @@ from roleml.library.data.dataset_items import fields_of
 from roleml.library.models.fields import LABELS
 
 if TYPE_CHECKING:
-    from roleml.library.models.torch.calls import Parameters
+    from roleml.library.models.torch.calls import CallSignature
 
 #: positions in a tuple, or keys of a dict
 Keys = list[Any]
@@ -45,26 +45,26 @@ def with_raw_batch_options(plan: Plan, module: Any) -> Plan:
 
 def _guess_inputs_and_targets(data: Data, module: Any, loss_option: Any) -> tuple[Keys, Keys]:
     """Return the keys of a batch's fields that go to the torch module, and of those that go to the loss."""
-    from roleml.library.models.torch.calls import Parameters, is_usual  # needs torch
-    from roleml.library.models.torch.losses import criterion_of
+    from roleml.library.models.torch.calls import CallSignature, is_builtin_loss  # needs torch
+    from roleml.library.models.torch.losses import build_loss
 
-    loss = loss_option and criterion_of(loss_option)
+    loss = loss_option and build_loss(loss_option)
     if loss is None:
         loss_parameters = None
-    elif is_usual(loss):
-        loss_parameters = Parameters(["outputs", "target"], 2, 2, False)
+    elif is_builtin_loss(loss):
+        loss_parameters = CallSignature(["outputs", "target"], 2, 2, False)
     else:
-        loss_parameters = Parameters.of(loss)
+        loss_parameters = CallSignature.of(loss)
 
     fields: Mapping[Any, Any] = {0: None}
     if data.source.datasets.layout.keys != (0,):
         fields = fields_of(data.sample(1).whole)
     if 0 in fields:
-        inputs, targets = _divide_tuple(fields, Parameters.of(module), loss_parameters)
+        inputs, targets = _divide_tuple(fields, CallSignature.of(module), loss_parameters)
     else:
-        inputs, targets = _divide_dict(fields, Parameters.of(module), loss_parameters)
+        inputs, targets = _divide_dict(fields, CallSignature.of(module), loss_parameters)
 
-    if loss is None or is_usual(loss):
+    if loss is None or is_builtin_loss(loss):
         targets = targets[:1]
     needs_target = loss_parameters is None or loss_parameters.required > 1
     if needs_target and not targets and len(inputs) == 1:
@@ -73,7 +73,7 @@ def _guess_inputs_and_targets(data: Data, module: Any, loss_option: Any) -> tupl
 
 
 def _divide_tuple(
-    fields: Mapping[Any, Any], forward: Parameters, loss: Parameters | None
+    fields: Mapping[Any, Any], forward: CallSignature, loss: CallSignature | None
 ) -> tuple[Keys, Keys]:
     """Return the positions of the inputs and of the targets in a batch that is a tuple.
 
@@ -103,7 +103,7 @@ def _divide_tuple(
 
 
 def _divide_dict(
-    fields: Mapping[Any, Any], forward: Parameters, loss: Parameters | None
+    fields: Mapping[Any, Any], forward: CallSignature, loss: CallSignature | None
 ) -> tuple[Keys, Keys]:
     """Return the keys of the inputs and of the targets in a batch that is a dict.
 
@@ -114,7 +114,7 @@ def _divide_dict(
         forward: the parameters of the module's `forward`.
         loss: the parameters of the loss, or None for the default loss.
     """
-    from roleml.library.models.torch.calls import WHOLE
+    from roleml.library.models.torch.calls import WHOLE_BATCH_NAMES
 
     label_keys = [key for key in LABELS if key in fields][:1]
     numeric_keys = []
@@ -126,7 +126,7 @@ def _divide_dict(
     required = forward.names[: forward.required]
     inputs = [key for key in fields if key in forward.names]
     if not inputs or not set(required) <= set(inputs):
-        takes_whole_batch = not forward.names or (forward.most == 1 and forward.names[0] in WHOLE)
+        takes_whole_batch = not forward.names or (forward.most == 1 and forward.names[0] in WHOLE_BATCH_NAMES)
         if takes_whole_batch:
             inputs = numeric_keys
         else:

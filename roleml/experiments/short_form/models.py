@@ -23,9 +23,9 @@ from roleml.library.data.schema import moments
 from roleml.library.data.sources import blocks
 from roleml.library.models.arrays import are_distributions
 from roleml.library.models.bases import TrainableModel
-from roleml.library.models.elements import build_model, is_a, with_restoring
+from roleml.library.models.elements import build_model, is_instance_by_name, with_restoring
 from roleml.library.models.frozen import changed_frozen_error
-from roleml.library.models.hints import instead_of
+from roleml.library.models.name_advice import model_name_advice
 from roleml.names import SHORT_NAMES
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
@@ -89,7 +89,7 @@ def model_of(plan: Plan) -> Config:
     if _has_texts(plan) and not hasattr(definition, "get_params"):
         return _pretrained_config(plan, module=name)
     arguments: Config = {}
-    if callable(definition) and not is_a(definition, "torch.nn", "Module"):
+    if callable(definition) and not is_instance_by_name(definition, "torch.nn", "Module"):
         arguments = _factory_arguments(plan, definition)
         example = build_model({"class": definition, "constructor_args": with_objects(arguments)})
     else:
@@ -98,9 +98,9 @@ def model_of(plan: Plan) -> Config:
     wrapper_args = {}
     if arguments:
         wrapper_args = {"arguments": arguments}
-    if is_a(example, "torch.nn", "Module"):
+    if is_instance_by_name(example, "torch.nn", "Module"):
         return _torch_module_config(plan, example, wrapper_args)
-    if is_a(example, "sklearn.base", "BaseEstimator"):
+    if is_instance_by_name(example, "sklearn.base", "BaseEstimator"):
         return _estimator_config(plan, example, wrapper_args)
     raise option_error(
         "model",
@@ -124,11 +124,11 @@ def module_of(plan: Plan) -> Any:
         return None
     if (isinstance(model, type) and issubclass(model, TrainableModel)) or _has_texts(plan):
         return None
-    if callable(model) and not is_a(model, "torch.nn", "Module"):
+    if callable(model) and not is_instance_by_name(model, "torch.nn", "Module"):
         model = build_model(
             {"class": model, "constructor_args": with_objects(_factory_arguments(plan, model))}
         )
-    if not is_a(model, "torch.nn", "Module"):
+    if not is_instance_by_name(model, "torch.nn", "Module"):
         return None
     return model
 
@@ -147,7 +147,7 @@ def trial_findings(model: Mapping[str, Any] | None) -> Config:
 def _unknown_model_error(plan: Plan) -> Exception:
     """Build the error for an unknown name in the option `model`, with a suggestion of what to write."""
     name = plan.options.model
-    return option_error("model", f"is {name!r}, which is unknown; {instead_of(name, plan.folder)}")
+    return option_error("model", f"is {name!r}, which is unknown; {model_name_advice(name, plan.folder)}")
 
 
 def _torch_module_config(plan: Plan, example: Any, wrapper_args: Config) -> Config:
@@ -159,7 +159,7 @@ def _torch_module_config(plan: Plan, example: Any, wrapper_args: Config) -> Conf
     """
     arguments = _module_arguments(plan, example, wrapper_args)
     unscaled = {"class": "torch-module", "constructor_args": arguments | _training_arguments(plan)}
-    is_result_of_run = is_a(example, "roleml.library.models.torch.wrapped", "Rescaled")
+    is_result_of_run = is_instance_by_name(example, "roleml.library.models.torch.wrapped", "Rescaled")
 
     # 1. A regression gets a scale for its outputs, unless the module already predicts the target.
     scale = _scale_argument(plan, is_torch_module=True)
@@ -357,7 +357,7 @@ def _estimator_config(plan: Plan, example: Any, wrapper_args: Config) -> Config:
     arguments = {"estimator": plan.options.model, **wrapper_args, "features": math.prod(plan.schema.shape)}
     if plan.schema.task == "classification":
         arguments["classes"] = list(plan.schema.classes)
-    if is_a(example, "sklearn.pipeline", "Pipeline"):
+    if is_instance_by_name(example, "sklearn.pipeline", "Pipeline"):
         arguments |= _pipeline_arguments(plan, example)
     if hasattr(example, "steps"):
         final_step = example[-1]

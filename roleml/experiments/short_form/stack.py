@@ -14,7 +14,7 @@ from roleml.library.architectures.gossip import Gossip
 from roleml.library.architectures.pooled import Pooled
 from roleml.library.compat import declared
 from roleml.library.data.data import not_warning
-from roleml.library.models.elements import is_a
+from roleml.library.models.elements import is_instance_by_name
 from roleml.shared.errors import option_error
 
 __all__ = ["check_stack", "suggested_stack"]
@@ -56,7 +56,7 @@ def suggested_stack(plan: Plan, model: Any, per_round: int) -> int | None:
         return None
     samples = plan.data.size("train") / plan.clients if plan.data else 0
     has_few_batches = samples < FEWEST_BATCHES * plan.options.batch_size
-    if has_few_batches and not is_a(model.module, "torch.nn", "Sequential"):
+    if has_few_batches and not is_instance_by_name(model.module, "torch.nn", "Sequential"):
         return None
     weights = list(model.module.parameters())
     has_convolutions = any(weight.dim() > 2 for weight in weights)
@@ -83,9 +83,9 @@ def _why_not_stackable(plan: Plan, model: Any) -> str | None:
         return f"the algorithm {algorithm.spec['type']} trains in its own way"
     if not declared(model, "trains_in_stacks"):
         return "only RoleML's training loop for a torch module and pairs of tensors can be stacked"
-    from roleml.library.models.torch.stacking import obstacle  # needs torch
+    from roleml.library.models.torch.stacking import why_not_stackable  # needs torch
 
     if plan.data is None:
-        return obstacle(model)
+        return why_not_stackable(model)
     with not_warning(plan.data.warnings):
-        return obstacle(model, plan.data.sample(2))
+        return why_not_stackable(model, plan.data.sample(2))

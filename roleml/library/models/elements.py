@@ -11,7 +11,7 @@ from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
-__all__ = ["build_model", "is_a", "with_restoring"]
+__all__ = ["build_model", "is_instance_by_name", "with_restoring"]
 
 _RESTORING = "roleml.library.models.files.restoring"
 
@@ -44,9 +44,9 @@ def _constructor_options(element: Mapping[str, Any]) -> dict[str, Any]:
     return dict(value_at(element, "constructor", "options") or {})
 
 
-def is_a(value: Any, module: str, cls: str) -> bool:
+def is_instance_by_name(value: Any, module: str, cls: str) -> bool:
     """Tell whether `value` is an instance of the class `cls` of `module`, without importing that module.
 
-    An example is `is_a(value, "torch.nn", "Module")`.
+    An example is `is_instance_by_name(value, "torch.nn", "Module")`.
     """
     return module in sys.modules and isinstance(value, getattr(sys.modules[module], cls))

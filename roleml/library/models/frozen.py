@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from roleml.library.compat import declared
-from roleml.library.models.elements import is_a
+from roleml.library.models.elements import is_instance_by_name
 from roleml.shared.units import some_of
 
 __all__ = ["changed_frozen_error", "first_frozen_values", "frozen_weights_of"]
@@ -17,7 +17,7 @@ def frozen_weights_of(model: Any) -> Any:
 
     Return None unless the model is a `SimpleTorchModel` whose `get_params` returns its state dict.
     """
-    if not is_a(model, "roleml.library.models.torch.base", "SimpleTorchModel"):
+    if not is_instance_by_name(model, "roleml.library.models.torch.base", "SimpleTorchModel"):
         return None
     if not declared(model, "params_are_state_dict"):
         return None

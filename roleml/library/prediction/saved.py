@@ -21,7 +21,7 @@ from roleml.library.data.data import read_configured
 from roleml.library.data.options import NEW_DATA, OF_FILES, DataOptions
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Schema
-from roleml.library.models.elements import build_model, is_a
+from roleml.library.models.elements import build_model, is_instance_by_name
 from roleml.library.models.files import load_params, model_file
 from roleml.library.prediction.fingerprint import fingerprint, matches
 from roleml.library.prediction.predictor import Predictor
@@ -319,7 +319,7 @@ def _refuse_transforms(saved: Any) -> None:
 
 
 def _is_module(value: Any) -> bool:
-    return is_a(value, "torch.nn", "Module")
+    return is_instance_by_name(value, "torch.nn", "Module")
 
 
 def _frozen(module: Any) -> str:

@@ -220,7 +220,7 @@ def test_models_of_different_structure_are_in_different_stacks() -> None:
         return model
 
     compare(make)
-    kinds = [each.weights.architecture for each in epochs_of(Stacker(), [*map(make, range(6))], DATA)]
+    kinds = [each.weights.network for each in epochs_of(Stacker(), [*map(make, range(6))], DATA)]
     assert [kinds.index(each) for each in kinds] == [0, 1, 0, 1, 4, 5]
 
 
@@ -320,7 +320,9 @@ def test_a_module_with_a_state_in_a_closure_is_refused():
         return module
 
     model = ModuleModel(module=counting, shape=[4], outputs=2)
-    assert "changes attributes" in stacking.obstacle(model, (torch.zeros(2, 4), torch.tensor([0, 1])))
+    assert "changes attributes" in stacking.why_not_stackable(
+        model, (torch.zeros(2, 4), torch.tensor([0, 1]))
+    )
 
 
 def test_a_module_with_a_lambda_that_uses_its_weights_is_refused():
@@ -329,7 +331,9 @@ def test_a_module_with_a_lambda_that_uses_its_weights_is_refused():
         module.forward = lambda x: module[0](x)  # the closure is the point
         return module
 
-    assert "refers to its weights" in stacking.obstacle(ModuleModel(module=indirect, shape=[4], outputs=2))
+    assert "refers to its weights" in stacking.why_not_stackable(
+        ModuleModel(module=indirect, shape=[4], outputs=2)
+    )
 
 
 def words(**options: Any) -> nn.Module:
@@ -513,12 +517,12 @@ def test_a_difference_that_the_first_steps_do_not_show_is_found(make: Any, reaso
 
 def test_a_hook_for_all_optimisers_prevents_a_stack() -> None:
     with register_optimizer_step_post_hook(lambda *_: None):
-        assert "all optimisers have a hook" in str(stacking.obstacle(Model()))
+        assert "all optimisers have a hook" in str(stacking.why_not_stackable(Model()))
 
 
 def test_a_hook_for_all_modules_changes_the_numbers_of_plain_layers() -> None:
     with nn.modules.module.register_module_forward_hook(doubled_if_linear):
-        assert "other numbers than plain training" in str(stacking.obstacle(Model(), DATA[1][0]))
+        assert "other numbers than plain training" in str(stacking.why_not_stackable(Model(), DATA[1][0]))
 
 
 def doubled_if_linear(layer: nn.Module, _: Any, outputs: Any) -> Any:

@@ -14,24 +14,24 @@ from roleml.library.models.fields import LABELS, Inputs, NamedPair, RawBatch
 from roleml.library.models.torch.batches import CLASS_LOSSES, ELEMENTWISE_LOSSES, as_batch, labels_for_loss
 
 __all__ = [
-    "WHOLE",
+    "WHOLE_BATCH_NAMES",
+    "CallSignature",
     "OwnLoss",
-    "Parameters",
     "batch_to_device",
     "call_loss",
     "call_module",
     "computing_loss",
-    "is_usual",
+    "is_builtin_loss",
     "loss_in_outputs",
     "prediction_in",
     "unpack_batch",
 ]
 
 #: the usual names of a parameter that takes all inputs in one dict
-WHOLE = ("batch", "inputs", "features", "sample", "data")
+WHOLE_BATCH_NAMES = ("batch", "inputs", "features", "sample", "data")
 
 
-class Parameters(NamedTuple):
+class CallSignature(NamedTuple):
     """A summary of the signature of a function, or of a module's `forward`."""
 
     names: list[str]
@@ -43,12 +43,12 @@ class Parameters(NamedTuple):
     takes_any_key: bool
 
     @staticmethod
-    def of(function: Any) -> Parameters:
+    def of(function: Any) -> CallSignature:
         """Read the argument names and counts from the signature of a function, or of a module's `forward`."""
         try:
             parameters = inspect.signature(getattr(function, "forward", function)).parameters.values()
         except ValueError:  # compiled code
-            return Parameters([], 0, torch.inf, False)
+            return CallSignature([], 0, torch.inf, False)
         kinds = [parameter.kind for parameter in parameters]
         named = [
             parameter
@@ -58,9 +58,9 @@ class Parameters(NamedTuple):
         if not named and isinstance(function, nn.Module):
             children = list(function.children())
             if len(children) == 1:  # a wrapper, such as that of torch.compile
-                return Parameters.of(children[0])
+                return CallSignature.of(children[0])
         positional = [parameter for parameter in named if parameter.kind is not parameter.KEYWORD_ONLY]
-        return Parameters(
+        return CallSignature(
             [parameter.name for parameter in named],
             sum(parameter.default is parameter.empty for parameter in positional),
             torch.inf if inspect.Parameter.VAR_POSITIONAL in kinds else len(positional),
@@ -116,7 +116,7 @@ def call_module(module: nn.Module, x: Any, device: torch.device | str) -> Any:
     """
     if not isinstance(x, Inputs):
         return module(x)
-    signature = Parameters.of(module)
+    signature = CallSignature.of(module)
     fields = batch_to_device(x, device)
     values = list(fields.values())
     if signature.accepts_keywords(fields):
@@ -188,7 +188,7 @@ def computing_loss(module: nn.Module) -> Iterator[None]:
         module.eval()
 
 
-def is_usual(criterion: Any) -> bool:
+def is_builtin_loss(criterion: Any) -> bool:
     """Tell whether a loss is a built-in torch loss of `(prediction, label)`, such as `nn.MSELoss`."""
     return type(criterion) in CLASS_LOSSES | ELEMENTWISE_LOSSES
 
@@ -204,7 +204,7 @@ def call_loss(criterion: Any, outputs: Any, targets: Mapping[Any, Any], *, class
     """
     values = list(targets.values())
     prediction = prediction_in(outputs)
-    if is_usual(criterion):
+    if is_builtin_loss(criterion):
         y = values[0] if len(values) == 1 else None
         if prediction is None or not isinstance(y, torch.Tensor):
             raise TypeError(
@@ -217,7 +217,7 @@ def call_loss(criterion: Any, outputs: Any, targets: Mapping[Any, Any], *, class
                 y = y.flatten()
             y = y.long()
         return criterion(prediction, labels_for_loss(criterion, prediction, y))
-    signature = Parameters.of(criterion)
+    signature = CallSignature.of(criterion)
     if signature.most <= 1:
         values = []
     if isinstance(outputs, tuple | list) and 1 + len(values) < signature.required == len(outputs) + len(

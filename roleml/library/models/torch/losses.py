@@ -18,7 +18,7 @@ __all__ = [
     "LOSSES",
     "OWN_LOSS",
     "CrossEntropyOfProbabilities",
-    "criterion_of",
+    "build_loss",
     "default_loss_name",
     "resolve_option",
 ]
@@ -72,7 +72,7 @@ def resolve_option(value: Any, known: Mapping[str, Any], option: str) -> Any:
     return known[value.lower()]
 
 
-def criterion_of(loss: Any, last: str = "", ignore_index: int | None = None) -> Any:
+def build_loss(loss: Any, last: str = "", ignore_index: int | None = None) -> Any:
     """Build the loss function for the option `loss`: a name such as "mse", a class, function or object.
 
     Args:

@@ -19,7 +19,7 @@ from roleml.library.models.arrays import leaves
 from roleml.library.models.frozen import frozen_weights_of
 from roleml.library.models.torch.aliases import address_of
 from roleml.library.models.torch.base import SimpleTorchModel
-from roleml.library.models.torch.calls import call_loss, call_module, is_usual, unpack_batch
+from roleml.library.models.torch.calls import call_loss, call_module, is_builtin_loss, unpack_batch
 from roleml.library.models.torch.copies import copy_error, copy_module, first_difference
 from roleml.library.models.torch.trial import FAILURES, eager_mode
 
@@ -28,7 +28,7 @@ __all__ = [
     "changing_frozen_weights",
     "require_equal_copy",
     "require_independent_copy",
-    "weights_of_loss",
+    "untrained_loss_weights",
 ]
 
 
@@ -86,7 +86,7 @@ class UntrainedWeights(NamedTuple):
     of_loss: list[str]
 
 
-def weights_of_loss(
+def untrained_loss_weights(
     model: SimpleTorchModel, batch: Any, original: object, *, classes_last: bool
 ) -> UntrainedWeights:
     """Find parameters that the loss depends on, but that no client trains: those outside `model.module`.
@@ -98,7 +98,7 @@ def weights_of_loss(
         classes_last: True if the class scores are in the last dimension of the outputs.
     """
     loss = model.criterion
-    if is_usual(loss):
+    if is_builtin_loss(loss):
         return UntrainedWeights([], [])
     if isinstance(original, nn.Module):
         originals = dict(original.named_parameters())

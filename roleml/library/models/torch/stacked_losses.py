@@ -49,7 +49,7 @@ class WithLoss(nn.Module):
 
 
 class StackedLosses:
-    """A vectorised forward pass that returns the losses of many clients with the same architecture.
+    """A vectorised forward pass that returns the losses of many clients with the same network.
 
     `vmap` computes any module, but costs more than a step of a small one. So a plain sequence of linear
     layers is computed directly. Such layers keep the samples apart, so short batches can be padded.

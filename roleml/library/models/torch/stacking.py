@@ -48,7 +48,7 @@ from roleml.library.models.torch.stacked_steps import (
     step_count,
 )
 
-__all__ = ["NO_MODEL", "Epoch", "Stacker", "Weights", "is_large", "obstacle"]
+__all__ = ["NO_MODEL", "Epoch", "Stacker", "Weights", "is_large", "why_not_stackable"]
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -71,7 +71,7 @@ def is_large(module: nn.Module) -> bool:
     return sum(weight.numel() for weight in initialised if weight.is_cpu) > MOST_PARAMETERS
 
 
-def obstacle(model: Any, batch: Any = None) -> str | None:
+def why_not_stackable(model: Any, batch: Any = None) -> str | None:
     """Return why copies of a model cannot be trained as one vectorised computation, or None if they can.
 
     With a `batch`, such a training is also tried, and compared with ordinary training.
@@ -119,7 +119,7 @@ def _warn_not_stacked(name: str, reason: str) -> None:
 
 
 @dataclass(eq=False)
-class _Architecture:
+class _Network:
     """The objects that all models with the same layers and optimiser groups share in stacked training."""
 
     losses: StackedLosses
@@ -138,7 +138,7 @@ class _Architecture:
 class Weights:
     """The parameters and buffers of one client, and the state of its optimiser. They are never changed."""
 
-    architecture: _Architecture
+    network: _Network
     values: Tensors
     #: by the name of the parameter; `STEP` is a number
     state: Mapping[str, Mapping[str, Any]]
@@ -161,7 +161,7 @@ class Weights:
         with torch.no_grad():
             for name, value in self.values.items():
                 tensors[name].copy_(value)
-        for group, names in zip(optimizer.param_groups, self.architecture.groups, strict=True):
+        for group, names in zip(optimizer.param_groups, self.network.groups, strict=True):
             for name in self.state.keys() & names:
                 state = dict(self.state[name])
                 weight = tensors[name]
@@ -196,7 +196,7 @@ class Stacker:
         `report` gets the class name and the reason for each module that it cannot train in this way.
         """
         self._report = report
-        self._architectures: dict[Hashable, _Architecture | None] = {}
+        self._networks: dict[Hashable, _Network | None] = {}
 
     def start(self, model: Any) -> Weights | None:
         """Copy a model's weights and optimiser state, as a client's starting point for `train`.
@@ -219,21 +219,21 @@ class Stacker:
         ]
         try:
             key = _structure_fingerprint(with_loss, tensors), *map(tuple, groups)
-            if key not in self._architectures:
-                self._architectures[key] = None
+            if key not in self._networks:
+                self._networks[key] = None
                 losses = StackedLosses(with_loss, model.device)
                 check = StackCheck(with_loss, [name for group in groups for name in group], model.device)
                 structure = _structure_fingerprint(losses.example, losses.example.tensors())
-                self._architectures[key] = _Architecture(losses, groups, structure, check)
+                self._networks[key] = _Network(losses, groups, structure, check)
         except (pickle.PickleError, TypeError, AttributeError, RuntimeError) as error:
             self._report(class_name, f"the module cannot be copied for a stack, which pickles it: {error}")
             return None
-        architecture = self._architectures[key]
-        if architecture is None or architecture.is_refused:
+        network = self._networks[key]
+        if network is None or network.is_refused:
             return None
         states = {name: optimizer.state.get(tensors[name]) for group in groups for name in group}
         return Weights(
-            architecture,
+            network,
             {name: tensor.detach().clone() for name, tensor in tensors.items()},
             {
                 name: {**deep_copy(state), STEP: float(state.get(STEP, 1))}
@@ -247,7 +247,7 @@ class Stacker:
     def train(self, epochs: Sequence[Epoch]) -> None:
         """Train one epoch for each of many clients, and set each epoch's new `weights` and its `metrics`.
 
-        Clients with the same architecture and optimiser settings form a stack: one vectorised computation.
+        Clients with the same network and optimiser settings form a stack: one vectorised computation.
 
         If a stack fails, its epochs stay as they were, without `metrics`. Their models can then train them
         one after the other, so that only the client that has caused an error raises it.
@@ -256,12 +256,12 @@ class Stacker:
         for epoch in epochs:
             if not all(map(_is_xy_batch, epoch.batches)):
                 self._refuse(epoch, "a batch is not a pair of arrays with a row for each sample")
-            if epoch.weights.architecture.is_refused:
+            if epoch.weights.network.is_refused:
                 continue
             rules = _optimizer_rules(epoch)
             if rules:
                 mu = epoch.near[0] if epoch.near else None
-                stacks[rules, (epoch.weights.architecture, mu)].append(epoch)
+                stacks[rules, (epoch.weights.network, mu)].append(epoch)
         for key, members in stacks.items():
             try:
                 reason = _Stack(members, key[0]).train()
@@ -271,9 +271,9 @@ class Stacker:
                 self._refuse(members[0], reason)
 
     def _refuse(self, epoch: Epoch, reason: str) -> None:
-        """Exclude all models with this epoch's architecture from vectorised training, and report why."""
-        epoch.weights.architecture.is_refused = True
-        self._report(type(epoch.weights.architecture.losses.example.module).__qualname__, reason)
+        """Exclude all models with this epoch's network from vectorised training, and report why."""
+        epoch.weights.network.is_refused = True
+        self._report(type(epoch.weights.network.losses.example.module).__qualname__, reason)
 
 
 def _optimizer_rules(epoch: Epoch) -> tuple[UpdateRule, ...] | None:
@@ -299,7 +299,7 @@ def _is_xy_batch(batch: Any) -> bool:
 
 
 class _Stack:
-    """One vectorised epoch of clients with the same architecture and the same optimiser settings.
+    """One vectorised epoch of clients with the same network and the same optimiser settings.
 
     Each tensor has a *row* for each client. The *members* of a step are the clients that take part in it,
     each as `(row, index of its batch)`.
@@ -313,12 +313,12 @@ class _Stack:
         # clients with more batches come first, so most steps need a slice of the stack, and not a copy
         self._epochs = sorted(epochs, key=lambda epoch: -len(epoch.batches))
         self._batches = [[batch for batch in epoch.batches if len(batch[1])] for epoch in self._epochs]
-        self._architecture = architecture = epochs[0].weights.architecture
+        self._network = network = epochs[0].weights.network
         self._rules = {
-            name: rule for rule, names in zip(rules, architecture.groups, strict=True) for name in names
+            name: rule for rule, names in zip(rules, network.groups, strict=True) for name in names
         }
         weights = [epoch.weights for epoch in self._epochs]
-        self._means = [MeanLoss(architecture.losses.criterion_with(client.values)) for client in weights]
+        self._means = [MeanLoss(network.losses.criterion_with(client.values)) for client in weights]
         self._values = {
             name: self._stack_tensors([client.values[name] for client in weights])
             for name in weights[0].values
@@ -362,13 +362,13 @@ class _Stack:
     def train(self) -> str | None:
         """Train all clients together, and store the results in their `Epoch` objects.
 
-        If the architecture turns out to be unfit for vectorised training, return the reason. Otherwise,
+        If the network turns out to be unfit for vectorised training, return the reason. Otherwise,
         return None. If a client's own data cause an error, the result is None too, but nothing is stored.
         """
-        architecture = self._architecture
+        network = self._network
         steps = list(self._schedule_steps())
         # each epoch compares one step, and the next epoch compares a later one
-        step_to_check = architecture.checked_steps % max(len(steps), 1)
+        step_to_check = network.checked_steps % max(len(steps), 1)
         for number, members in enumerate(steps):
             check_cancelled()
             try:
@@ -390,8 +390,8 @@ class _Stack:
 
     def _has_changed_attributes(self) -> bool:
         """Tell whether the training has changed a module attribute other than its weights and buffers."""
-        example = self._architecture.losses.example
-        return self._architecture.structure != _structure_fingerprint(example, example.tensors())
+        example = self._network.losses.example
+        return self._network.structure != _structure_fingerprint(example, example.tensors())
 
     def _has_changed_loss(self) -> bool:
         """Tell whether the training has changed a buffer or an untrained parameter of the loss function."""
@@ -406,23 +406,23 @@ class _Stack:
         """Choose the clients of a vectorised step that are verified against ordinary training.
 
         Return indices into `members`, which has `(client index, batch index)` pairs. Several clients are
-        chosen in an architecture's first steps. Later, one is chosen if `is_due`, or if the batch shape is
+        chosen in a network's first steps. Later, one is chosen if `is_due`, or if the batch shape is
         new.
         """
-        architecture = self._architecture
+        network = self._network
         row, batch_index = members[0]
         batch = self._batches[row][batch_index]
         # the user's code may take another path for another shape, but plain layers do not
-        signature = _batch_signature(batch, int(architecture.losses.can_pad(batch)))
-        if architecture.checked_steps < CHECKED_STEPS:
+        signature = _batch_signature(batch, int(network.losses.can_pad(batch)))
+        if network.checked_steps < CHECKED_STEPS:
             number = min(CHECKED_CLIENTS, len(members))
-        elif is_due or signature not in architecture.checked_signatures:
+        elif is_due or signature not in network.checked_signatures:
             number = 1
         else:
             return []
-        first = architecture.checked_steps * number
-        architecture.checked_steps += 1
-        architecture.checked_signatures.add(signature)
+        first = network.checked_steps * number
+        network.checked_steps += 1
+        network.checked_signatures.add(signature)
         return [(first + i) % len(members) for i in range(number)]
 
     def _checked_step(self, members: list[tuple[int, int]], verified: list[int]) -> str | None:
@@ -434,7 +434,7 @@ class _Stack:
             members: `(client index, batch index)` for each client in the step.
             verified: the indices into `members` to verify.
         """
-        check = self._architecture.check
+        check = self._network.check
         expected: list[tuple[PlainStep, StepResult]] = []
         for index in verified:
             step = self._plain_step(*members[index])
@@ -460,7 +460,7 @@ class _Stack:
 
         A step is a list of `(client index, batch index)` whose batches have compatible shapes.
         """
-        losses = self._architecture.losses
+        losses = self._network.losses
         steps: dict[tuple[float, Hashable], list[tuple[int, int]]] = defaultdict(list)
         for row, batches in enumerate(self._batches):
             for batch_index, batch in enumerate(batches):
@@ -482,7 +482,7 @@ class _Stack:
     def _previous_batch(self, row: int, batch_index: int) -> Batch | None:
         """Return client `row`'s previous batch if batch norm needs it for a one-sample batch, or None."""
         batches: list[Batch] = self._batches[row]
-        if batch_index and self._architecture.losses.needs_previous_batch(batches[batch_index]):
+        if batch_index and self._network.losses.needs_previous_batch(batches[batch_index]):
             return batches[batch_index - 1]
         return None
 
@@ -504,8 +504,8 @@ class _Stack:
         previous_batches = [self._previous_batch(*member) for member in members]
         before = [batch for batch in previous_batches if batch]
         batches = [self._batches[row][batch_index] for row, batch_index in members]
-        with SeparateEmbeddings() if self._architecture.check.has_embeddings else nullcontext():
-            losses, labels = self._architecture.losses.compute(values, batches, before)
+        with SeparateEmbeddings() if self._network.check.has_embeddings else nullcontext():
+            losses, labels = self._network.losses.compute(values, batches, before)
         gradients: Sequence[torch.Tensor | None] = torch.autograd.grad(
             losses.sum(), trained, allow_unused=True
         )
@@ -541,7 +541,7 @@ class _Stack:
         """
         try:
             for row, batch_index in members:
-                self._architecture.check.run(self._plain_step(row, batch_index))
+                self._network.check.run(self._plain_step(row, batch_index))
         except Exception:  # noqa: BLE001  # as in `train`
             return False
         return True

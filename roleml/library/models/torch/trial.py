@@ -16,11 +16,11 @@ from roleml.library.models.arrays import are_distributions
 from roleml.library.models.fields import Inputs, RawBatch
 from roleml.library.models.torch.batches import CLASS_LOSSES, ELEMENTWISE_LOSSES, THRESHOLDS, BroadcastWatch
 from roleml.library.models.torch.calls import (
-    Parameters,
+    CallSignature,
     call_loss,
     call_module,
     computing_loss,
-    is_usual,
+    is_builtin_loss,
     loss_in_outputs,
     prediction_in,
     unpack_batch,
@@ -29,7 +29,7 @@ from roleml.library.models.torch.copies import copy_module
 from roleml.library.models.torch.losses import (
     OWN_LOSS,
     CrossEntropyOfProbabilities,
-    criterion_of,
+    build_loss,
     default_loss_name,
 )
 from roleml.shared.errors import option_error
@@ -142,7 +142,7 @@ def probe_module(
         loss = default_loss_name(result, task, settings.outputs, match)
     if last is None and task != "regression" and type(loss) is str and loss != OWN_LOSS:
         _require_logits(prediction)
-    criterion = criterion_of(loss, last or "", settings.ignore_index)
+    criterion = build_loss(loss, last or "", settings.ignore_index)
     findings: dict[str, Any] = {"last": last or "", "converts": input_dtype, "logits": uses_logits}
     findings["flat"] = not is_raw and getattr(loss_input, "ndim", 3) <= 2
     if not settings.loss:
@@ -158,14 +158,18 @@ def probe_module(
         findings |= _try_loss(
             _copy_loss(criterion, device), loss_input, targets, match, settings.ignore_index
         )
-        if match == "classes" and not is_usual(criterion) and _are_embeddings(criterion, loss_input, targets):
+        if (
+            match == "classes"
+            and not is_builtin_loss(criterion)
+            and _are_embeddings(criterion, loss_input, targets)
+        ):
             match = None
     if loss == OWN_LOSS and match == "classes-last" and not _has_unshifted_labels(outputs, y):
         match = None
     is_binary = task == "classification" and match == "each"
     # one output of a layer is a logit, unless a loss of differences compares it with 0 and 1
     gives_probability = type(criterion) in THRESHOLDS or (
-        not is_usual(criterion) and last in (*LINEAR, "Sigmoid")
+        not is_builtin_loss(criterion) and last in (*LINEAR, "Sigmoid")
     )
     if is_binary and is_raw and not gives_probability:
         match = None
@@ -198,7 +202,7 @@ def _match_first_target(
     the last dimension).
     """
     y = next(iter(targets.values()), None)
-    user_loss = settings.loss and criterion_of(settings.loss)
+    user_loss = settings.loss and build_loss(settings.loss)
     match = output_layout(
         prediction, y, settings.task, settings.outputs, usual=type(user_loss) in CLASS_LOSSES
     )
@@ -251,7 +255,7 @@ def _refuse_swapped_dimensions(loss: Any, prediction: Any, y: Any) -> None:
 
     A built-in or default loss would compare outputs with the labels of other samples.
     """
-    if not loss or is_usual(loss):
+    if not loss or is_builtin_loss(loss):
         raise SwappedDimensionsError(
             f"the model's outputs have the shape {tuple(prediction.shape)}, and the labels {tuple(y.shape)}, "
             "so time and samples are in different dimensions; return outputs.transpose(0, 1), or use "
@@ -268,7 +272,7 @@ def _predicts_first_target(loss: Any, match: str | None, prediction: Any, classe
     if match == "classes" and prediction.shape[1] == classes:
         return True
     if loss:
-        others = Parameters.of(loss).names[2:]
+        others = CallSignature.of(loss).names[2:]
     else:
         others = []
     return bool(others) and all(name == "w" or "weight" in name for name in others)
@@ -286,7 +290,7 @@ def _are_embeddings(loss: Any, outputs: Any, targets: dict[Any, Any]) -> bool:
 
 def _applies_softmax(loss: Any, outputs: Any, targets: dict[Any, Any]) -> bool:
     """Guess whether a user's loss applies a softmax: adding 1 to all outputs must not change it."""
-    if is_usual(loss) or not isinstance(outputs, torch.Tensor):
+    if is_builtin_loss(loss) or not isinstance(outputs, torch.Tensor):
         return False
     return _ignores_change(loss, outputs, targets, lambda made_up: made_up + 1)
 

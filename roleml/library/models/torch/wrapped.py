@@ -34,7 +34,7 @@ from roleml.library.models.torch.loss_terms import backward
 from roleml.library.models.torch.losses import (
     LOSSES,
     CrossEntropyOfProbabilities,
-    criterion_of,
+    build_loss,
     resolve_option,
 )
 from roleml.library.models.torch.trial import TrialSettings, convert_inputs, probe_module, try_forward
@@ -137,7 +137,7 @@ class ModuleModel(SimpleTorchXYModel):
         self._last = findings.get("last", "")
         if findings.get("logits") and not findings.get("raw"):
             network = _Logits(network)
-        criterion = criterion_of(loss or findings.get("loss", "mse"), self._last, ignore_index)
+        criterion = build_loss(loss or findings.get("loss", "mse"), self._last, ignore_index)
         if scale is not None and self._last not in _LIMITED and findings.get("flat"):
             if not isinstance(network, Rescaled):  # the result of an earlier run already is
                 network = Rescaled(network, *scale)

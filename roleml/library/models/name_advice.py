@@ -8,7 +8,7 @@ from pathlib import Path
 
 from roleml.shared.suggestions import nearest
 
-__all__ = ["instead_of"]
+__all__ = ["model_name_advice"]
 
 _BUILT_IN = ("mlp", "lenet5", "trees")
 _OWN_CLASS_ADVICE = "name a class of your own, such as my_app.CNN for the class CNN in my_app.py"
@@ -21,7 +21,7 @@ _TREE_NAMES = re.compile("tree|forest|boost|^xgb|lightgbm|^lgbm|^gbd?[tm]")
 _ESTIMATORS = dict.fromkeys(("linear", "logistic", "logreg", "svm", "svc"), "SGDClassifier")
 
 
-def instead_of(name: str, folder: Path) -> str:
+def model_name_advice(name: str, folder: Path) -> str:
     """Return advice for a model name that cannot be imported, such as "did you mean 'mlp'?".
 
     The user's Python files in `folder` are searched for a class or function of that name.
