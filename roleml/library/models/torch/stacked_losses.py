@@ -235,7 +235,8 @@ def _is_simple_layer(layer: nn.Module) -> bool:
     if type(layer) is nn.Flatten:
         return (layer.start_dim, layer.end_dim) == (1, -1)
     if type(layer) is nn.Linear:
-        expected = ["weight"] if layer.bias is None else ["weight", "bias"]
+        bias: torch.Tensor | None = layer.bias  # torch's annotation lacks None
+        expected = ["weight"] if bias is None else ["weight", "bias"]
         return [name for name, _ in layer.named_parameters()] == expected
     return type(layer) in _ELEMENTWISE
 
