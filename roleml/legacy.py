@@ -311,6 +311,9 @@ class _LoaderWithOldNames:
             return own(name)
 
         vars(module)["__getattr__"] = find
+        # `from module import *` also gives the old names.
+        current_names = [name for name in vars(module) if not name.startswith("_")]
+        vars(module)["__all__"] = sorted({*vars(module).get("__all__", current_names), *names})
 
 
 class _LegacyFinder:

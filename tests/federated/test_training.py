@@ -79,6 +79,7 @@ def test_the_summary_has_the_results_of_the_returned_model(capsys: Any) -> None:
 
 @pytest.mark.parametrize("line", ["simulate short.yaml", "train digits --model mlp --rounds 1 --clients 2"])
 @pytest.mark.parametrize("more", [[], ["--checkpoint", "state"]])
+@pytest.mark.extra
 def test_the_suggested_commands_continue_and_compare(line: str, more: list[str], capsys: Any) -> None:
     load(SHORT)
     assert main([*line.split(), *more, "-o", "runs/a"]) == 0

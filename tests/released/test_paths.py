@@ -14,7 +14,7 @@ import pytest
 
 import roleml
 from roleml.hub.policy import Allowed
-from roleml.legacy import current_path
+from roleml.legacy import RENAMED, current_path
 from roleml.library.algorithms import FedProx
 from roleml.library.mergers.robust import CoordinateMedian
 from roleml.library.peers.meeting import Arrival
@@ -66,6 +66,14 @@ def test_old_paths_work_beside_the_folders_that_git_leaves_behind(tmp_path: Path
 
 def test_a_pickle_with_an_old_path_gives_the_current_class() -> None:
     assert pickle.loads(f"c{ROBUST}\nCoordinateMedian\n.".encode()) is CoordinateMedian
+
+
+def test_a_star_import_gives_the_names_that_were_renamed() -> None:
+    for old in RENAMED:
+        module, _, name = old.rpartition(".")
+        imported = {}
+        exec(f"from {module} import *", imported)
+        assert imported[name] is load_definition(RENAMED[old])
 
 
 def test_a_program_runs_under_its_old_path(tmp_path: Path) -> None:

@@ -64,7 +64,13 @@ class Model:
 
 
 def names_in(modules):
-    return SimpleNamespace(**{name: getattr(each, name) for each in modules for name in each.__all__})
+    defined = {
+        name: value
+        for module in modules
+        for name, value in vars(module).items()
+        if getattr(value, "__module__", None) == module.__name__
+    }
+    return SimpleNamespace(**defined)
 
 
 @pytest.fixture
