@@ -23,8 +23,6 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import CodeType, ModuleType
 from typing import Any, ClassVar, Literal
 
-__all__ = ["COMPONENTS", "MOVED", "RENAMED", "LegacyComponent", "current_path", "install"]
-
 #: old path of a module or a package -> its current path
 MOVED: dict[str, str] = {
     "roleml.actor.group.base": "roleml.core.actor.group.base",

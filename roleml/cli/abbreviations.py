@@ -9,8 +9,6 @@ from __future__ import annotations
 from functools import cache
 from pathlib import Path
 
-__all__ = ["RECORD", "is_released", "meaning", "releases"]
-
 RECORD = Path(__file__).with_name("released_flags.txt")
 
 

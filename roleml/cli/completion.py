@@ -10,8 +10,6 @@ from roleml.cli.explain.pages import codes
 from roleml.cli.parsing import Parser
 from roleml.shared.usage import CommandError
 
-__all__ = ["register", "run"]
-
 DESCRIPTION = """\
 Print a completion script for your shell. It completes the commands and options of roleml, and file names.
 Print it again after each update of RoleML."""

@@ -17,7 +17,6 @@ from roleml.shared.usage import CommandError
 if TYPE_CHECKING:
     from roleml.library.data.data import Data
 
-__all__ = ["register", "run"]
 
 DESCRIPTION = """\
 Read data as a run would, and show their samples, classes, parts and columns, all guesses, and who has

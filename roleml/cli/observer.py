@@ -22,18 +22,6 @@ from roleml.messaging.rabbitmq.errors import name_refused, name_taken
 from roleml.shared.interruptions import StopSignals, leave_at_once
 from roleml.shared.usage import CommandError
 
-__all__ = [
-    "Observer",
-    "check_owner",
-    "is_default_name",
-    "observer_name",
-    "observing",
-    "reachable_broker",
-    "stop_signals",
-    "target_of",
-    "under_name",
-]
-
 ROLE = OBSERVER_ROLE
 #: The time for the holder of a name to tell whether it is an observer.
 OWNER_S = 2.0

@@ -16,8 +16,6 @@ from roleml.shared.output import fitted
 from roleml.shared.printable import printable, without_passwords
 from roleml.shared.suggestions import did_you_mean, nearest
 
-__all__ = ["Formatter", "Parser"]
-
 _FLAG = re.compile(r"--[^\s=]+|-[a-z][\w-]{2,}")
 
 

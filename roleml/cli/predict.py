@@ -19,7 +19,6 @@ from roleml.shared.usage import CommandError
 if TYPE_CHECKING:
     from roleml.library.prediction.predictor import Predictor
 
-__all__ = ["register", "run"]
 
 DESCRIPTION = """\
 Predict with the model of a finished training, as in 'roleml predict last new.csv'. New samples are prepared

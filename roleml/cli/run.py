@@ -31,8 +31,6 @@ from roleml.monitoring.backlog import RunTasks
 from roleml.shared.importing import importing_from
 from roleml.shared.usage import CommandError
 
-__all__ = ["register", "run", "run_launch"]
-
 DESCRIPTION = """\
 Run one actor in this process. It runs until Ctrl-C, SIGTERM, or an actor that manages it stops it. The first
 signal stops it gracefully; a second one exits at once."""

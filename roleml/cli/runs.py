@@ -13,8 +13,6 @@ from roleml.cli.hub.user import add_login, say
 from roleml.hosting.foreground import telling
 from roleml.shared.usage import CommandError
 
-__all__ = ["register", "run"]
-
 DESCRIPTION = """\
 List the recorded runs in and below a folder, the newest last: state, rounds, best metric, and the settings
 that differ. 'roleml report', 'compare' and 'logs' take the id of a run, its folder, or the word 'last'.

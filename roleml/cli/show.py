@@ -7,8 +7,6 @@ from typing import Any
 
 from roleml.shared.usage import CommandError, reading
 
-__all__ = ["register", "run"]
-
 DESCRIPTION = """\
 Print the complete configuration that a file with the section 'federated' stands for: actors, roles, elements
 and relationships. Save it to edit it; 'roleml simulate' runs it as it is."""

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from roleml.federated.overview import Overview
     from roleml.simulation import Experiment
 
-__all__ = ["add_clock", "add_simulation_broker", "carry_out", "register", "run", "say_reading"]
 
 DESCRIPTION = """\
 Run a complete application on this machine: start all actors of a run configuration, deploy their roles, and

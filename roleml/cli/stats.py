@@ -10,8 +10,6 @@ from roleml.cli.simulate import EXIT_CODES, add_simulation_broker, carry_out, sa
 from roleml.cli.watching import add_recording
 from roleml.shared.usage import CommandError
 
-__all__ = ["register", "run"]
-
 DESCRIPTION = """\
 Compare the tables of clients, as in 'roleml stats north.csv south.csv' or 'roleml stats all.csv --by clinic':
 counts, missing values, means, quantiles and histograms. The result is a table, a page that shows which client

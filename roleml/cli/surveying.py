@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from roleml.messaging.rabbitmq.url import BrokerURL
     from roleml.monitoring.survey import Ask, Surveyor
 
-__all__ = ["expected_actors", "surveying", "surveyor_of"]
-
 
 @contextmanager
 def surveying(arguments: argparse.Namespace) -> Iterator[Surveyor]:

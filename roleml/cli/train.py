@@ -11,8 +11,6 @@ from roleml.cli.simulate import EXIT_CODES, add_clock, add_simulation_broker, ca
 from roleml.cli.watching import add_recording
 from roleml.shared.usage import CommandError
 
-__all__ = ["register", "run"]
-
 DESCRIPTION = """\
 Train a model with simulated clients, as in 'roleml train photos --model my_app.CNN --clients 10'. For a first
 try: 'roleml train digits --model mlp'. The options are those of federated.train in Python, and of the section

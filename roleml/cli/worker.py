@@ -12,8 +12,6 @@ from roleml.cli.launch import broker_url, chosen_broker
 from roleml.hosting.foreground import telling
 from roleml.shared.interruptions import StopSignals
 
-__all__ = ["register", "run"]
-
 DESCRIPTION = """\
 Join 'roleml simulate --remote-workers N' at the same broker, and host a share of its clients until it ends.
 Either may start first. Both need the same secret in ROLEML_PICKLE_KEY, and the same application and data.

@@ -22,20 +22,6 @@ from roleml.shared.collections.observable import ObservableTable
 from roleml.shared.errors import RoleMLError
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = [
-    "ActorNotFoundError",
-    "ActorProfile",
-    "ActorProfileSpec",
-    "Contacts",
-    "Context",
-    "Relationships",
-    "RoleInstanceID",
-    "RoleInstanceIDTuple",
-    "as_instance",
-    "check_name",
-    "parse_instances",
-]
-
 logger = logging.getLogger(__name__)
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")

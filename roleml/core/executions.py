@@ -9,8 +9,6 @@ from contextvars import ContextVar, Token
 
 from roleml.shared.deadline import Deadline
 
-__all__ = ["STOP_TIMEOUT_S", "ExecutionTicket", "Executions", "executions_here"]
-
 #: Time for executions to finish when an actor stops. Docker kills a process that takes 10 s to end.
 STOP_TIMEOUT_S = 8.0
 

@@ -19,21 +19,6 @@ from roleml.shared.printable import printable
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.tracebacks import with_frames
 
-__all__ = [
-    "DISABLED",
-    "LogConsoleType",
-    "LogFormat",
-    "Sink",
-    "active_actor",
-    "configure_logging",
-    "end_failed_start",
-    "frames_of",
-    "let_pass",
-    "logged_warnings",
-    "parse_level",
-    "warn_once",
-]
-
 LogConsoleType = Literal["single", "shared"]
 
 #: Limit for the total size of an actor's log files, in MB.

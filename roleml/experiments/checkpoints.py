@@ -26,8 +26,6 @@ from roleml.runs.run import Run, set_aside
 from roleml.runs.saved_progress import HOW_TO_SAVE, SavedProgress, saved_progress
 from roleml.runs.settings import replaced
 
-__all__ = ["StartingPoint", "is_in_run", "move_back", "with_checkpoint_warnings"]
-
 logger = logging.getLogger("roleml.simulation")
 
 #: the settings that a short form derives from the data and the model, besides the options that it assumes

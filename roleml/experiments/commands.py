@@ -25,8 +25,6 @@ from roleml.library.compat import declared
 from roleml.library.conductor.base import Conductor
 from roleml.messaging.stats import Sent
 
-__all__ = ["conduct", "conductor_of"]
-
 logger = logging.getLogger("roleml.simulation")
 
 

@@ -11,8 +11,6 @@ from roleml.library.conductor.deployment import members_of
 from roleml.library.conductor.expansion import RolesByActor
 from roleml.library.conductor.helpers import addresses_in
 
-__all__ = ["CONDUCTOR", "MANAGER", "DeployedConfigs"]
-
 #: the name of the Conductor's actor, and of its role there
 CONDUCTOR = "conductor"
 MANAGER = RoleInstanceID(CONDUCTOR, CONDUCTOR)

@@ -12,7 +12,6 @@ from roleml.shared.importing import as_definition, importing_from
 if TYPE_CHECKING:
     from roleml.library.data.data import Data
 
-__all__ = ["data_of", "first_lines", "other_datasets"]
 
 _READERS = [name for short in ("data", "table", "images") for name in (short, SHORT_NAMES[short])]
 _DEFAULT_CONSTRUCTOR = "roleml.library.data.views.DatasetViewFactory"

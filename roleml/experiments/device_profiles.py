@@ -30,21 +30,6 @@ from roleml.shared.system_errors import explain
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath, Marks
 
-__all__ = [
-    "DEVICE",
-    "DEVICES",
-    "ONLINE",
-    "PROFILES",
-    "RUNNING",
-    "ClockKey",
-    "DeviceOptions",
-    "SeededNoiseKey",
-    "absolute_traces",
-    "check_devices",
-    "check_simulated",
-    "keys_of",
-    "with_absolute_traces",
-]
 
 #: Two keys that the section `experiment` and the short form share.
 ClockKey = Annotated[

@@ -31,17 +31,6 @@ from roleml.shared.suggestions import did_you_mean
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import Marks
 
-__all__ = [
-    "LIST",
-    "SECTION",
-    "ExperimentOptions",
-    "check_list",
-    "check_section",
-    "configures_actors",
-    "shared_keys",
-    "value_of",
-    "with_all_defaults",
-]
 
 DEFAULT_CONDUCTOR = "roleml.library.conductor.base.Conductor"
 

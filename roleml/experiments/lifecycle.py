@@ -46,8 +46,6 @@ from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import YAMLError, load_yaml, save_yaml
 
-__all__ = ["as_run", "begin_run", "end_run", "open_run"]
-
 logger = logging.getLogger("roleml.simulation")
 
 #: Runs the actors of an experiment, and records them in a folder, if there is one.

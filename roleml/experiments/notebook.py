@@ -15,8 +15,6 @@ from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.folder import holds_run
 from roleml.shared.printable import printable
 
-__all__ = ["in_notebook", "progress_in_notebook", "run_as_html"]
-
 MOST_MEMBERS = 40
 MOST_WARNINGS = 3
 MOST_POINTS = 50

@@ -18,8 +18,6 @@ from roleml.shared.intervals import ENDS
 from roleml.shared.printable import printable
 from roleml.shared.units import duration, size
 
-__all__ = ["Outcome", "total", "total_in"]
-
 #: The number of warnings that a summary repeats.
 MOST_WARNINGS = 5
 

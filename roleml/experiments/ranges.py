@@ -10,8 +10,6 @@ from typing import Any
 from roleml.core.builders.errors import Problems, WrongTypeError
 from roleml.core.builders.value_types import Number, shown
 
-__all__ = ["Interval", "NumberOrRange", "drawn"]
-
 Path = tuple[Any, ...]
 
 

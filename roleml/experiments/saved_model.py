@@ -21,8 +21,6 @@ from roleml.runs.settings import replaced, settings
 from roleml.shared.importing import importing_from
 from roleml.shared.replacing import replace_text
 
-__all__ = ["describe_model", "save_predictor", "saved_in", "with_model_files"]
-
 logger = logging.getLogger("roleml.simulation")
 
 #: the errors of a model that has no `scores`, or refuses made-up samples

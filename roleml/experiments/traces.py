@@ -16,8 +16,6 @@ from pathlib import Path
 from roleml.core.logs import warn_once
 from roleml.shared.text_files import TOTAL, decoded
 
-__all__ = ["Trace", "read_trace"]
-
 logger = logging.getLogger("roleml.simulation")
 
 #: a total with further words, as in `phone7 Total` or `Total (3 devices)`

@@ -12,16 +12,6 @@ from roleml.shared.deadline import Deadline
 from roleml.shared.errors import RoleMLError
 from roleml.shared.units import some_of
 
-__all__ = [
-    "Ask",
-    "RunEndedError",
-    "Wait",
-    "await_last_reports",
-    "await_runs",
-    "check_finished",
-    "running_roles",
-]
-
 logger = logging.getLogger("roleml.simulation")
 
 #: Returns a report for each of these actors, an error if it is offline, or None if it does not answer.

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from roleml.experiments.short_form.plan import Plan
     from roleml.library.data.data import Data
 
-__all__ = ["Validated", "require_valid", "validate", "validate_for_devices"]
 
 logger = logging.getLogger("roleml.federated")
 

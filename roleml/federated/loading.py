@@ -19,8 +19,6 @@ from roleml.shared.importing import importing_from
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml
 
-__all__ = ["description_in", "load"]
-
 logger = logging.getLogger("roleml.federated")
 
 

@@ -45,9 +45,6 @@ from roleml.shared.named import UNSAVED, Named
 from roleml.shared.printable import printable
 from roleml.shared.units import counted, size
 
-__all__ = ["Line", "Overview", "as_table", "rounds_of"]
-
-
 Line = tuple[str, str]
 
 #: The summary suggests a faster way after a run of at least this time.

@@ -30,7 +30,6 @@ from roleml.simulation.virtual.caller import require_clock, suggestion
 if TYPE_CHECKING:
     from typing_extensions import Unpack  # type checkers bring it along; `typing` has it from Python 3.11 on
 
-__all__ = ["Trained", "experiment_of", "statistics", "train"]
 
 #: the options whose values may be samples
 _DATA_OPTIONS = ("data", "test", "validation")

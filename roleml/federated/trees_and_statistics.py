@@ -20,8 +20,6 @@ from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.scoring import score_sums, scores_of
 from roleml.runs.statistics.result import Statistics
 
-__all__ = ["overview_of"]
-
 
 def overview_of(experiment: Validated | Experiment, output: Path | None = None) -> Overview:
     """Create the object that writes a run's console summaries: for statistics, trees, or any other model.

@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from roleml.runs.saved_progress import SavedProgress
 
 
-__all__ = ["begin", "run_launches"]
-
 #: The part of a process's stop timeout that its actor may use to wait for handlers.
 OF_ACTORS = 0.8
 

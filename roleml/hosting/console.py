@@ -9,8 +9,6 @@ from typing import TextIO
 
 from roleml.shared.output import drop, underneath
 
-__all__ = ["Console"]
-
 WIDEST_NAME = 20
 LONGEST_LINE_BYTES = 64 * 1024
 COLORS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)

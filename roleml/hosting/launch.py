@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from roleml.core.builders.actor import BaseActorBuilder
     from roleml.shared.yaml_files import Marks
 
-__all__ = ["DEFAULT_ENTRIES", "Launch", "Profiling", "broker_chosen", "chosen_broker"]
 
 BROKER_VARIABLE = "ROLEML_BROKER"
 DEFAULT_ENTRIES = 1_000_000

@@ -59,7 +59,6 @@ from roleml.shared.usage import CommandError, notes
 if TYPE_CHECKING:
     from roleml.core.actor.actor import BaseActor
 
-__all__ = ["ActorProcesses", "EndedTooEarlyError", "broker_of", "process_name", "refuse_unreachable"]
 
 STOP_TIMEOUT_S = 10.0
 TERMINATION_TIMEOUT_S = 3.0

@@ -10,8 +10,6 @@ from pathlib import Path
 
 from roleml.shared.system_errors import explain, require_writable
 
-__all__ = ["prepare_ready_file", "present_while"]
-
 logger = logging.getLogger("roleml.actor")
 
 POLL_S = 0.25

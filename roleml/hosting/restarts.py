@@ -5,8 +5,6 @@ from __future__ import annotations
 import argparse
 from dataclasses import dataclass
 
-__all__ = ["ON_FAILURE", "RestartPolicy", "Restarts"]
-
 #: The pause before a process is restarted. It doubles each time, up to the longest one.
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.1, 60.0
 #: After a process has run for this long, the next pause is the first one again.

@@ -12,8 +12,6 @@ from roleml.hosting.console import Console
 from roleml.hosting.launch import Launch, broker_chosen
 from roleml.hosting.processes import ActorProcesses, refuse_unreachable
 
-__all__ = ["running", "running_apart"]
-
 
 @contextmanager
 def running(

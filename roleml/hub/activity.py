@@ -20,8 +20,6 @@ from roleml.hub.messages import Activity
 from roleml.library.recorder.progress import MOST_METRICS, Progress
 from roleml.monitoring.problems import handlers_in
 
-__all__ = ["Reporter", "observed"]
-
 REPORT_S = 1.0
 #: A process that uses a smaller share of a processor is idle. Heartbeats and reports need less.
 IDLE_SHARE = 0.03

@@ -16,8 +16,6 @@ from roleml.hub.messages import parsed
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
-__all__ = ["LEDGER", "ROUNDING", "Charge", "Ledger", "Payer"]
-
 LEDGER = "budget.json"
 #: the tolerance for sums of epsilons, as a factor
 ROUNDING = 1 + 1e-6

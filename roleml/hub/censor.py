@@ -24,8 +24,6 @@ from roleml.library.floors import headings
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Answer, Envelope, Failure, Kind
 
-__all__ = ["Censor", "public_check_in", "without_paths"]
-
 HIDDEN = "…"
 #: The packages whose messages may have cells, or numbers that describe single rows.
 _READING = tuple(

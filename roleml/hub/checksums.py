@@ -15,8 +15,6 @@ from typing import Any
 from roleml.runs.input_files import data_checksum
 from roleml.shared.replacing import replace_text
 
-__all__ = ["PartChecksum", "changed_data_warning", "machine_secret", "site_checksum"]
-
 SECRET = "checksum-secret"
 
 

@@ -24,8 +24,6 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.observers import OBSERVER_ROLE, new_session
 from roleml.shared.usage import CommandError
 
-__all__ = ["HubClient", "connect"]
-
 POLL_S = 0.5
 #: The interval of checks that the hub is online, while it has not answered a task.
 CHECK_S = 2.0

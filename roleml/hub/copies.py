@@ -23,8 +23,6 @@ from roleml.runs.run import Run, State
 from roleml.shared.replacing import replacing
 from roleml.shared.usage import CommandError
 
-__all__ = ["REPORTED", "Copy", "Warnings", "fetch", "result_lines"]
-
 _STATES: dict[str, State] = {"stopped": "interrupted", "failed": "failed"}
 
 #: the suffixes of the files that a report is made of

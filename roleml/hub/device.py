@@ -26,8 +26,6 @@ from roleml.hub.use import Use
 from roleml.shared.interfaces import Runnable
 from roleml.shared.usage import CommandError
 
-__all__ = ["Device"]
-
 logger = logging.getLogger("roleml.hub")
 
 _UNRECORDED = "its record cannot be written"

@@ -17,15 +17,6 @@ from roleml.library.floors import Floors
 from roleml.shared.collections.nested import value_at
 from roleml.shared.units import ago
 
-__all__ = [
-    "check_rules",
-    "floors_for",
-    "introduction",
-    "require_honoured",
-    "require_listed",
-    "require_secure_sum",
-]
-
 #: Noise with at most this epsilon and delta protects rows better than `min_count` does.
 STRONG_EPSILON, STRONG_DELTA = 10.0, 1e-3
 #: the servers that hide small groups, and their option that has `min_count`

@@ -12,8 +12,6 @@ from typing import Any
 
 from roleml.shared.usage import CommandError
 
-__all__ = ["FORMAT", "checked_content"]
-
 FORMAT = 1
 
 

@@ -22,15 +22,6 @@ from roleml.shared.replacing import replacing
 from roleml.shared.text_files import read_text
 from roleml.shared.yaml_files import YAMLError, load_yaml
 
-__all__ = [
-    "OF_LOGIN",
-    "SUFFIX",
-    "invite_device",
-    "invite_user",
-    "require_known_invitations",
-    "write_hub_file",
-]
-
 SUFFIX = ".invitation"
 #: the keys that differ from one invitation to the next, or that come from the broker
 OF_LOGIN = ("name", "folder", "broker", "password", "authority")

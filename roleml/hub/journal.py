@@ -21,8 +21,6 @@ from roleml.core.role.metrics import METRICS
 from roleml.core.role.types import ErrorHandlingStrategy, Message
 from roleml.library.recorder.entries import Entry
 
-__all__ = ["JOURNAL", "Journal", "add_journal", "data_checksums", "last_entries"]
-
 logger = logging.getLogger("roleml.hub")
 
 JOURNAL = "hub-journal"

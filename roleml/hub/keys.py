@@ -24,8 +24,6 @@ from roleml.library.secure import KEYS
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
-__all__ = ["KeyDirectory", "Keyring", "fingerprint"]
-
 logger = logging.getLogger("roleml.hub")
 
 _LINE = re.compile(r"[\w-]+:[0-9a-f]{64}")

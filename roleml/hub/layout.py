@@ -12,8 +12,6 @@ from roleml.library.conductor.helpers import match_actors, one_by_one
 from roleml.shared.collections.nested import value_at
 from roleml.shared.units import counted
 
-__all__ = ["groups_in", "misfit"]
-
 _AGGREGATOR = "roleml.library.architectures.hierarchy.EdgeAggregator"
 
 

@@ -15,8 +15,6 @@ from roleml.messaging.transport import check_url
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml
 
-__all__ = ["INVITATION", "login", "user_login", "with_host", "with_option"]
-
 #: The variable with the path of a user's invitation.
 INVITATION = "ROLEML_INVITATION"
 _FILES = re.compile("(?<=[?&])(password_file|cafile|certfile|keyfile)=([^&]+)")

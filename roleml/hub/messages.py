@@ -13,23 +13,6 @@ from typing import Any, TypeVar, cast, get_args, get_origin, get_type_hints
 
 from roleml.core.context import RoleInstanceID
 
-__all__ = [
-    "BUSY_S",
-    "CHUNK_BYTES",
-    "HUB",
-    "HUB_ROLE",
-    "IDLE_S",
-    "OPEN",
-    "Activity",
-    "Assignment",
-    "CheckIn",
-    "DeviceView",
-    "Orders",
-    "Overview",
-    "RunView",
-    "parsed",
-]
-
 T = TypeVar("T")
 
 HUB = "hub"

@@ -27,8 +27,6 @@ from roleml.messaging.transport import (
 )
 from roleml.shared.executors import shared_pool
 
-__all__ = ["Network"]
-
 _REQUESTS = (Kind.SERVICE, Kind.TASK, Kind.CONTROL)
 
 

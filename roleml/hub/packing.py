@@ -29,8 +29,6 @@ from roleml.shared.module_files import imports_of, installed_at
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import Marks, load_yaml_with_marks
 
-__all__ = ["Draft", "read_submission"]
-
 logger = logging.getLogger("roleml.hub")
 
 

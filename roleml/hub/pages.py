@@ -10,8 +10,6 @@ from roleml.hub.messages import OPEN, DeviceView, Overview, RunView
 from roleml.hub.texts import facts, failure, remarks
 from roleml.runs.report.page import SCRIPT, STYLE
 
-__all__ = ["LIVE", "banner", "counts", "document", "fleet", "mark", "note", "question"]
-
 #: The name that a live page appends to its address when it fetches itself.
 LIVE = "now"
 

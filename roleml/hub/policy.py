@@ -28,17 +28,6 @@ from roleml.names import SHORT_NAMES, released_name
 from roleml.runs.folder import IN_RUN
 from roleml.runs.settings import settings as values_in
 
-__all__ = [
-    "Allowed",
-    "is_trusted",
-    "localised",
-    "proposal_of",
-    "refusal",
-    "require_sums",
-    "runs_script",
-    "use_of",
-]
-
 _CLASSES = (
     "roleml.library.*",
     "roleml.kits.*",

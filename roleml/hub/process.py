@@ -54,8 +54,6 @@ from roleml.shared.importing import guard_names
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.units import ago
 
-__all__ = ["main"]
-
 logger = logging.getLogger("roleml.hub")
 
 #: The time for handlers when a device's run ends, and for devices to start if the server does not wait.

@@ -22,8 +22,6 @@ from roleml.hub.formats import checked_content
 from roleml.hub.messages import parsed
 from roleml.hub.use import Use
 
-__all__ = ["Line", "Record"]
-
 
 @dataclass(frozen=True)
 class Line:

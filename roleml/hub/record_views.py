@@ -14,8 +14,6 @@ from roleml.hub.use import is_class
 from roleml.shared.printable import printable
 from roleml.shared.units import size
 
-__all__ = ["details", "line_table", "site_page", "site_question", "site_table"]
-
 #: the most ended runs on a page
 MOST_CARDS = 200
 #: the work of the library's roles, for an owner who does not know their names

@@ -32,8 +32,6 @@ from roleml.shared.interfaces import Runnable
 from roleml.shared.system_errors import explain
 from roleml.shared.usage import CommandError
 
-__all__ = ["Hub"]
-
 logger = logging.getLogger("roleml.hub")
 
 TICK_S = 0.5

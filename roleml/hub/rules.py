@@ -21,19 +21,6 @@ from roleml.core.builders.value_types import (
     without_empty,
 )
 
-__all__ = [
-    "ANY",
-    "MIN_COUNT_WITH_KEYS",
-    "SAFE_RULES",
-    "Budget",
-    "Columns",
-    "RequiredNoise",
-    "RequiredSum",
-    "Requirements",
-    "Rules",
-    "read_rules",
-]
-
 #: the name of the data that a device gives to all runs
 ANY = "*"
 MIN_COUNT_WITH_KEYS = 5

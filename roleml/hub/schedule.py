@@ -15,8 +15,6 @@ from roleml.library.conductor.fleet import FleetOptions
 from roleml.library.conductor.helpers import match_actors
 from roleml.shared.units import ago, counted
 
-__all__ = ["Member", "Schedule", "Ticket", "in_order"]
-
 #: A device without a check-in for this long is offline, even if it is connected.
 SILENT_S = 45.0
 #: A run does not start without a device that has left less than this long ago: it may just be restarting.

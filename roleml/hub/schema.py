@@ -14,8 +14,6 @@ from roleml.library.data.schema import Input, Schema
 from roleml.library.data.strings import key_of, name_of, some
 from roleml.shared.usage import CommandError
 
-__all__ = ["OWN_SCHEMA", "has_noise", "least_in_sum", "schema_of", "study_of"]
-
 logger = logging.getLogger("roleml.hub")
 
 OWN_SCHEMA = "add 'schema: !include schema.json'; a device makes that file with: roleml data ITS_DATA --json"

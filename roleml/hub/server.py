@@ -38,8 +38,6 @@ from roleml.runs.run import BEST_SO_FAR, Run
 from roleml.runs.settings import replaced
 from roleml.shared.collections.nested import value_at
 
-__all__ = ["Server"]
-
 STOP_S = 15.0
 #: The recorder's time for a silent actor. On a busy machine, a shorter one loses the first metrics. A run
 #: that no longer waits for all devices takes the second time.

@@ -31,17 +31,6 @@ from roleml.library.secure import KEYS
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
 
-__all__ = [
-    "DEVICE_FILE",
-    "HUB_FILE",
-    "OWN_KEYS",
-    "DeviceSettings",
-    "HubSettings",
-    "Settings",
-    "read_device_keys",
-    "read_settings",
-]
-
 S = TypeVar("S", bound="Settings")
 
 _DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")

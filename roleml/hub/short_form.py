@@ -20,8 +20,6 @@ from roleml.shared.usage import CommandError
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import Marks
 
-__all__ = ["for_devices"]
-
 
 def for_devices(
     file: Path, document: Mapping[str, Any], marks: Marks | None, settings: Mapping[str, Any]

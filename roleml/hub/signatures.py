@@ -14,7 +14,6 @@ from roleml.shared.usage import CommandError
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-__all__ = ["is_signed_by", "public_key", "require_cryptography", "sign"]
 
 #: The beginning of each signed text, so that a signature for another purpose is not valid here.
 _PURPOSE = b"roleml submission\n"

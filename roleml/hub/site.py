@@ -29,8 +29,6 @@ from roleml.runs.report.data import Reader
 from roleml.runs.report.page import POLICY, html
 from roleml.shared.usage import CommandError
 
-__all__ = ["OwnerSite", "Site"]
-
 _PATH = re.compile(
     rf"/(?P<secret>[\w-]+)/(runs/(?P<id>\d{{1,9}}(\.\d+)?)/)?"
     rf"(?P<page>|{pages.LIVE}|stop|approve|run\.zip)"

@@ -25,8 +25,6 @@ from roleml.runs.folder import SITE_RECORD
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import YAMLError, save_yaml
 
-__all__ = ["SiteRecord", "SiteRun"]
-
 logger = logging.getLogger("roleml.hub")
 
 #: The events after which a run is open. A device that restarts tries a failed run again.

@@ -40,8 +40,6 @@ from roleml.shared.system_errors import require_writable
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import load_yaml
 
-__all__ = ["run_device", "run_hub"]
-
 logger = logging.getLogger("roleml.hub")
 
 S = TypeVar("S", bound=Settings)

@@ -20,8 +20,6 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.replacing import replacing
 from roleml.shared.usage import CommandError
 
-__all__ = ["Folder", "Place", "State", "Store"]
-
 logger = logging.getLogger("roleml.hub")
 
 QUEUE = "queue"

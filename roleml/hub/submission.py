@@ -23,19 +23,6 @@ from roleml.messaging.exceptions import DecodeError
 from roleml.runs.settings import settings as values_in
 from roleml.shared.usage import CommandError
 
-__all__ = [
-    "CLIENTS",
-    "DATA",
-    "MOST_BYTES",
-    "RECORDER",
-    "RESERVED",
-    "SCRIPT",
-    "SCRIPT_FILE",
-    "NoSampleError",
-    "Study",
-    "Submission",
-]
-
 #: The name of the actor that records a run, and all names that no device may have.
 RECORDER = "hub-recorder"
 RESERVED = (HUB, CONDUCTOR, RECORDER, "server")

@@ -33,8 +33,6 @@ from roleml.shared.printable import printable
 from roleml.shared.system_errors import explain
 from roleml.shared.usage import CommandError
 
-__all__ = ["BROKER", "DECLARED", "END", "JOB", "STOPPED", "SUBMISSION", "Job", "Parts", "Supervisor"]
-
 logger = logging.getLogger("roleml.hub")
 
 #: Files of a part: its `Job`, its submission, and the names of its queues and exchanges.

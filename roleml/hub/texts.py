@@ -11,19 +11,6 @@ from roleml.library.recorder.progress import clock
 from roleml.shared.printable import printable
 from roleml.shared.units import counted
 
-__all__ = [
-    "aligned",
-    "device_table",
-    "facts",
-    "failure",
-    "plain_error",
-    "reasons",
-    "remarks",
-    "run_table",
-    "some_names",
-    "status_lines",
-]
-
 MOST_NAMES = 8
 #: The start of an error that a handler has passed on, such as `north/trainer.train raised ValueError: `.
 _PASSED_ON = re.compile(r"(?P<actor>[\w.@-]+)/[\w.-]+ raised (?=\w)")

@@ -15,21 +15,6 @@ from roleml.hub.settings import DeviceSettings
 from roleml.names import SHORT_NAMES, released_name
 from roleml.shared.collections.nested import value_at
 
-__all__ = [
-    "PEER",
-    "SOURCES",
-    "Noise",
-    "Proposal",
-    "Use",
-    "class_of",
-    "columns_in",
-    "data_at",
-    "is_class",
-    "is_named",
-    "options_of",
-    "readings_in",
-]
-
 #: the options of data that name columns
 _COLUMNS = ("target", "columns", "text", "files", "group", "time_column", "by")
 _DELTA, _MIN_COUNT = 1e-5, "min_count"

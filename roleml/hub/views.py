@@ -10,8 +10,6 @@ from roleml.hub.schedule import Schedule, Ticket, in_order
 from roleml.monitoring.problems import Running
 from roleml.shared.units import ago
 
-__all__ = ["device_views", "run_view"]
-
 #: A handler seems to hang if it has neither computed nor waited for a call for this long.
 HANGING_S = 60.0
 

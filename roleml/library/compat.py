@@ -14,8 +14,6 @@ from typing import Any
 from roleml.core.role.base import Role
 from roleml.core.role.elements import Element
 
-__all__ = ["declared", "names_in", "validation_data"]
-
 VALIDATION = "dataset_validation"
 
 #: For each declaration: the methods that it describes, and its value for a subclass that overrides one of

@@ -14,8 +14,6 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-__all__ = ["FLOORS", "Floors", "floors", "headings", "impose", "pay_with", "spend"]
-
 FLOORS = "ROLEML_FLOORS"
 #: The names of the columns that this process has read. Unlike cells, they may leave a site in errors.
 headings: set[str] = set()

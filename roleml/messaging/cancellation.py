@@ -10,8 +10,6 @@ from contextvars import ContextVar
 
 from roleml.messaging.envelope import Address
 
-__all__ = ["Cancellation", "Tasks", "current_cancellation"]
-
 #: Limit for remembered cancellations of tasks that have not arrived yet: one may overtake its task.
 MOST_EARLY = 10_000
 

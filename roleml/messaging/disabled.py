@@ -9,8 +9,6 @@ from roleml.messaging.envelope import Address, Envelope
 from roleml.messaging.filters import Filters, Stamps
 from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
 
-__all__ = ["DisabledTransport"]
-
 
 class DisabledTransport(Transport):
     """A transport that returns every message, with the reason ``DISABLED``. Its URL is ``disabled://``."""

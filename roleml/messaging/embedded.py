@@ -16,8 +16,6 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.filters import Filters, Stamps, passes
 from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
 
-__all__ = ["Dormant", "EmbeddedBroker", "EmbeddedTransport", "broker_at"]
-
 Key = TypeVar("Key", bound=Hashable)
 
 

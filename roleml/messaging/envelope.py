@@ -13,8 +13,6 @@ from roleml.messaging.exceptions import (
     MessagingError,
 )
 
-__all__ = ["Address", "Answer", "Envelope", "Failure", "FailureKind", "Kind"]
-
 #: ``(actor, endpoint)``; core puts role names in the place of endpoints
 Address = tuple[str, str]
 

@@ -23,24 +23,6 @@ from __future__ import annotations
 
 from roleml.shared.errors import RoleMLError
 
-__all__ = [
-    "CodecError",
-    "DecodeError",
-    "EncodeError",
-    "HandshakeError",
-    "HandwaveError",
-    "InvalidInvokerError",
-    "InvocationAbortError",
-    "InvocationCancelledError",
-    "InvocationFailedError",
-    "InvocationRedirectError",
-    "InvocationRefusedError",
-    "MessagingError",
-    "MsgConnectionError",
-    "ProcedureInvokerError",
-    "ProcedureNotFoundError",
-]
-
 
 class MessagingError(RoleMLError):
     """Base class of all errors of the messaging layer.

@@ -10,8 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-__all__ = ["OPAQUE", "UNSTAMPED", "Filter", "Filters", "Stamps", "filter_of", "passes", "stamps_of"]
-
 Stamps = Mapping[str, str]
 #: names and stamps that an event must all have; every event passes the empty filter
 Filter = frozenset[tuple[str, str]]

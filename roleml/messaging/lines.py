@@ -22,8 +22,6 @@ from roleml.messaging.transport import Presence, open_transport
 from roleml.shared.executors import Job, shared_pool
 from roleml.shared.waiting import take
 
-__all__ = ["Line", "Station"]
-
 _OBJECTS = "objects"
 
 

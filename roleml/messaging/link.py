@@ -32,8 +32,6 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.filters import Filters, Stamps
 from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
 
-__all__ = ["Gateway", "Link", "LinkedTransport", "ObjectSocket"]
-
 logger = logging.getLogger("roleml.messaging")
 
 _MOST_BYTES = 1 << 30  # per system call, whose limit is below 2 GiB

@@ -36,8 +36,6 @@ from roleml.messaging.transport import Absence, Presence, Transport
 from roleml.shared.clock import shared_clock
 from roleml.shared.executors import ElasticPool, Instant, Job, OrderedExecutor, Started
 
-__all__ = ["EXPLAIN", "IN_SERVICE", "Mailbox"]
-
 logger = logging.getLogger("roleml.messaging")
 
 #: The control that asks an actor why it does not take a request. Content: kind, endpoint, channel.

@@ -10,8 +10,6 @@ from __future__ import annotations
 import re
 import secrets
 
-__all__ = ["OBSERVER_ROLE", "new_session", "owner_of"]
-
 #: The role through which an observer calls and subscribes.
 OBSERVER_ROLE = "cli"
 

@@ -7,8 +7,6 @@ from collections.abc import Callable
 
 from roleml.messaging.transport import Presence, Transport
 
-__all__ = ["WatchedActors"]
-
 
 class WatchedActors:
     """The watched actors. Each one is watched until it is down and no longer needed.

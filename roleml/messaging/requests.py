@@ -16,8 +16,6 @@ from roleml.messaging.exceptions import MessagingError, MsgConnectionError
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import waiting
 
-__all__ = ["Pending", "Requests"]
-
 logger = logging.getLogger("roleml.messaging")
 
 #: State of a request -> its description in the log.

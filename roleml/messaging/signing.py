@@ -25,8 +25,6 @@ from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Envelope, Kind
 from roleml.messaging.exceptions import DecodeError
 
-__all__ = ["KEY_VARIABLE", "Seals", "SigningCodec", "load_key"]
-
 logger = logging.getLogger("roleml.messaging")
 
 KEY_VARIABLE = "ROLEML_PICKLE_KEY"

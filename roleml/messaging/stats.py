@@ -10,8 +10,6 @@ from typing import NamedTuple
 from roleml.messaging.envelope import Address, Envelope, Kind
 from roleml.messaging.observers import OBSERVER_ROLE
 
-__all__ = ["Called", "MessageStats", "Sent"]
-
 #: Limit for the number of different calls. Further ones are counted together, with an empty channel.
 MOST_CALLS = 1000
 #: Limit for the number of receivers. Bytes for further ones are counted together, under an empty name.

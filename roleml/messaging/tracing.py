@@ -8,8 +8,6 @@ from typing import Protocol
 
 from roleml.messaging.envelope import Address, Kind
 
-__all__ = ["Tracing"]
-
 
 class Tracing(Protocol):
     """Context managers around calls and handlers. Both are entered in the thread that does the work."""

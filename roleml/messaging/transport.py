@@ -18,19 +18,6 @@ from roleml.messaging.filters import Filters, Stamps
 from roleml.shared.deadline import StopDeadline
 from roleml.shared.suggestions import nearest
 
-__all__ = [
-    "SCHEMES",
-    "Absence",
-    "Arriving",
-    "Presence",
-    "Receiver",
-    "Stats",
-    "Transport",
-    "check_url",
-    "open_transport",
-    "wrapped_transports",
-]
-
 
 class Presence(Enum):
     """The states of an actor that its watchers learn of, from itself or from the broker."""

@@ -10,8 +10,6 @@ from typing import Any
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.units import counted
 
-__all__ = ["RunTasks"]
-
 
 class RunTasks:
     """The tasks for the actors of one run. Use it as a context manager around the run.

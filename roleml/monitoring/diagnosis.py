@@ -14,8 +14,6 @@ from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from roleml.monitoring.problems import tasks_without_role, version_of, version_skew
 from roleml.monitoring.survey import Survey
 
-__all__ = ["findings", "silent_actors"]
-
 #: The share of a node's file descriptors that may be in use without a warning.
 FULL = 0.8
 _QUEUE = re.compile(r"q\.(?P<actor>[^.]+)\.(?P<role>[^.]+)\.(?P<kind>services|tasks)")

@@ -13,17 +13,6 @@ from roleml.monitoring.survey import Survey
 from roleml.shared.build import build_id
 from roleml.shared.units import counted
 
-__all__ = [
-    "Running",
-    "certificates",
-    "handlers_in",
-    "problems",
-    "running_handlers",
-    "tasks_without_role",
-    "version_of",
-    "version_skew",
-]
-
 #: A handler is slow after this multiple of its mean duration.
 SLOW_FACTOR = 10
 #: The shortest time that counts as slow, and the number of finished runs that a mean needs.

@@ -13,8 +13,6 @@ from roleml.messaging.exceptions import MessagingError, MsgConnectionError
 from roleml.messaging.rabbitmq.admin.cleanup import connected_layouts
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 
-__all__ = ["Backlog", "Sight", "Survey", "Surveyor"]
-
 _REQUESTS = re.compile(r"q\.(?P<actor>[\w-]+)\.(?P<role>[\w-]+)\.(?P<kind>services|tasks)", re.ASCII)
 _DEAD = re.compile(r"q\.(?P<actor>[\w-]+)\.@(?P<kind>dead)", re.ASCII)
 _COLUMNS = ["name", "messages_ready", "messages_unacknowledged"]

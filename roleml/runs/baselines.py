@@ -10,8 +10,6 @@ from typing import Any
 from roleml.library.rounds.metrics import mode_of
 from roleml.shared.collections.nested import value_at
 
-__all__ = ["BaselineTable", "baselines_in"]
-
 _COLUMN_TITLES = {"local": "alone", "common": "together", "pooled": "pooled"}
 
 

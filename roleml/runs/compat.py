@@ -17,8 +17,6 @@ from roleml.runs.run import Run
 from roleml.runs.settings import settings
 from roleml.shared.collections.nested import value_at
 
-__all__ = ["LossUnit", "has_first_guesses"]
-
 #: the key in the details of a run that 5c1518a has begun, and that a later version has continued
 _EARLIER_LOSSES = "earlier_losses"
 #: the name of a loss that cannot be converted to the target's unit

@@ -9,8 +9,6 @@ from typing import Any
 from roleml.names import SHORT_NAMES
 from roleml.shared.importing import as_definition
 
-__all__ = ["with_defaults", "with_run_seed", "with_shared_seeds"]
-
 _CALLABLE_KEYS = ("constructor", "class", "type")
 _SHORT_NAME_BY_PATH = {dotted: short for short, dotted in SHORT_NAMES.items()}
 

@@ -17,8 +17,6 @@ from typing import Any
 from roleml.runs.settings import settings
 from roleml.shared.replacing import replacing
 
-__all__ = ["EarlierFiles", "destinations"]
-
 
 @dataclass(frozen=True)
 class EarlierFiles:

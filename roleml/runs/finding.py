@@ -11,8 +11,6 @@ from roleml.runs.folder import RUNS, holds_run
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 
-__all__ = ["LAST", "find_folder", "runs_in", "shown_path"]
-
 logger = logging.getLogger("roleml.runs")
 
 LAST = "last"

@@ -12,8 +12,6 @@ from typing import Any
 from roleml.library.conductor.helpers import unescaped
 from roleml.runs.settings import Setting, replaced, settings
 
-__all__ = ["DATA_CHECKSUM", "data_checksum", "with_moved_paths"]
-
 #: the name of the checksum in the settings of a run
 DATA_CHECKSUM = "data_checksum"
 #: The arguments with which the library's datasets get their files.

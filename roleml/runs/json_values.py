@@ -14,8 +14,6 @@ from typing import Any
 from roleml.names import released_name
 from roleml.shared.printable import without_passwords
 
-__all__ = ["plain"]
-
 _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
 _LONGEST_OBJECT = 100
 

@@ -16,8 +16,6 @@ from roleml.runs.run import Run
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
 
-__all__ = ["table"]
-
 MOST_SETTINGS = 6
 
 

@@ -12,8 +12,6 @@ from typing import IO
 
 from roleml.shared.usage import CommandError
 
-__all__ = ["LOCK", "is_abandoned", "locked"]
-
 LOCK = ".lock"
 #: Readers hold the lock for a moment, so a writer tries several times.
 _TRIES = 25

@@ -6,8 +6,6 @@ import time
 
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
 
-__all__ = ["log_time"]
-
 
 def log_time(timestamp: float, *, virtual: bool) -> str:
     """Format a log line's timestamp as the time of day, or as elapsed simulated time: `+2d 03:04:05.678`."""

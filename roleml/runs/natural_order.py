@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-__all__ = ["in_order", "natural"]
-
 
 def in_order(names: Iterable[str]) -> list[str]:
     """Sort names naturally, with client2 before client10."""

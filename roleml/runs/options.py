@@ -13,8 +13,6 @@ from roleml.runs.option_facts import TRAINING_ABSENT_IN_OLD_RUNS, TRAINING_NOT_C
 from roleml.runs.place import with_places
 from roleml.runs.run import Run
 
-__all__ = ["IN_SWEEP", "OPTIONS", "compared_options"]
-
 #: the name of the options in the details of a run
 OPTIONS = "options"
 #: the name of the position of a run's combination in its sweep, in the same place

@@ -17,8 +17,6 @@ from roleml.shared.build import build_id
 from roleml.shared.printable import without_passwords
 from roleml.shared.replacing import replacing
 
-__all__ = ["command_line", "describe_code", "own_modules", "save_code", "versions"]
-
 _PACKAGES = ("numpy", "scikit-learn", "torch", "torchvision", "transformers", "peft", "xgboost")
 _GIT_TIMEOUT_S = 10.0
 

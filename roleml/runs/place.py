@@ -8,8 +8,6 @@ from typing import Any
 from roleml.runs.input_files import DATA_CHECKSUM
 from roleml.runs.run import Run
 
-__all__ = ["AT_HUB", "SITE_CHECKSUMS", "place_of", "sites_with_other_data", "with_places"]
-
 #: the keys in the details of a submitted run for its number, owner and devices, and for each site's checksum
 AT_HUB = "hub"
 SITE_CHECKSUMS = "data_checksums"

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from matplotlib.axes import Axes
 
-__all__ = ["FAINT", "GRID", "INK", "quiet"]
-
 GRID = "#e5e7eb"
 INK = "#111827"
 FAINT = "#6b7280"

@@ -17,8 +17,6 @@ from roleml.runs.run import Run
 from roleml.shared.collections.nested import value_at
 from roleml.shared.usage import CommandError
 
-__all__ = ["MODEL_EPSILON", "Guarantee", "guarantee_in", "record_guarantee"]
-
 #: the name of the whole model's epsilon in a result; it is infinite without a guarantee
 MODEL_EPSILON = "model_epsilon"
 _DETAILS_KEY = "privacy"

@@ -17,8 +17,6 @@ from roleml.runs.settings import Setting
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
-__all__ = ["NOTE", "Saved", "cannot_continue", "commands_of"]
-
 NOTE = "settings.json"
 _COMMANDS = ("experiment", "commands")
 

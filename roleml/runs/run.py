@@ -34,8 +34,6 @@ from roleml.shared.replacing import replace_text
 from roleml.shared.tracebacks import with_frames
 from roleml.shared.usage import CommandError, reading
 
-__all__ = ["BEST_SO_FAR", "COMPLETED", "RESUME_WARNING", "Run", "State", "set_aside"]
-
 State = Literal["running", "complete", "interrupted", "failed"]
 
 FORMAT = 1

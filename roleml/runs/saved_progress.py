@@ -21,8 +21,6 @@ from roleml.library.initiator.client import ClientInitiator
 from roleml.library.initiator.server import ServerInitiator
 from roleml.shared.interfaces import Runnable
 
-__all__ = ["HOW_TO_SAVE", "SavedProgress", "saved_progress"]
-
 HOW_TO_SAVE = "give it state_dict and load_state_dict, and call save_checkpoint() after each round"
 
 #: Their `run()` only begins the work of others.

@@ -19,7 +19,6 @@ from roleml.shared.types import is_type
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath, Marks
 
-__all__ = ["Setting", "SettingError", "replaced", "settings", "with_settings"]
 
 #: The sections with a mapping or list of actors. A role's settings are the same for all of its actors.
 _ACTOR_SECTIONS = ("roles", "profiles")

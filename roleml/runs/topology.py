@@ -10,8 +10,6 @@ from typing import Any
 
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 
-__all__ = ["Drawing", "Edge", "Group", "Party", "Topology"]
-
 
 @dataclass(frozen=True)
 class Edge:

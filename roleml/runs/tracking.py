@@ -24,8 +24,6 @@ from roleml.runs.settings import settings
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
 
-__all__ = ["prepare_trackers", "require_trackers", "tracked"]
-
 logger = logging.getLogger("roleml.runs")
 
 POLL_S = 1.0

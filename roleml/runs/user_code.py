@@ -23,8 +23,6 @@ from roleml.runs.settings import settings
 from roleml.shared.module_files import installed_at
 from roleml.shared.named import Named
 
-__all__ = ["DEFINITIONS", "changed_modules", "module_names", "own_code"]
-
 #: The entry for classes and functions that cannot be imported, such as those of a notebook.
 DEFINITIONS = "definitions.txt"
 _COMPUTED_IMPORT = re.compile(rb"\b(importlib|import_module|__import__|runpy|pkgutil)\b")

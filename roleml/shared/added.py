@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any, Generic, TypeVar, cast, overload
 
-__all__ = ["Added"]
-
 T = TypeVar("T")
 
 

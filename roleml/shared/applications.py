@@ -32,8 +32,6 @@ from roleml.shared.module_files import (
 )
 from roleml.shared.waiting import LOOK_S
 
-__all__ = ["folders_in_use", "hidden_file", "importing_from", "warn_if_hiding"]
-
 logger = logging.getLogger("roleml.imports")
 
 #: modules that are never replaced

@@ -6,8 +6,6 @@ import hashlib
 from functools import cache
 from pathlib import Path
 
-__all__ = ["build_id"]
-
 _PACKAGE = Path(__file__).parents[1]
 
 

@@ -8,8 +8,6 @@ from datetime import datetime, timezone
 from pathlib import Path
 from typing import NamedTuple
 
-__all__ = ["Certificate", "certificates_in", "first_end"]
-
 _PEM = re.compile(rb"-----BEGIN (?:TRUSTED )?CERTIFICATE-----([^-]*)-----END")
 _VERSION, _UTC_TIME = 0xA0, 0x17
 

@@ -22,8 +22,6 @@ from typing import Any
 from roleml.shared.interruptions import Interruptions
 from roleml.shared.system_errors import explain
 
-__all__ = ["Child", "Children", "is_running", "signal_name"]
-
 logger = logging.getLogger("roleml.processes")
 
 #: The interval of checks for ended processes. A pipe does not tell: their own children may keep it open.

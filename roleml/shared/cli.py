@@ -22,8 +22,6 @@ from roleml.shared.printable import printable
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.tracebacks import with_frames
 
-__all__ = ["CommandLineError", "RuntimeCLI"]
-
 _NOTHING = inspect.Parameter.empty
 
 

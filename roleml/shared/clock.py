@@ -11,8 +11,6 @@ from typing import Any
 
 from roleml.shared.executors import ElasticPool, shared_pool
 
-__all__ = ["Clock", "shared_clock"]
-
 Job = Callable[[], Any]
 
 

@@ -9,8 +9,6 @@ from collections.abc import Callable
 
 from roleml.shared.waiting import poll_s
 
-__all__ = ["FIRST_REPORT_AFTER_S", "Deadline", "StopDeadline"]
-
 #: Time after which a wait is reported. Each further report follows after twice the time.
 FIRST_REPORT_AFTER_S = 30.0
 #: The interval at which a wait checks whether another thread has shortened a `StopDeadline`.

@@ -11,8 +11,6 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, ClassVar
 
-__all__ = ["RoleMLError", "add_note", "noted", "option_error", "option_of", "pointer"]
-
 
 def pointer(codes: Iterable[str]) -> str:
     """Return the line that refers from an error to its page, or pages."""

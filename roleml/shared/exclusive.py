@@ -8,8 +8,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
-__all__ = ["Turns"]
-
 logger = logging.getLogger("roleml.turns")
 
 #: the turns that this call chain holds, to detect a turn that waits for itself rather than another thread

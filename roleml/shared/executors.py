@@ -23,19 +23,6 @@ from typing import Any
 
 from roleml.shared.waiting import poll_s
 
-__all__ = [
-    "OVERLAP_AFTER_S",
-    "ElasticPool",
-    "Instant",
-    "Job",
-    "OrderedExecutor",
-    "Started",
-    "Timer",
-    "Work",
-    "shared_pool",
-    "waiting",
-]
-
 logger = logging.getLogger("roleml.threads")
 
 Work = Callable[[], Any]

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["EXTRAS", "missing_extra"]
-
 EXTRAS = {
     "PIL": "images",
     "cloudpickle": "pickle",

@@ -5,8 +5,6 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import IO, Any, Protocol, runtime_checkable
 
-__all__ = ["Deserializable", "Runnable", "Serializable"]
-
 
 class Runnable(ABC):
     """A role or other object with its own thread. A role's thread starts when the role becomes ready."""

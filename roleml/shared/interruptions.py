@@ -13,8 +13,6 @@ from collections.abc import Callable, Iterator, Sequence
 from types import FrameType
 from typing import Any
 
-__all__ = ["Interruption", "Interruptions", "StopSignals", "leave_at_once"]
-
 #: The pause before a signal is repeated that arrived where an exception would be lost.
 SWALLOWED_PAUSE_S = 0.01
 _WEAK_FILES = (weakref.__file__, _weakrefset.__file__)

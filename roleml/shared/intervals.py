@@ -7,8 +7,6 @@ import statistics
 from collections.abc import Sequence
 from functools import cache
 
-__all__ = ["ENDS", "SHARES", "Interval", "of_auc", "of_mean", "of_share", "over_seeds", "student"]
-
 Interval = tuple[float, float]
 
 LEVEL = 0.95

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-__all__ = ["LIMITS", "Limit", "beyond", "check_limit"]
-
 
 class Limit(NamedTuple):
     """The largest amount that is accepted, and the things that it counts."""

@@ -12,18 +12,6 @@ from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from types import ModuleType
 
-__all__ = [
-    "files_in",
-    "folder_of",
-    "has_source",
-    "imports_of",
-    "installed_at",
-    "is_hidden",
-    "place_of",
-    "same_file",
-    "version_of",
-]
-
 #: the folder of Python's own modules
 _PYTHON = os.path.dirname(os.__file__) + os.sep
 

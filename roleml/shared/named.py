@@ -17,8 +17,6 @@ from typing import Any
 
 from roleml.names import released_name
 
-__all__ = ["UNSAVED", "Named", "as_named", "as_plain", "for_pickling", "with_objects"]
-
 #: the beginning of the names of objects that cannot be imported
 UNSAVED = "<python>."
 

@@ -15,17 +15,6 @@ from typing import Any, TextIO, cast
 
 from roleml.shared.printable import printable
 
-__all__ = [
-    "NOBODY_READS",
-    "PrintedLines",
-    "can_draw",
-    "drop",
-    "fitted",
-    "showing_progress",
-    "surviving_its_reader",
-    "underneath",
-]
-
 NOBODY_READS = 141
 """The exit code that shells report for a program ended by SIGPIPE."""
 

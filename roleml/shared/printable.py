@@ -9,8 +9,6 @@ from numbers import Number
 from typing import IO
 from unicodedata import category
 
-__all__ = ["as_cell", "printable", "without_passwords", "write_rows"]
-
 #: The word "password" stays, since messages have it in their examples.
 _LOGIN = re.compile(r"(://[^\s:/]*):(?!password@)\S*@", re.IGNORECASE)
 _NUMBER = re.compile(r"-(\d+\.?\d*|\.\d+)(e[+-]?\d+)?")

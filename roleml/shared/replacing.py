@@ -10,8 +10,6 @@ from contextlib import contextmanager, suppress
 from os import urandom  # the real one: a simulation may replace it to seed its noise
 from pathlib import Path
 
-__all__ = ["replace_text", "replacing"]
-
 _LONGEST_NAME_BYTES = 200
 #: the answers of a file system that lacks a function
 _UNSUPPORTED = (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP)

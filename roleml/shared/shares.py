@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import math
 
-__all__ = ["share_of"]
-
 #: the relative error up to which a product counts as a whole number
 ROUNDING = 1e-12
 

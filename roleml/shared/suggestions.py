@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from difflib import get_close_matches
 
-__all__ = ["did_you_mean", "nearest"]
-
 
 def nearest(name: str, candidates: Iterable[str], *, likeness: float = 0.6) -> str | None:
     """Return the candidate that `name` was probably meant to be, or None if there is none.

@@ -7,8 +7,6 @@ import os
 import tempfile
 from pathlib import Path
 
-__all__ = ["explain", "is_disk_full", "require_writable"]
-
 _ADVICE: dict[int | None, str] = {
     errno.EMFILE: "raise the limit with 'ulimit -n', or run fewer actors",
     errno.ENFILE: "end other programs, or run fewer actors",

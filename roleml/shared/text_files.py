@@ -6,8 +6,6 @@ import codecs
 import re
 from pathlib import Path
 
-__all__ = ["TOTAL", "decoded", "read_text"]
-
 #: the words with which a spreadsheet marks a row of totals
 TOTAL = re.compile(
     r"(?i:(grand |sub-?)?(totals?|totale|totaal|sum|summe|gesamt|mittelwert|合计|合計|итого)|average|mean):?"

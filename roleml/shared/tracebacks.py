@@ -14,8 +14,6 @@ from contextlib import suppress
 from itertools import groupby
 from types import FrameType
 
-__all__ = ["add_frames", "own_frames", "own_frames_of", "with_frames"]
-
 MOST_FRAMES = 5
 
 _FRAME = re.compile(r'^  File "(.+)", line (\d+)(, in .+)?(?:\n    (.+))?', re.MULTILINE)

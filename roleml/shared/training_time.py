@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextvars import ContextVar
 
-__all__ = ["pace_training", "training_pace"]
-
 training_pace: ContextVar[Callable[[float, float], None] | None] = ContextVar(
     "roleml_training_pace", default=None
 )

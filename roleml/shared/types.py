@@ -10,8 +10,6 @@ import types
 from functools import lru_cache
 from typing import Any, Union, cast, get_args, get_origin
 
-__all__ = ["is_instance", "is_subclass", "is_type", "type_name"]
-
 _UNIONS = (Union, types.UnionType)
 
 

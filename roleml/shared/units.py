@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-__all__ = ["SECOND", "TimeUnit", "ago", "counted", "duration", "size", "some_of", "unit_for"]
-
 
 class TimeUnit(NamedTuple):
     """A unit of time for an axis or a column."""

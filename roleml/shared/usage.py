@@ -11,8 +11,6 @@ from roleml.shared.errors import RoleMLError
 from roleml.shared.printable import printable, without_passwords
 from roleml.shared.tracebacks import own_frames
 
-__all__ = ["INTERRUPTED", "CommandError", "notes", "reading"]
-
 INTERRUPTED = 130
 """The exit code that shells report for a program that was ended by SIGINT."""
 

@@ -16,19 +16,6 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
-__all__ = [
-    "LOOK_S",
-    "VIRTUAL_EPOCH_S",
-    "Milestone",
-    "Pause",
-    "around_waits",
-    "first_result",
-    "is_clock_virtual",
-    "poll_s",
-    "take",
-    "use_virtual_clock",
-]
-
 T = TypeVar("T")
 
 #: How long a signal may be left without an answer, if it did not end a wait.

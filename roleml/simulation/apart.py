@@ -37,8 +37,6 @@ from roleml.shared.importing import importing_from
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import first_result
 
-__all__ = ["require_separable", "run_apart"]
-
 
 def run_apart(
     experiment: Experiment,

@@ -9,8 +9,6 @@ import random
 import threading
 from collections.abc import Sequence
 
-__all__ = ["ALWAYS", "ONLINE_ALWAYS", "Availability", "Intervals", "OnOff"]
-
 
 class Availability:
     """The base class of availabilities. This one is connected, or running, all the time."""

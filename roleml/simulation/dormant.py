@@ -22,8 +22,6 @@ from roleml.simulation.feed import starting
 from roleml.simulation.groups.choice import is_passive_role
 from roleml.simulation.processes import SimulatedProcess
 
-__all__ = ["DormantActors", "choose_dormant"]
-
 logger = logging.getLogger("roleml.simulation")
 
 #: Up to this number, all actors of a kind are made at once. The report of the run then lists all of them.

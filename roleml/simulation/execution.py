@@ -28,8 +28,6 @@ from roleml.shared.interruptions import Interruptions
 from roleml.shared.waiting import take
 from roleml.simulation.hosts import Hosts
 
-__all__ = ["execute", "run_until_returned"]
-
 logger = logging.getLogger("roleml.simulation")
 
 

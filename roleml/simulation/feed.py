@@ -18,8 +18,6 @@ from roleml.library.recorder.logs import LogLine
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Pace, Request
 
-__all__ = ["Feed", "Logged", "starting"]
-
 #: Called with each entry of metrics and each line of a log, in the thread that logs it.
 Logged = Callable[[Entry | LogLine], object]
 #: True while an actor starts during the run. As for those that start before it, only warnings are passed on.

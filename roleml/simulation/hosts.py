@@ -43,8 +43,6 @@ from roleml.simulation.rescue import Rescue
 from roleml.simulation.worker import Setup
 from roleml.simulation.workers import Answer, BaseWorker, Worker, WorkerEndedError, spread
 
-__all__ = ["Hosts"]
-
 T = TypeVar("T")
 
 logger = logging.getLogger("roleml.simulation")

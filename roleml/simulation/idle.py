@@ -34,8 +34,6 @@ from roleml.messaging.server import Request
 from roleml.shared.interfaces import Runnable
 from roleml.shared.types import is_instance
 
-__all__ = ["HasRoles", "IdleModels"]
-
 logger = logging.getLogger("roleml.simulation")
 
 #: Arrays below this size stay in memory.

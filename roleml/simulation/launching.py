@@ -21,8 +21,6 @@ from roleml.simulation import session
 from roleml.simulation.apart import require_separable, run_apart
 from roleml.simulation.virtual.caller import require_clock
 
-__all__ = ["begin", "choose_device", "launch", "read_experiment"]
-
 
 def read_experiment(path: str | os.PathLike[str], devices: str | None = None, **changes: Any) -> Experiment:
     """Read an experiment and a file of devices, and apply `Experiment.changed`. Raises CommandError."""

@@ -10,8 +10,6 @@ from typing import NamedTuple
 
 from roleml.core.builders.errors import ConfigError, Problem
 
-__all__ = ["PLENTY_BYTES", "available_bytes", "own_bytes", "refuse_workers"]
-
 #: More than a worker needs for its imports. With less memory for each, one is measured first.
 PLENTY_BYTES = 1 << 30
 

@@ -15,8 +15,6 @@ from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Trans
 from roleml.simulation.devices import Device
 from roleml.simulation.timeline import Timeline
 
-__all__ = ["SimulatedTransport"]
-
 
 class _Pipe:
     """One direction of a connection. Messages keep their order, and each has its own delay.

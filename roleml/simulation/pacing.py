@@ -17,8 +17,6 @@ from roleml.shared.training_time import training_pace
 from roleml.simulation.devices import TRAINED, Device
 from roleml.simulation.timeline import Timeline
 
-__all__ = ["Pacer"]
-
 
 class Pacer:
     """A pacer that slows down the handlers of services, tasks and events of one actor.

@@ -8,8 +8,6 @@ from roleml.core.logs import warn_once
 from roleml.messaging.codec import Body
 from roleml.messaging.envelope import Envelope, Kind
 
-__all__ = ["PickleWarnings"]
-
 logger = logging.getLogger("roleml.simulation")
 
 

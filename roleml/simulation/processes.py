@@ -38,8 +38,6 @@ from roleml.simulation.pacing import Pacer
 from roleml.simulation.pickles import PickleWarnings
 from roleml.simulation.timeline import Timeline
 
-__all__ = ["SimulatedProcess", "in_one_thread", "use_one_thread_of_torch"]
-
 logger = logging.getLogger("roleml.simulation")
 
 Listener = Callable[[str, BaseException | None], None]

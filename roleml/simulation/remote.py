@@ -39,8 +39,6 @@ from roleml.simulation.host import Host, Returned, Stopped
 from roleml.simulation.worker import Setup, carry_out_calls, hosted_names
 from roleml.simulation.workers import LAST_S, Answer, BaseWorker, WorkerEndedError
 
-__all__ = ["RemoteWorker", "joined_workers", "work"]
-
 #: The name of a simulation at its broker.
 SIMULATION = "simulation-for-workers"
 #: The interval at which a worker looks for a simulation.

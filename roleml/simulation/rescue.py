@@ -31,8 +31,6 @@ from roleml.simulation.host import Host
 from roleml.simulation.remote import RemoteWorker
 from roleml.simulation.workers import Answer, BaseWorker, WorkerEndedError
 
-__all__ = ["Rescue"]
-
 logger = logging.getLogger("roleml.simulation")
 
 #: Checkpoints travel to a worker in messages of this size, of which two are on their way at a time.

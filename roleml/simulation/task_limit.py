@@ -10,8 +10,6 @@ from collections.abc import Callable
 from roleml.shared.clock import shared_clock
 from roleml.shared.executors import shared_pool
 
-__all__ = ["TaskLimit", "are_short", "cores"]
-
 #: The interval at which the limit is chosen.
 INTERVAL_S = 0.1
 #: Tasks are short if at least this many end in an interval, and each needs less than this processor time.

@@ -12,8 +12,6 @@ from collections.abc import Callable
 from roleml.messaging.cancellation import current_cancellation
 from roleml.shared.executors import waiting
 
-__all__ = ["Timeline"]
-
 logger = logging.getLogger("roleml.simulation")
 
 

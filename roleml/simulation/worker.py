@@ -22,17 +22,6 @@ from roleml.shared.importing import importing_from
 from roleml.simulation.groups.trainer import CLIENTS
 from roleml.simulation.host import Host
 
-__all__ = [
-    "LOGGED",
-    "RETURNED",
-    "Setup",
-    "carry_out_calls",
-    "hosted_names",
-    "leave",
-    "portable_error",
-    "serve",
-]
-
 #: The numbers of a worker's messages that do not answer a call.
 RETURNED, LOGGED = 0, -1
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import sys
 from types import FrameType
 
-__all__ = ["is_application", "package_of"]
-
 _RUNTIME = sys.stdlib_module_names | {"roleml", "gevent"}
 
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from roleml.shared.errors import RoleMLError
 
-__all__ = ["DeadlockError", "VirtualClockError"]
-
 
 class DeadlockError(RoleMLError, RuntimeError):
     """The run gets nowhere, because all of its handlers wait or poll."""

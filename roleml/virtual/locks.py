@@ -11,8 +11,6 @@ from greenlet import getcurrent, greenlet
 
 from roleml.virtual.callers import is_application
 
-__all__ = ["HeldLock", "replace_locks"]
-
 
 class HeldLock:
     """A lock of any kind, and the thread that has acquired it last."""

@@ -10,8 +10,6 @@ import random
 from collections.abc import Callable
 from typing import Any, ClassVar, Protocol
 
-__all__ = ["TURN_S", "Loop", "Supervisor", "Watcher"]
-
 #: A timer for more than 30 years stands for a wait without a timeout.
 NEVER_S = 1e9
 #: Threads that only wake each other would stop the clock. So after `Loop.free_turns` at one moment, each

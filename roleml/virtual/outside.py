@@ -10,8 +10,6 @@ from typing import Any, NoReturn
 from roleml.virtual.callers import is_application, package_of
 from roleml.virtual.errors import VirtualClockError
 
-__all__ = ["refuse", "refuse_outside"]
-
 _PROCESS = "start a process"
 _EVENTS = {
     "socket.__new__": "open a socket, as for a download or for asyncio",

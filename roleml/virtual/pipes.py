@@ -12,8 +12,6 @@ from gevent.event import Event
 
 from roleml.virtual.loop import Loop
 
-__all__ = ["replace_pipe_wait"]
-
 
 def replace_pipe_wait(loop: Loop) -> None:
     """Let other threads run during `multiprocessing.connection.wait`."""

@@ -9,8 +9,6 @@ from __future__ import annotations
 import sys
 import time
 
-__all__ = ["main"]
-
 
 def main(module: str, function: str, argument: str) -> None:
     """Replace the clocks and the threads, and then call `function(world, argument)`."""

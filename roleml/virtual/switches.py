@@ -12,8 +12,6 @@ import greenlet
 from roleml.shared.waiting import Pause
 from roleml.virtual.torch_waits import refuse_wait_in_torch
 
-__all__ = ["around_waits", "follow_switches"]
-
 #: the default type of `torch.autocast` on each kind of device
 _AUTOCAST_DTYPES = {"cpu": "bfloat16", "cuda": "float16", "mps": "float16", "xpu": "float16"}
 

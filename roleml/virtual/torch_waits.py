@@ -8,8 +8,6 @@ from typing import Any
 
 from roleml.virtual.errors import VirtualClockError
 
-__all__ = ["refuse_wait_in_torch"]
-
 #: the modules of torch that call the application's code in the middle of an operation
 _OPERATIONS = {
     "torch.autograd": "backward(), as in a hook of a gradient",

@@ -14,8 +14,6 @@ from gevent import monkey
 
 from roleml.virtual.world import World
 
-__all__ = ["Stall", "watch"]
-
 LOOK_S = 0.25
 #: A process computes if it uses at least this share of a processor. The watchdog itself uses far less.
 COMPUTING_SHARE = 0.02

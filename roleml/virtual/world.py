@@ -21,8 +21,6 @@ from gevent.queue import SimpleQueue
 from roleml.virtual.callers import is_application
 from roleml.virtual.loop import Loop
 
-__all__ = ["World"]
-
 #: A turn that has read a clock this often is waiting for it.
 MOST_READS = 1_000_000
 

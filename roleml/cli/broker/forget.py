@@ -13,7 +13,6 @@ if TYPE_CHECKING:
     from roleml.messaging.rabbitmq.admin.cleanup import Leftovers
     from roleml.messaging.rabbitmq.url import BrokerURL
 
-__all__ = ["register", "run"]
 
 DESCRIPTION = """\
 Delete the queues and exchanges of actors that will not return. Without this command, a broker keeps the task

@@ -15,7 +15,6 @@ from roleml.shared.usage import CommandError
 if TYPE_CHECKING:
     from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 
-__all__ = ["ADMIN_PASSWORD", "administering", "apply", "register", "run"]
 
 ADMIN_PASSWORD = "ROLEML_BROKER_ADMIN_PASSWORD"
 

@@ -14,8 +14,6 @@ from roleml.library.conductor.helpers import one_by_one
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import Marks, load_yaml_with_marks
 
-__all__ = ["Members", "read_members"]
-
 #: the keys under which a batch or a Conductor's configuration lists actors
 PROFILES = ("profiles", "profiles_separate", "profiles_individual")
 _OF_HUB = ("devices", "users", "admins")

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from roleml.cli.broker.members import Members
     from roleml.messaging.rabbitmq.admin.permissions import Provision
 
-__all__ = ["register", "run"]
 
 DEFAULT_USERS = "roleml-users.txt"
 

@@ -23,8 +23,6 @@ from roleml.messaging.rabbitmq.private.server import Server
 from roleml.shared.text_files import read_text
 from roleml.shared.usage import CommandError
 
-__all__ = ["down", "register", "up"]
-
 DEFAULT_PORT = 5672
 
 UP = f"""\

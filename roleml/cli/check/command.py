@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from roleml.experiments.checks.findings import Findings
     from roleml.shared.yaml_files import Mark
 
-__all__ = ["register", "run"]
 
 DESCRIPTION = """\
 Check configurations of actors, lists of actors, run configurations, and the files of hubs and standing

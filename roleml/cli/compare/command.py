@@ -18,7 +18,6 @@ from roleml.shared.usage import CommandError
 if TYPE_CHECKING:
     from roleml.runs.compare.comparison import Comparison
 
-__all__ = ["add_output", "check_output", "register", "run", "show"]
 
 DESCRIPTION = """\
 Compare recorded runs: the settings in which they differ, and the final and the best value of each metric.

@@ -14,8 +14,6 @@ from roleml.cli.demo.options import DemoOptions
 from roleml.experiments.saved_model import saved_in
 from roleml.library.recorder.model_file import write_npz
 
-__all__ = ["actor_configs", "save_model"]
-
 LIBRARY = "roleml.library"
 DIGITS = f"{LIBRARY}.data.digits"
 MERGERS = f"{LIBRARY}.mergers"

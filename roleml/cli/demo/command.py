@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from roleml.experiments.outcome import Outcome
     from roleml.library.recorder.progress import OnProgress
 
-__all__ = ["register", "run"]
 
 DESCRIPTION = """\
 Train a small neural network by federated averaging. A server and some clients share the handwritten digits of

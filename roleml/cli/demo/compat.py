@@ -12,8 +12,6 @@ from typing import Any
 import roleml.essentials as rml
 from roleml.cli.demo.report import RoundRecord
 
-__all__ = ["Conductor", "Recorder"]
-
 LAST_EVENTS_TIMEOUT_S = 30.0
 
 

@@ -13,8 +13,6 @@ from roleml.runs.folder import RUNS
 from roleml.shared.shares import share_of
 from roleml.shared.usage import CommandError
 
-__all__ = ["TRAINING_DIGITS", "DemoOptions", "add_arguments", "from_arguments"]
-
 TRAINING_DIGITS = 1437
 """The number of scikit-learn's digits that the clients share. The others are for testing."""
 

@@ -14,8 +14,6 @@ from roleml.cli.demo.report import RoundRecord
 from roleml.runs.plot_style import FAINT, INK, quiet
 from roleml.shared.replacing import replacing
 
-__all__ = ["plot_metrics"]
-
 ACCURACY, LOSS = "#0f766e", "#b45309"
 
 

@@ -12,8 +12,6 @@ from roleml.library.recorder.writers import Writers
 from roleml.shared.printable import write_rows
 from roleml.shared.replacing import replacing
 
-__all__ = ["RoundRecord", "write_csv"]
-
 METRICS_FILE = "metrics.jsonl"
 
 

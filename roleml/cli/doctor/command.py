@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from roleml.messaging.rabbitmq.url import BrokerURL
     from roleml.monitoring.survey import Survey
 
-__all__ = ["register", "run"]
 
 DESCRIPTION = """\
 Check a RabbitMQ broker. The command tests what actors need: connection, permissions, and messages of all

@@ -9,8 +9,6 @@ from roleml.cli.explain.pages import codes, page, title
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.usage import CommandError
 
-__all__ = ["register", "run"]
-
 DESCRIPTION = """\
 Explain an error or finding: its meaning, an example, and how to fix it. Without a code, list all codes."""
 

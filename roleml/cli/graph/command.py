@@ -18,7 +18,6 @@ from roleml.shared.usage import CommandError
 if TYPE_CHECKING:
     from roleml.runs.topology import Topology
 
-__all__ = ["register", "run"]
 
 DESCRIPTION = """\
 Draw the actors of a configuration, their roles, and the connections between roles: calls, events, and other

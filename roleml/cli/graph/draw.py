@@ -10,8 +10,6 @@ import subprocess
 from roleml.runs.topology import Edge, Topology
 from roleml.shared.usage import CommandError
 
-__all__ = ["dot", "mermaid", "svg", "text"]
-
 DOT_TIMEOUT_S = 60.0
 
 

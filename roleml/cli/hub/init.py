@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from roleml.messaging.rabbitmq.admin.management import ManagementAPI
     from roleml.messaging.rabbitmq.url import BrokerURL
 
-__all__ = ["register", "run"]
 
 DESCRIPTION = f"""\
 Prepare a hub: create a broker user for the hub and for each name, and write the hub's file and an invitation

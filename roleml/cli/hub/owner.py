@@ -18,17 +18,6 @@ if TYPE_CHECKING:
     from roleml.hub.record import Line
     from roleml.hub.site_record import SiteRecord
 
-__all__ = [
-    "add_device",
-    "approve",
-    "chosen_device",
-    "list_site_runs",
-    "only_record",
-    "print_lines",
-    "records_in",
-    "stop_here",
-]
-
 
 def add_device(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(

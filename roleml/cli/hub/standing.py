@@ -15,8 +15,6 @@ from roleml.hosting.foreground import telling
 from roleml.hosting.launch import BROKER_VARIABLE
 from roleml.shared.usage import CommandError
 
-__all__ = ["register", "run_hub", "run_join"]
-
 HUB = """\
 Keep the queue of submitted runs, give them devices, and run their servers. After a restart, all runs
 continue. The file lists the users and the devices; changes of it apply at once.

@@ -23,8 +23,6 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.usage import CommandError
 
-__all__ = ["completed", "studied_schema"]
-
 
 def completed(
     client: HubClient, draft: Draft, submission: Submission, follow: Callable[[int], RunView | None]

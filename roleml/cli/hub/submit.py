@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from roleml.hub.packing import Draft
     from roleml.hub.submission import Submission
 
-__all__ = ["register", "run_key", "run_submit", "run_watch"]
 
 #: The time for the devices to accept or refuse a run, before `submit` returns without their answer.
 ANSWER_S = 20.0

@@ -16,8 +16,6 @@ from roleml.cli.hub.user import add_command, connected, say
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
 
-__all__ = ["list_runs", "register", "run_devices", "run_fetch", "run_stop", "run_ui"]
-
 #: The time for connected devices to confirm the end of a run.
 CONFIRM_S = 30.0
 

@@ -14,8 +14,6 @@ import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-__all__ = ["unit", "withheld_variables"]
-
 MOUNT_TABLE = Path("/proc/self/mounts")
 
 #: The variables that change what a machine does. Each is named in full, so that no secret matches by chance.

@@ -16,7 +16,6 @@ from roleml.shared.printable import printable
 if TYPE_CHECKING:
     from roleml.hub.client import HubClient
 
-__all__ = ["add_command", "add_login", "connected", "say"]
 
 EXIT_CODES = """\
 exit codes: 0 success; 1 the run was refused, or did not finish while it was watched; 2 usage error; 3 the

@@ -9,8 +9,6 @@ from typing import Any
 
 from roleml.cli.new.project import KINDS, create
 
-__all__ = ["register", "run"]
-
 DESCRIPTION = """\
 Create a small application in a new folder: code, a configuration, a test and a README. It runs as it is, and
 nothing is downloaded."""

@@ -11,8 +11,6 @@ from pathlib import Path
 
 from roleml.shared.usage import CommandError
 
-__all__ = ["KINDS", "create", "module_name"]
-
 #: the templates, with their descriptions
 KINDS = {
     "fl": "a model of scikit-learn, trained by five clients and a server",

@@ -15,8 +15,6 @@ from rich.text import Text
 from roleml.library.recorder.progress import MOST_METRICS, Progress, clock
 from roleml.shared.printable import printable
 
-__all__ = ["LiveDisplay"]
-
 VISIBLE_STEPS = 8
 VISIBLE_MEMBERS = 20
 VISIBLE_SPARKS, NARROW_SPARKS = 24, 12

@@ -22,8 +22,6 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.monitoring.problems import certificates, running_handlers, tasks_without_role, version_of
 from roleml.monitoring.survey import Survey, Surveyor
 
-__all__ = ["ApplicationCollector", "families"]
-
 logger = logging.getLogger("roleml.cli")
 
 

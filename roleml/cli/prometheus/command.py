@@ -17,7 +17,6 @@ from roleml.shared.waiting import Milestone
 if TYPE_CHECKING:
     from roleml.monitoring.survey import Surveyor
 
-__all__ = ["register", "run"]
 
 DESCRIPTION = """\
 Serve the metrics of a running application to Prometheus: calls, durations, bytes, backlogs, redeliveries and

@@ -13,8 +13,6 @@ from roleml.hosting.foreground import telling
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
 
-__all__ = ["register", "run", "values_of"]
-
 DESCRIPTION = """\
 Call a service or task of a running role, and print its result. Write arguments as name=value. Values are
 YAML, such as 3, 0.5, true, [1, 2] or text."""

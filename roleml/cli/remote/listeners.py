@@ -12,8 +12,6 @@ from roleml.core.role.channels import EventHandler
 from roleml.core.role.types import Args, Payloads
 from roleml.library.recorder.logs import LogLine
 
-__all__ = ["Arrival", "Lines", "LogListener", "follower_of"]
-
 
 class Lines(NamedTuple):
     actor: str

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from roleml.library.recorder.logs import LogLine
     from roleml.monitoring.survey import Surveyor
 
-__all__ = ["register", "run"]
 
 DESCRIPTION = """\
 Show the logs of running actors until Ctrl-C. The logs come through the broker, so this works without access

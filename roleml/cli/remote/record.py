@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from roleml.library.recorder.recording import Recording
     from roleml.monitoring.survey import Surveyor
 
-__all__ = ["register", "run"]
 
 DESCRIPTION = """\
 Record the metrics that running roles log, until Ctrl-C, and create a report of them (report.html). Actors

@@ -18,7 +18,6 @@ from roleml.shared.waiting import take
 if TYPE_CHECKING:
     from roleml.cli.remote.listeners import Arrival
 
-__all__ = ["register", "run"]
 
 DESCRIPTION = """\
 Print the events of running roles until Ctrl-C. Roles that start later, or restart, are included. Only the

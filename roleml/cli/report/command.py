@@ -10,8 +10,6 @@ from typing import Any
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import Milestone
 
-__all__ = ["register", "run"]
-
 DESCRIPTION = """\
 Create a report of a recorded run, as one self-contained HTML page: its result or failure, curves, a
 timeline, participation, traffic, logs and configuration. Commands that record a run create the report, too.

@@ -11,8 +11,6 @@ from roleml.cli.status.table import remarks, table
 from roleml.monitoring.survey import Survey
 from roleml.shared.output import can_draw
 
-__all__ = ["screen"]
-
 #: The styles of highlighted words and lines.
 STYLES = {
     r"\boffline\b": "bold red",

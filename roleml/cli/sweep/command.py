@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from roleml.simulation.sweep.plan import PlannedRun
     from roleml.simulation.sweep.ranking import EarlyEnd
 
-__all__ = ["register", "run"]
 
 #: Planning this many runs takes a noticeable time.
 _MANY_RUNS = 100

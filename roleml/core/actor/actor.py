@@ -36,8 +36,6 @@ from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import Deadline
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["Actor", "BaseActor", "require_written", "unwritten", "when_pickled"]
-
 P = ParamSpec("P")
 T = TypeVar("T")
 

@@ -19,8 +19,6 @@ from roleml.core.role.channels import EventHandlerProperties, attribute
 from roleml.core.role.exceptions import NoSuchRoleError, RoleInteractionError
 from roleml.core.status import StatusError
 
-__all__ = ["AutoSubscription", "auto_subscriptions"]
-
 logger = logging.getLogger("roleml.managers.event")
 
 

@@ -8,8 +8,6 @@ from collections.abc import Iterable
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.exceptions import CallerError
 
-__all__ = ["Callers", "require_allowed"]
-
 
 class Callers:
     """A set of role instances: those that match at least one pattern.

@@ -36,8 +36,6 @@ from roleml.messaging.server import Job, NotTakenError, Request
 from roleml.shared.executors import Instant, Started
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["PARAMETERS", "Calls", "Invocation", "find_handler", "run_handler"]
-
 #: the request for the parameters of a channel
 PARAMETERS = "parameters"
 _SEPARATE = "ask it through a ClientPool, or remove 'asks_only_pools' from the calling role"

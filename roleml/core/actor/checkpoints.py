@@ -32,8 +32,6 @@ from roleml.shared.errors import RoleMLError
 from roleml.shared.replacing import replacing
 from roleml.shared.system_errors import explain, require_writable
 
-__all__ = ["CheckpointError", "Checkpoints"]
-
 logger = logging.getLogger("roleml.actor")
 
 FORMAT = 2

@@ -14,8 +14,6 @@ from typing import Any
 from roleml.core.role.channels import attribute
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["OPERATORS", "Condition", "check_conditions", "parse_condition", "parse_conditions"]
-
 #: operator -> test of (value in the message, value in the condition)
 OPERATORS: dict[str, Callable[[Any, Any], Any]] = {
     "": operator.eq,

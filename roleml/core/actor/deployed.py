@@ -7,8 +7,6 @@ from functools import partial
 
 from roleml.core.context import Relationships, RoleInstanceID
 
-__all__ = ["Deployed"]
-
 
 class Deployed:
     """The changes of one actor that belong to a deployment."""

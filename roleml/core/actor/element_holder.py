@@ -7,8 +7,6 @@ import threading
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-__all__ = ["Get", "Held", "Holder"]
-
 #: Constructs or brings back an object.
 Get = Callable[[], Any]
 

@@ -17,8 +17,6 @@ from roleml.shared.errors import noted
 from roleml.shared.replacing import replacing
 from roleml.shared.types import is_instance, is_subclass, type_name
 
-__all__ = ["Recipe"]
-
 logger = logging.getLogger("roleml.managers.element")
 
 

@@ -26,8 +26,6 @@ from roleml.messaging.exceptions import (
 )
 from roleml.shared.tracebacks import own_frames
 
-__all__ = ["at_caller", "describe", "log_failure", "of_handler"]
-
 logger = logging.getLogger("roleml.handlers")
 
 _OUTWARD: dict[type[BaseException], FailureKind] = {

@@ -25,8 +25,6 @@ from roleml.messaging.server import Request
 from roleml.shared.clock import shared_clock
 from roleml.shared.executors import ElasticPool, Job, Started, Timer, Work, shared_pool
 
-__all__ = ["BoundedThreads", "EventDispatch", "EventJob"]
-
 logger = logging.getLogger("roleml.managers.event")
 
 #: The number of jobs that may run at a time, at first.

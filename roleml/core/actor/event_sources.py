@@ -24,8 +24,6 @@ from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.server import Request
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["EventSources", "Source"]
-
 logger = logging.getLogger("roleml.managers.event")
 
 

@@ -30,8 +30,6 @@ from roleml.messaging.server import Request
 from roleml.shared.deadline import CHECK_S, FIRST_REPORT_AFTER_S, Deadline
 from roleml.shared.executors import Started
 
-__all__ = ["Events", "Handler"]
-
 logger = logging.getLogger("roleml.managers.event")
 
 Handler = Callable[[RoleInstanceID, Args, Payloads], Any]

@@ -11,8 +11,6 @@ from typing import Any, NamedTuple
 
 from roleml.core.context import Context, ambient_context
 
-__all__ = ["BUCKETS_S", "Durations", "Failed", "HandlerStats"]
-
 #: Upper limits, in seconds, of the histogram of durations. The last bucket counts longer ones.
 BUCKETS_S = (0.001, 0.01, 0.1, 1.0, 10.0, 100.0)
 

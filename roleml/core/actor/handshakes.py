@@ -14,8 +14,6 @@ from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.requests import Pending
 from roleml.messaging.server import Request
 
-__all__ = ["Handshakes"]
-
 logger = logging.getLogger("roleml.actor")
 
 

@@ -15,8 +15,6 @@ from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Address
 from roleml.messaging.exceptions import EncodeError
 
-__all__ = ["Idempotency", "TaskName"]
-
 logger = logging.getLogger("roleml.managers.task")
 
 #: The key of a stored result: caller, role and channel. A newer result replaces an older one.

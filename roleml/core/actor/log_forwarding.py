@@ -17,8 +17,6 @@ from roleml.core.logs import Sink, active_actor, frames_of, let_pass
 from roleml.shared.clock import shared_clock
 from roleml.shared.tracebacks import with_frames
 
-__all__ = ["LogBuffer", "is_forwarded", "line_of", "tap"]
-
 #: Limits for forwarded records: per second, and in a burst after silence.
 RATE, BURST = 50.0, 200.0
 BATCH_EVERY_S = 0.5

@@ -37,8 +37,6 @@ from roleml.messaging.transport import Presence
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import Started
 
-__all__ = ["Members"]
-
 _IN_SERVICE = Status.READY | Status.PAUSING | Status.PAUSED | Status.RESUMING
 
 #: How long the roles of an actor wait for the answers of new members before they are told of any.

@@ -24,8 +24,6 @@ from roleml.messaging.stats import Sent
 from roleml.shared.clock import shared_clock
 from roleml.shared.waiting import is_clock_virtual
 
-__all__ = ["HEARTBEAT_S", "NATIVE_ROLE_NAME", "NativeRole"]
-
 logger = logging.getLogger("roleml.actor.native")
 
 NATIVE_ROLE_NAME = "actor"

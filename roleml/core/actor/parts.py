@@ -35,8 +35,6 @@ from roleml.messaging.signing import Seals
 from roleml.messaging.transport import open_transport
 from roleml.shared.executors import Started, shared_pool
 
-__all__ = ["Parts", "make_mailbox", "wire"]
-
 
 @dataclass(frozen=True)
 class Parts:

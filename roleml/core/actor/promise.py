@@ -15,8 +15,6 @@ from roleml.core.role.exceptions import (
 )
 from roleml.core.role.types import TaskInvocation
 
-__all__ = ["Promise"]
-
 
 class Promise(TaskInvocation):
     """A task invocation that :meth:`set_result` completes. Callbacks run in the thread that calls it.

@@ -30,8 +30,6 @@ from roleml.shared.build import build_id
 from roleml.shared.certificates import first_end
 from roleml.shared.interfaces import Runnable
 
-__all__ = ["REPORT", "Inquiry", "Report", "Reports", "describe_failure", "describe_role"]
-
 #: The number of pending requests that a report lists, the oldest ones first.
 MOST_WAITING = 50
 #: The control that asks for a report.

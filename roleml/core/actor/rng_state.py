@@ -17,8 +17,6 @@ from typing import Any
 from roleml.core.logs import warn_once
 from roleml.shared.waiting import around_waits, is_clock_virtual
 
-__all__ = ["capture", "exclusive", "own_seed", "preserved", "restore", "seed", "seeded"]
-
 logger = logging.getLogger("roleml.actor")
 
 #: A process that computes for less than this share of this time is waiting for something.

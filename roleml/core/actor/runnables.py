@@ -17,8 +17,6 @@ from roleml.shared.deadline import Deadline
 from roleml.shared.interfaces import Runnable
 from roleml.shared.waiting import LOOK_S
 
-__all__ = ["Runnables"]
-
 logger = logging.getLogger("roleml.managers.runnable")
 
 #: Time for a run() without a stop() of its own to return by itself, before its calls are aborted.

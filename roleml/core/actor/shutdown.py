@@ -12,8 +12,6 @@ from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import CHECK_S, Deadline
 from roleml.shared.waiting import LOOK_S, Milestone
 
-__all__ = ["LAST_MOMENT_S", "Shutdown"]
-
 logger = logging.getLogger("roleml.actor")
 
 #: After the timeout of `stop`, the time for everything that only needs to notice that the actor is stopping.

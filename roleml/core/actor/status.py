@@ -11,8 +11,6 @@ from roleml.core.role.exceptions import NoSuchRoleError
 from roleml.core.status import Status, StatusControl, StatusError
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["RoleStatusManager"]
-
 RoleStatusCallback = Callable[[str, Status], Any]
 
 

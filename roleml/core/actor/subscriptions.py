@@ -15,8 +15,6 @@ from roleml.core.role.types import EventSubscriptionMode, Message
 from roleml.messaging.envelope import Address
 from roleml.messaging.filters import Filters, filter_of
 
-__all__ = ["ChannelID", "Inlet", "Inlets", "Subscription"]
-
 
 class ChannelID(NamedTuple):
     """One event channel of one role instance."""

@@ -8,8 +8,6 @@ from contextlib import contextmanager
 import roleml
 from roleml.messaging.envelope import Address, Kind
 
-__all__ = ["OpenTelemetryTracing"]
-
 
 class OpenTelemetryTracing:
     """The traces of one actor, recorded with the tracer provider of the process.

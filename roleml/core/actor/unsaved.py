@@ -11,8 +11,6 @@ from typing import Any
 from roleml.core.role.base import Role
 from roleml.core.role.types import Stateful
 
-__all__ = ["Unsaved"]
-
 logger = logging.getLogger("roleml.actor")
 
 _PLAIN = (bool, int, float, str, bytes, tuple, frozenset, set)

@@ -13,8 +13,6 @@ from roleml.shared.suggestions import did_you_mean
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
 
-__all__ = ["check_arguments"]
-
 
 def check_arguments(
     function: Callable[..., Any],

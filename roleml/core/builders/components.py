@@ -13,16 +13,6 @@ from roleml.core.builders.resolve import MISSING, resolve
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
 
-__all__ = [
-    "COMPONENT_KEYS",
-    "Component",
-    "GroupMode",
-    "find_component",
-    "group_mode",
-    "messaging_is_disabled",
-    "refuse_container",
-    "unused_keys",
-]
 
 GroupMode = Literal["parallel", "sequential", "disabled"]
 

@@ -31,22 +31,6 @@ from roleml.shared.types import is_type
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
 
-__all__ = [
-    "ELEMENT_IMPLEMENTATION",
-    "OBJECT",
-    "ElementImplementationSpec",
-    "ObjectSpec",
-    "ParsedElementImplementationSpec",
-    "get_registered_deserializer",
-    "get_registered_initializer",
-    "get_registered_serializer",
-    "load_element_impl_spec",
-    "parse_descriptors",
-    "parse_element_impl",
-    "register_deserializer",
-    "register_initializer",
-    "register_serializer",
-]
 
 Function = Callable[..., Any]
 Getter = Callable[[], Function]

@@ -29,24 +29,6 @@ from roleml.shared.printable import without_passwords
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath, Mark, Marks
 
-__all__ = [
-    "ConfigError",
-    "FailedImportError",
-    "MissingKeyError",
-    "MissingModuleError",
-    "MissingNameError",
-    "Problem",
-    "Problems",
-    "UnknownChoiceError",
-    "UnknownElementError",
-    "UnknownKeyError",
-    "WrongTypeError",
-    "may_be_passwords",
-    "outline",
-    "placed",
-    "places_in_code",
-    "require_mapping",
-]
 
 _STANDARD = f"{Path(os.__file__).parent}{os.sep}"
 _OURS = f"{Path(__file__).parents[2]}{os.sep}"

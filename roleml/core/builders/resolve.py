@@ -18,7 +18,6 @@ from roleml.shared.importing import load_definition
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
 
-__all__ = ["MISSING", "resolve"]
 
 #: placeholder for an object that could not be imported
 MISSING: Any = object()

@@ -19,7 +19,6 @@ from roleml.core.builders.value_types import Either, Flag, Kind, ListOf, Text, k
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
 
-__all__ = ["check_option_types"]
 
 #: the types that a file can contain; other objects, such as numbers of NumPy, are not checked
 _PLAIN = (NoneType, bool, int, float, str, list, dict)

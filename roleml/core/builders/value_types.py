@@ -44,26 +44,6 @@ from roleml.shared.suggestions import did_you_mean
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
 
-__all__ = [
-    "FUNCTION",
-    "Anything",
-    "Choice",
-    "DottedName",
-    "Either",
-    "Field",
-    "Flag",
-    "Integer",
-    "Kind",
-    "ListOf",
-    "MappingOf",
-    "Name",
-    "Number",
-    "Path",
-    "Record",
-    "Text",
-    "kind_of",
-    "without_empty",
-]
 
 JSON = dict[str, Any]
 

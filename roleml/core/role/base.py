@@ -30,8 +30,6 @@ from roleml.core.role.types import (
     TaskInvocation,
 )
 
-__all__ = ["Role", "RoleHost"]
-
 Interface = TypeVar("Interface")
 
 #: limit for the key of a task, which travels in a header

@@ -15,21 +15,6 @@ from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Args, EventSubscriptionMode, Message, Payloads
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = [
-    "ChannelType",
-    "Event",
-    "EventHandler",
-    "EventHandlerProperties",
-    "HandlerDecorator",
-    "HandlerProperties",
-    "MemberChange",
-    "MemberHandler",
-    "MemberHandlerProperties",
-    "Service",
-    "Task",
-    "attribute",
-]
-
 Handler = TypeVar("Handler", bound=Callable[..., Any])
 E = TypeVar("E", bound="Event")
 

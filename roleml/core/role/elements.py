@@ -15,15 +15,6 @@ from typing import IO, TYPE_CHECKING, Annotated, Any, Generic, Literal, NoReturn
 
 from roleml.shared.types import type_name
 
-__all__ = [
-    "ConstructStrategy",
-    "Element",
-    "ElementImplementation",
-    "Factory",
-    "FileMode",
-    "InitializeStrategy",
-]
-
 T = TypeVar("T")
 
 #: mode in which a file is opened for a serializer or deserializer

@@ -21,19 +21,6 @@ from __future__ import annotations
 
 from roleml.shared.errors import RoleMLError
 
-__all__ = [
-    "CallerError",
-    "ChannelNotFoundError",
-    "HandlerError",
-    "InternalError",
-    "NoSuchEventError",
-    "NoSuchRoleError",
-    "RemoteTraceback",
-    "RoleInteractionError",
-    "TaskCancelledError",
-    "TaskResultTimeoutError",
-]
-
 
 class RoleInteractionError(RoleMLError):
     """Base class of all errors between roles."""

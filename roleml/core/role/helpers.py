@@ -9,8 +9,6 @@ from typing import Any, TypeVar
 from roleml.core.role.exceptions import CallerError, TaskCancelledError
 from roleml.messaging.cancellation import current_cancellation
 
-__all__ = ["check_cancelled", "require_relationship"]
-
 Handler = TypeVar("Handler", bound=Callable[..., Any])
 
 

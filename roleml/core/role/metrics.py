@@ -7,8 +7,6 @@ from typing import Any
 
 from roleml.core.role.channels import Event
 
-__all__ = ["METRICS", "Metrics"]
-
 METRICS = "metrics"
 """The event channel that recorders subscribe to."""
 

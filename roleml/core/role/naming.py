@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["to_standardized_name"]
-
 
 def to_standardized_name(name: str) -> str:
     """Return the name as it appears on the wire and in configuration: every ``_`` becomes ``-``.

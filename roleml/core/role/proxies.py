@@ -14,8 +14,6 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import Args, Payloads, TaskInvocation
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["Payload", "Proxy"]
-
 T = TypeVar("T")
 _PAYLOAD: Final = object()
 

@@ -8,23 +8,6 @@ from typing import Any, ClassVar, Literal, NamedTuple, Protocol, runtime_checkab
 
 from roleml.messaging.codec import register_named_tuple
 
-__all__ = [
-    "Args",
-    "ErrorHandlingStrategy",
-    "EventSubscriptionMode",
-    "Message",
-    "MessageHandler",
-    "MessagePart",
-    "MyArgs",
-    "MyPayloads",
-    "Payloads",
-    "PluginAttribute",
-    "Stateful",
-    "Tags",
-    "TaskInvocation",
-    "as_message",
-]
-
 MessagePart = Mapping[str, Any]
 Args = Mapping[str, Any]
 Payloads = Mapping[str, Any]

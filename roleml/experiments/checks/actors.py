@@ -19,8 +19,6 @@ from roleml.messaging.transport import check_url
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
 
-__all__ = ["ActorsCheck"]
-
 
 class ActorsCheck(Check):
     """A check of one actor's configuration, or of a list of them."""

@@ -12,8 +12,6 @@ from typing import NamedTuple
 from roleml.core.role.base import Role
 from roleml.core.role.naming import to_standardized_name
 
-__all__ = ["calls_of", "has_computed_calls"]
-
 _CALL_METHODS = {"call", "call_task", "call_group", "call_task_group"}
 #: the functions that return members of the relationship, or of the collection, in their first argument
 _MEMBER_FUNCTIONS = {

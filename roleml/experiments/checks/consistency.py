@@ -29,8 +29,6 @@ from roleml.shared.suggestions import did_you_mean, nearest
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath, Marks
 
-__all__ = ["ActorView", "Check", "Member", "RoleView", "items", "listed", "mappings"]
-
 
 @dataclass
 class Member:

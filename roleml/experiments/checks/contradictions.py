@@ -6,8 +6,6 @@ from collections.abc import Sequence
 
 from roleml.core.actor.conditions import Condition
 
-__all__ = ["find_contradiction"]
-
 
 def find_contradiction(conditions: Sequence[Condition]) -> str | None:
     """Explain why no message can meet all of these filter conditions, as in "x cannot be both 1 and 2".

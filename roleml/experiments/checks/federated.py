@@ -41,8 +41,6 @@ from roleml.shared.collections.merger import KeyValueMerger, ValueMerger
 from roleml.shared.errors import option_of
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["check_rounds"]
-
 T = TypeVar("T")
 
 

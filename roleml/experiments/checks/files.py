@@ -24,7 +24,6 @@ from roleml.shared.usage import reading
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import Marks
 
-__all__ = ["check_config", "check_file", "read", "read_or_refuse"]
 
 FEDERATED = "roleml.library.rounds.coordinating"
 PEERS = "roleml.library.peers.group"

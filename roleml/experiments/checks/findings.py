@@ -7,8 +7,6 @@ from enum import Enum
 
 from roleml.core.builders.errors import Problem, Problems
 
-__all__ = ["Code", "Findings", "problems_of"]
-
 
 class Code(Enum):
     """The codes of errors that only `roleml check` finds, not the builders. The values never change."""

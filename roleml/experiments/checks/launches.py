@@ -14,7 +14,6 @@ from roleml.shared.usage import CommandError, reading
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath, Marks
 
-__all__ = ["choose", "read_launch", "read_launches"]
 
 logger = logging.getLogger("roleml.cli")
 

@@ -12,8 +12,6 @@ from roleml.library.models.bases import ParametersAccessible, can_be_put_away
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
 
-__all__ = ["check_models"]
-
 
 def check_models(check: Check) -> None:
     """Warn if several actors have a model class without `state_dict` and `load_state_dict`.

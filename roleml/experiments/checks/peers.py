@@ -11,8 +11,6 @@ from roleml.library.peers import PeerGroup
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
 
-__all__ = ["check_quorums"]
-
 
 def check_quorums(check: Check) -> None:
     """Warn of each `PeerGroup` role whose quorum is larger than its number of configured peers."""

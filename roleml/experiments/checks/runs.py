@@ -28,7 +28,6 @@ from roleml.shared.suggestions import did_you_mean, nearest
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
 
-__all__ = ["RunCheck"]
 
 _PROFILES = ("profiles", "profiles_separate", "profiles_individual")
 

@@ -24,8 +24,6 @@ from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.units import some_of
 
-__all__ = ["label_warnings", "loss_warnings", "try_model", "try_model_on_cpu"]
-
 
 def try_model(plan: Plan, description: Description, data: Data | None, output: Path | None = None) -> Any:
     """Build and return the server's model, checking that `start_from`, `algorithm` and `metric` fit it.

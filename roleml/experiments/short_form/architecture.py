@@ -32,15 +32,6 @@ from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 
-__all__ = [
-    "architecture_of",
-    "clients_of",
-    "layout_of",
-    "refuse_unequal_baselines",
-    "used_features",
-    "with_baselines",
-]
-
 Config = dict[str, Any]
 
 _FEATURE_BY_STAGE = {

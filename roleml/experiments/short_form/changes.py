@@ -9,8 +9,6 @@ from roleml.experiments.short_form.description import coordinating_actor
 from roleml.library.conductor.helpers import match_actors, one_by_one
 from roleml.shared.collections.nested import value_at
 
-__all__ = ["changed"]
-
 CLIENTS = "client.*"
 #: the keys of an element that say how its object is made
 _FACTORY_KEYS = frozenset({"class", "constructor", "impl"})

@@ -11,8 +11,6 @@ from roleml.experiments.short_form.plan import Plan
 from roleml.experiments.short_form.trees_and_statistics import compile_tables
 from roleml.library.prediction.saved import model_fingerprint, predictor_description
 
-__all__ = ["described", "fingerprint_of", "table_roles"]
-
 
 def described(config: Any, *, read: bool = True) -> dict[str, Any] | None:
     """Return the content of `predictor.json` for a run configuration whose roles are written out.

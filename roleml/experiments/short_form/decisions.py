@@ -28,7 +28,6 @@ from roleml.shared.usage import CommandError
 if TYPE_CHECKING:
     from roleml.library.data.data import Data
 
-__all__ = ["DECISIONS", "Decisions", "decisions_to_continue"]
 
 logger = logging.getLogger("roleml.simulation")
 

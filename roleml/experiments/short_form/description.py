@@ -12,8 +12,6 @@ from roleml.runs.defaults import with_run_seed
 from roleml.runs.json_values import plain
 from roleml.shared.collections.nested import value_at
 
-__all__ = ["WRITE_NPZ", "Description", "MethodDescription", "ModelDescription", "coordinating_actor"]
-
 #: the serializer of models that are not torch modules
 WRITE_NPZ = "roleml.library.recorder.model_file.write_npz"
 

@@ -14,8 +14,6 @@ from roleml.shared.usage import CommandError, reading
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
 
-__all__ = ["ClientDevices", "devices_section"]
-
 
 class ClientDevices:
     """The validator for the option `devices`, which describes the simulated hardware of the clients."""

@@ -61,7 +61,6 @@ from roleml.shared.system_errors import is_disk_full
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import Marks
 
-__all__ = ["Compiled", "compile_plan", "complete", "planning"]
 
 Config = dict[str, Any]
 

@@ -18,8 +18,6 @@ from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["UPDATES", "Method", "merging_of", "method_of", "record_options", "steps_of", "takes_optimizer"]
-
 UPDATES: dict[str, list[Any]] = {
     "small": [{"top-k": {"share": 0.1}}, "int8"],
     "tiny": [{"top-k": {"share": 0.01}}, "int8"],

@@ -33,8 +33,6 @@ from roleml.shared.extras import missing_extra
 from roleml.shared.importing import as_definition
 from roleml.shared.named import Named, with_objects
 
-__all__ = ["model_of", "module_of", "trial_findings"]
-
 Config = dict[str, Any]
 
 #: options that are passed to a torch model under their own names

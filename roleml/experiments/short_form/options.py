@@ -22,19 +22,6 @@ from roleml.shared.suggestions import nearest
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import Marks
 
-__all__ = [
-    "DATA_KEYS",
-    "FEDERATED",
-    "STUDY",
-    "TRAINING",
-    "Training",
-    "check_options",
-    "form_of",
-    "is_short",
-    "refuse_misplaced",
-    "run_section",
-    "with_part",
-]
 
 #: the name of the section
 FEDERATED = "federated"

@@ -26,8 +26,6 @@ from roleml.shared.errors import option_error
 from roleml.shared.named import with_objects
 from roleml.shared.usage import CommandError
 
-__all__ = ["Plan"]
-
 #: the number of clients if neither the options nor the data say it
 CLIENTS = 10
 #: the size of the images that most pretrained models have seen, in pixels

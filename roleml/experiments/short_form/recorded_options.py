@@ -8,8 +8,6 @@ from typing import Any
 from roleml.experiments.short_form.options import form_of
 from roleml.runs.json_values import plain
 
-__all__ = ["short_options"]
-
 
 def short_options(short: Mapping[str, Any] | None) -> dict[str, Any] | None:
     """Return the options in a configuration's section `federated` or `statistics`, to store in `run.json`.

@@ -17,8 +17,6 @@ from roleml.library.data.data import not_warning
 from roleml.library.models.elements import is_instance_by_name
 from roleml.shared.errors import option_error
 
-__all__ = ["check_stack", "suggested_stack"]
-
 #: A stack is suggested for so many clients in a round at each worker, and has at most the second number.
 FEWEST_CLIENTS = 8
 MOST_CLIENTS = 100

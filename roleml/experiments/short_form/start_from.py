@@ -21,8 +21,6 @@ from roleml.library.data.tables.survey import Style
 from roleml.shared.errors import option_error
 from roleml.shared.named import as_plain, with_objects
 
-__all__ = ["EarlierModel"]
-
 #: the description of a model, beside its file
 PREDICTOR_FILE = "predictor.json"
 #: the options that decide which numbers a model gets for a sample

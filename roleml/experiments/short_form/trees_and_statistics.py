@@ -23,8 +23,6 @@ from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
-__all__ = ["TREES", "compile_tables", "uses_columns"]
-
 Config = dict[str, Any]
 
 TREES = Record.of(TreeOptions, "trees", "boosted trees")

@@ -13,8 +13,6 @@ from roleml.library.compat import declared
 from roleml.library.models.entries import Entries
 from roleml.shared.added import Added
 
-__all__ = ["Algorithm", "Answers", "LocalTraining", "Params"]
-
 Params = Mapping[str, Any]
 Answers = Mapping[RoleInstanceID, Mapping[str, Any]]
 

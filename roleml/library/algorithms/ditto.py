@@ -8,8 +8,6 @@ from typing import Any
 from roleml.library.algorithms.base import Algorithm, LocalTraining
 from roleml.library.algorithms.fedprox import near
 
-__all__ = ["Ditto"]
-
 
 class Ditto(Algorithm):
     """Ditto: each client also trains its own model, near the server's, with the loss term of `FedProx`.

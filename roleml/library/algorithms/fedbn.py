@@ -9,8 +9,6 @@ from typing import Any
 
 from roleml.library.algorithms.base import Algorithm
 
-__all__ = ["FedBN"]
-
 
 class FedBN(Algorithm):
     """FedBN: each client keeps its own batch normalisation: scales, shifts and statistics.

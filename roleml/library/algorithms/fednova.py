@@ -8,8 +8,6 @@ from typing import Any
 
 from roleml.library.algorithms.base import Algorithm, Answers, LocalTraining, Params
 
-__all__ = ["FedNova", "walked"]
-
 
 class FedNova(Algorithm):
     """FedNova: clients that take more steps than others do not pull the model towards their data.

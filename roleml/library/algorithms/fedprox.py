@@ -7,8 +7,6 @@ from typing import Any, cast
 from roleml.library.algorithms.base import Algorithm, LocalTraining, Params
 from roleml.library.compat import declared
 
-__all__ = ["FedProx", "mu_of", "near"]
-
 
 class FedProx(Algorithm):
     """FedProx: clients stay near the server's model, by the loss term `mu / 2 * |w - w_server|^2`.

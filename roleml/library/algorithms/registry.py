@@ -19,15 +19,6 @@ from roleml.library.compat import names_in
 from roleml.shared.importing import as_definition, load
 from roleml.shared.suggestions import nearest
 
-__all__ = [
-    "ALGORITHMS",
-    "has_own_travelling",
-    "make_algorithm",
-    "name_of",
-    "saved_state",
-    "unsaved_attributes",
-]
-
 logger = logging.getLogger("roleml.algorithms")
 
 ALGORITHMS: dict[str, type[Algorithm]] = {

@@ -12,8 +12,6 @@ from roleml.library.algorithms.base import Algorithm, Answers, LocalTraining, Pa
 from roleml.shared.added import Added
 from roleml.shared.errors import option_error
 
-__all__ = ["Scaffold"]
-
 #: the length of the id of a control variate
 ID_LENGTH = len(uuid4().hex)
 

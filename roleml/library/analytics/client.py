@@ -15,8 +15,6 @@ from roleml.library.analytics.table import ClientTable
 from roleml.library.floors import floors
 from roleml.library.secure.role import Summand
 
-__all__ = ["TableClient"]
-
 
 class TableClient(Summand):
     """The base class of the clients of a `TableServer`. One with signing keys answers only in secure sums."""

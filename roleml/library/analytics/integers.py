@@ -10,8 +10,6 @@ from typing import Any, NamedTuple, Protocol
 import numpy as np
 import numpy.typing as npt
 
-__all__ = ["MOMENTS", "Array", "Ask", "Moments", "joined", "moments", "pack", "split", "unpack"]
-
 Array = npt.NDArray[Any]
 
 #: A real number is written with 16 digits of 32 bits, and 7 of them follow the point.

@@ -21,8 +21,6 @@ import numpy as np
 from roleml.library.analytics.integers import Array, Ask, joined, split
 from roleml.library.floors import floors
 
-__all__ = ["LARGEST", "Bins", "Columns", "blurred", "count", "find_categories", "find_values"]
-
 LARGEST = 1e30
 """Larger numbers count as missing, like infinite ones."""
 #: the number of decimal digits of a hash, and the number of digits to which values are found

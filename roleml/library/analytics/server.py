@@ -28,8 +28,6 @@ from roleml.shared.deadline import Deadline
 from roleml.shared.errors import option_error
 from roleml.shared.shares import share_of
 
-__all__ = ["TableServer"]
-
 T = TypeVar("T")
 
 #: A client is left out after it has failed so often in a row. A restarted one fails once.

@@ -17,8 +17,6 @@ from roleml.library.data.tables.source import TableSource
 from roleml.library.floors import floors
 from roleml.shared.errors import option_error
 
-__all__ = ["ClientTable", "Table", "by_name", "common_kinds", "lacking", "read_columns"]
-
 logger = logging.getLogger("roleml.data")
 
 #: the results of `ClientTable.describe`, by the name of the client

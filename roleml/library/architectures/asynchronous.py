@@ -27,8 +27,6 @@ from roleml.shared.options import Option
 from roleml.shared.shares import share_of
 from roleml.shared.units import counted
 
-__all__ = ["Async", "BufferedServer"]
-
 
 @dataclass(frozen=True)
 class Async(Architecture):

@@ -10,8 +10,6 @@ from roleml.library.architectures.setup import Setup
 from roleml.shared.errors import option_error
 from roleml.shared.options import declared_options
 
-__all__ = ["FEATURES", "Architecture", "require_count"]
-
 FEATURES = {
     "client-algorithm": "algorithms that act at the clients: `fedprox`, `ditto`",
     "server-algorithm": "algorithms that also act at the server: `scaffold`, `fednova`, `fedbn`",

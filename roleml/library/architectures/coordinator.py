@@ -21,8 +21,6 @@ from roleml.library.rounds.seeding import LIKE_THE_SERVER
 from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.updates.step import Cohort
 
-__all__ = ["Coordinator"]
-
 
 class Coordinator(BaseCoordinator):
     """A role that runs rounds. A subclass says what a round is, in `train_round`.

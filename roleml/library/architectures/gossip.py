@@ -40,8 +40,6 @@ from roleml.shared.options import Option
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.units import counted
 
-__all__ = ["Gossip", "GossipObserver", "Peer", "checked_neighbours"]
-
 PEER = "peer"
 
 

@@ -10,8 +10,6 @@ from typing import Any
 
 from roleml.shared.errors import option_error
 
-__all__ = ["GRAPHS", "neighbours_in"]
-
 GRAPHS = ("ring", "torus", "complete", "random")
 
 Edge = tuple[int, int]

@@ -35,8 +35,6 @@ from roleml.shared.executors import waiting
 from roleml.shared.options import Option
 from roleml.shared.units import counted
 
-__all__ = ["EdgeAggregator", "Hierarchy", "Root"]
-
 AGGREGATOR = "aggregator"
 
 

@@ -10,8 +10,6 @@ from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.rounds.round import Round
 from roleml.shared.errors import option_error
 
-__all__ = ["Local", "LocalObserver"]
-
 
 class LocalObserver(Observer):
     """An observer that lets each client continue with its own model."""

@@ -21,8 +21,6 @@ from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, of
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.stopping import Best, Progress
 
-__all__ = ["Observer", "OwnModels"]
-
 #: the largest number of own models that are tested on the observer's data: in a round, and for the result
 SAMPLE, LAST_SAMPLE = 32, 100
 _AT_CLIENTS = f"{CLIENTS}test_"

@@ -9,8 +9,6 @@ from roleml.library.architectures.coordinator import Coordinator
 from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.rounds.round import Round
 
-__all__ = ["Pooled", "PooledCoordinator"]
-
 
 class PooledCoordinator(Coordinator):
     """A coordinator whose only trainer is the member of the relationship `pool`. The clients only test."""

@@ -16,8 +16,6 @@ from roleml.library.architectures.server import Server
 from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["ARCHITECTURES", "OTHER_NAMES", "make_architecture"]
-
 ARCHITECTURES: dict[str, type[Architecture]] = {
     "server": Server,
     "hierarchy": Hierarchy,

@@ -12,8 +12,6 @@ from typing import Any
 from roleml.library.architectures.base import FEATURES, Architecture
 from roleml.library.architectures.setup import ClientNames, Setup
 
-__all__ = ["Server", "aggregator_role"]
-
 
 class Server(Architecture):
     """The tutorial's server: a coordinator, a selector, a configurator and an aggregator."""

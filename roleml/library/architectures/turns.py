@@ -13,8 +13,6 @@ from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.round import Round
 from roleml.shared.deadline import Deadline
 
-__all__ = ["Turns"]
-
 
 class Turns:
     """The open calls of a task. They outlast rounds, so the coordinator must `cancel` them after the last."""

@@ -29,8 +29,6 @@ from roleml.shared.cli import CommandLineError, RuntimeCLI
 from roleml.shared.interfaces import Runnable
 from roleml.shared.printable import printable
 
-__all__ = ["Conductor"]
-
 #: The relationship that lists the native roles of all actors that the Conductor has deployed to.
 DEPLOYED = "deployed"
 #: The longest wait until new actors are followed. If none answers, the deployment names them.

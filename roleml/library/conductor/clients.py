@@ -11,8 +11,6 @@ from typing import ClassVar
 from roleml.core.context import check_name
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["ClientNames"]
-
 
 @dataclass(frozen=True)
 class ClientNames:

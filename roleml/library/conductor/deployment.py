@@ -23,8 +23,6 @@ from roleml.library.conductor.types import RunSpec
 from roleml.names import with_released_names
 from roleml.shared.errors import RoleMLError
 
-__all__ = ["AbsentError", "Deployment", "DeploymentError", "members_of"]
-
 logger = logging.getLogger("roleml.conductor")
 
 #: The number of actors that are deployed to at the same time.

@@ -19,8 +19,6 @@ from roleml.library.conductor.helpers import (
 from roleml.library.conductor.types import RunSpec, RunSpecTemplate
 from roleml.shared.suggestions import nearest
 
-__all__ = ["RolesByActor", "expand", "outline"]
-
 logger = logging.getLogger("roleml.conductor")
 
 _ARGUMENTS = ("impl", "constructor_args")

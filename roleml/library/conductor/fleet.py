@@ -8,8 +8,6 @@ from typing import Annotated
 from roleml.core.builders.value_types import Field, Integer, Name, Number, Record
 from roleml.library.conductor.helpers import match_actors
 
-__all__ = ["FLEET", "PATTERN", "FleetOptions"]
-
 PATTERN = Name("a pattern of actor names", lambda text: match_actors((), text))
 _SECONDS = Number("a number of seconds", 0, above=True)
 

@@ -12,19 +12,6 @@ from typing import Any
 
 from roleml.shared.limits import LIMITS, check_limit
 
-__all__ = [
-    "Template",
-    "addresses_in",
-    "apply_templates",
-    "detect_templates",
-    "escaped",
-    "match_actors",
-    "one_by_one",
-    "repeated",
-    "unescaped",
-    "varies",
-]
-
 #: Returns the value of a template for the next actor on each call.
 Producer = Callable[[], Any]
 

@@ -12,8 +12,6 @@ from roleml.library.conductor.base import Conductor
 from roleml.messaging.codec import Codec
 from roleml.shared.waiting import is_clock_virtual
 
-__all__ = ["PeersConductor"]
-
 #: The interval at which the models are compared.
 LOOKS_EVERY_S = 0.5
 #: With a virtual clock, the interval doubles at this number of comparisons, and every second one is dropped.

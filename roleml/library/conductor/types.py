@@ -33,17 +33,6 @@ from roleml.shared.suggestions import did_you_mean
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath, Marks
 
-__all__ = [
-    "COUNTED_PROFILE",
-    "RUN",
-    "TEMPLATE",
-    "ProfileSpec",
-    "RunSpec",
-    "RunSpecTemplate",
-    "validate_run_spec",
-    "validate_run_spec_template",
-]
-
 
 class _Roles(MappingOf):
     """Role names to roles, whose values may contain templates."""

@@ -9,8 +9,6 @@ import numpy as np
 from roleml.library.data.data import Data
 from roleml.library.data.sources import Array
 
-__all__ = ["Baseline", "baseline_of", "rare_classes"]
-
 #: A class is rare below this share of an average class: with two classes, below 20% of the samples.
 _RARE_FRACTION = 0.4
 

@@ -6,19 +6,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator
 from typing import Any, Protocol, TypeVar, runtime_checkable
 
-__all__ = [
-    "DataBatch",
-    "DataCombiner",
-    "DataModifier",
-    "DataPoint",
-    "DataStreams",
-    "Dataset",
-    "DatasetConverter",
-    "DatasetType",
-    "IndexSampler",
-    "IterableDataset",
-]
-
 DataPoint = TypeVar("DataPoint")
 DataBatch = TypeVar("DataBatch")
 DatasetType = TypeVar("DatasetType")

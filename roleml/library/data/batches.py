@@ -23,8 +23,6 @@ from roleml.library.data.views import (
 )
 from roleml.library.models.arrays import is_tensor
 
-__all__ = ["as_labels", "combine", "in_batches", "labelled_batches", "sampler_for"]
-
 Array = npt.NDArray[Any]
 
 _parts_cache: Cache[tuple[Array, Parts]] = Cache()

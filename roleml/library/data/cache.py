@@ -13,8 +13,6 @@ from typing import Any, Generic, TypeVar
 
 from roleml.library.data.folder_layout import folders_in
 
-__all__ = ["Cache"]
-
 T = TypeVar("T")
 
 _MAX_RESULTS = 4

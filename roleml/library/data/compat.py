@@ -26,8 +26,6 @@ from roleml.library.data.strings import key_of
 from roleml.library.data.tables.source import TableSource, is_pandas_index
 from roleml.shared.named import with_objects
 
-__all__ = ["decisions_of_first_guesses"]
-
 logger = logging.getLogger("roleml.data")
 
 #: the names of the columns that were left out if their values differed

@@ -11,8 +11,6 @@ from roleml.library.data.bases import Dataset
 from roleml.library.data.templates import SimpleDataset, XYDataset
 from roleml.library.data.views import DatasetBatchView
 
-__all__ = ["CountedData", "Passes", "count_samples", "samples_in", "with_sample_counter"]
-
 
 def count_samples(data: Any) -> int | None:
     """Return the number of samples in a dataset, loader or list, or None if only reading it would tell.

@@ -20,8 +20,6 @@ from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import LABELS, Inputs, RawBatch
 from roleml.shared.errors import option_error
 
-__all__ = ["FieldLayout", "Items", "collate", "fields_of", "new_batches", "next_draws"]
-
 #: a sampler that draws each item this often in a pass is taken for endless
 _MAX_DRAWS_PER_ITEM = 100
 #: the number of passes that show which items a random sampler selects

@@ -24,8 +24,6 @@ from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import IGNORED, RawBatch
 from roleml.shared.errors import option_error
 
-__all__ = ["Datasets", "label_without_tensor"]
-
 
 def label_without_tensor(label: Any) -> Any:
     """Convert a tensor or array label to a NumPy array, or to a Python number if it is a scalar.

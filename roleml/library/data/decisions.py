@@ -21,8 +21,6 @@ import numpy as np
 
 from roleml.library.data.sources import Array
 
-__all__ = ["decisions_as_text", "decisions_from_text", "indices_as_text", "indices_from_text"]
-
 #: little-endian, so that the text means the same on every machine
 _INDEX_TYPE = "<i8"
 

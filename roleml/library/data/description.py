@@ -14,8 +14,6 @@ from roleml.library.data.strings import some
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
 
-__all__ = ["aligned", "describe", "plot"]
-
 _PURPOSES = ("to train", "to choose the model", "to test it")
 _MAX_CLIENTS = 20
 _MAX_CLASSES = 40

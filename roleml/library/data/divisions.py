@@ -15,17 +15,6 @@ from roleml.library.data.targets import Targets
 from roleml.shared.errors import option_error
 from roleml.shared.importing import load
 
-__all__ = [
-    "ClassesPerClient",
-    "Dirichlet",
-    "Division",
-    "Equal",
-    "Sizes",
-    "division_of",
-    "error_of_division",
-    "warnings_of_division",
-]
-
 
 class Division(ABC):
     """A way to divide the samples for training. Validation and test samples follow them."""

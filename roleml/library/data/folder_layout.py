@@ -9,8 +9,6 @@ from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-__all__ = ["PART_NAMES", "PlacedFile", "detect_splits", "files_in", "folders_in", "in_natural_order"]
-
 #: the names that the image folders of Hugging Face accept
 PART_NAMES = {
     **dict.fromkeys(("train", "training"), "train"),

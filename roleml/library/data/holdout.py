@@ -12,8 +12,6 @@ from roleml.library.data.partition import SPLIT_ALONE
 from roleml.library.data.sources import LEFT_OUT, Array, Source
 from roleml.shared.errors import option_error
 
-__all__ = ["NO_GROUP", "drop_samples_without_group_or_time", "group_keys", "hold_out"]
-
 NO_GROUP = 0
 
 

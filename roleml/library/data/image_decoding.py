@@ -15,8 +15,6 @@ from PIL import Image, ImageOps, TiffImagePlugin, UnidentifiedImageError
 
 from roleml.library.data.sources import Array
 
-__all__ = ["HighDepthImage", "Picture", "UnreadableError", "decode", "with_bit_depth"]
-
 #: the errors of Pillow's decoders for damaged files
 _DECODER_ERRORS = (OSError, SyntaxError, ValueError, EOFError, IndexError, struct.error)
 #: tags of TIFF 6.0

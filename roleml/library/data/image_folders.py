@@ -16,8 +16,6 @@ from roleml.library.data.sources import Piece, Source
 from roleml.library.data.strings import name_of, some
 from roleml.shared.errors import option_error
 
-__all__ = ["read_folders", "read_listed_images"]
-
 
 def read_folders(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     """Read images whose labels are the names of their folders, as in `train/north/cat/1.jpg`.

@@ -11,8 +11,6 @@ from roleml.library.data.loading import Batches, Share
 from roleml.library.data.options import Part
 from roleml.library.data.partition import check_share
 
-__all__ = ["ImageFolderDataset", "images"]
-
 
 class ImageFolderDataset(Share):
     """The images in `folder/cat/`, `folder/dog/` and so on, or the share of them that one client owns.

@@ -18,8 +18,6 @@ from roleml.library.data.object_reader import collect_batches, read_objects
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.sources import Piece, Source
 
-__all__ = ["is_leaf", "read_leaf"]
-
 
 def is_leaf(path: Path) -> bool:
     """Return True if a file begins like a JSON file of the LEAF benchmark, such as those of FEMNIST."""

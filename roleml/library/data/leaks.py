@@ -24,8 +24,6 @@ from roleml.library.data.tables.group_columns import groups_in, is_identifier_na
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
 
-__all__ = ["find_leaks"]
-
 #: the rows and the columns among which identifiers, counters and dates are looked for
 _SEARCHED_ROWS = 10_000
 _SEARCHED_COLUMNS = 60

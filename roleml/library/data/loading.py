@@ -23,8 +23,6 @@ from roleml.shared.errors import noted, option_error
 from roleml.shared.importing import load_definition
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["BatchTransform", "Batches", "Share"]
-
 
 class BatchTransform:
     """The last preprocessing steps for a batch: augmentation, other transforms, and normalisation."""

@@ -11,8 +11,6 @@ import numpy as np
 from roleml.library.data.sources import Array, extra
 from roleml.shared.errors import option_error
 
-__all__ = ["augment_with_target", "is_image_target", "misalignment_warnings"]
-
 #: the names of torchvision's transforms that move pixels
 _GEOMETRIC_TRANSFORMS = re.compile("Flip|Crop|Rotation|Affine|Perspective|Elastic|ZoomOut")
 #: these move pixels too, and refuse masks

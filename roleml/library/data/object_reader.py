@@ -22,8 +22,6 @@ from roleml.library.models.arrays import as_array
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["collect_batches", "image_column", "is_itemised", "read_objects"]
-
 
 @dataclass
 class _Samples:

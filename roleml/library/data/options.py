@@ -12,21 +12,6 @@ from roleml.shared.limits import check_limit
 from roleml.shared.options import HelpGroup, Option, declared_options
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = [
-    "DIVISION",
-    "NEW_DATA",
-    "OF_FILES",
-    "PARTS",
-    "STORED_DECISIONS",
-    "BatchOptions",
-    "DataOptions",
-    "Part",
-    "ReadOptions",
-    "Task",
-    "check_part",
-    "listed",
-]
-
 Part = Literal["train", "validation", "test"]
 Task = Literal["classification", "regression", "multilabel", "text"]
 PARTS: tuple[Part, ...] = get_args(Part)

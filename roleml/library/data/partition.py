@@ -14,21 +14,6 @@ from typing import Any, SupportsIndex
 import numpy as np
 import numpy.typing as npt
 
-__all__ = [
-    "SPLIT_ALONE",
-    "check_share",
-    "count_labels",
-    "describe_labels",
-    "generator_of",
-    "has_classes",
-    "split_alike",
-    "split_by_shards",
-    "split_dirichlet",
-    "split_evenly",
-    "split_for_clients",
-    "split_for_test",
-]
-
 Indices = npt.NDArray[np.int64]
 
 #: smaller clients are split together, or else a client with three samples would train with one

@@ -18,8 +18,6 @@ from roleml.library.data.sources import Array
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["Parts"]
-
 
 class Parts:
     """The sample indices of each split (a *part*: "train", "validation" or "test") and of each client.

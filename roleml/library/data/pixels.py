@@ -27,7 +27,6 @@ try:
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError("Pillow reads the images: install the extra 'images'") from error
 
-__all__ = ["ImageFiles", "as_pixels", "images_for_prediction", "is_image"]
 
 logger = logging.getLogger("roleml.images")
 

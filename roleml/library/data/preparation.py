@@ -23,8 +23,6 @@ from roleml.library.data.tables.inputs import Encoder
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.tables.survey import Style
 
-__all__ = ["Preparation"]
-
 logger = logging.getLogger("roleml.data")
 
 

@@ -27,8 +27,6 @@ from roleml.shared.errors import option_error
 from roleml.shared.importing import load_definition
 from roleml.shared.suggestions import did_you_mean, nearest
 
-__all__ = ["open_source"]
-
 #: the parts in a client's tuple, by its length
 _SPLITS_BY_TUPLE_LENGTH = {2: ("train", "test"), 3: ("train", "validation", "test")}
 _UNUSED_IMAGES = "the images beside the table are not used; if a column has their names, name it in 'files'"

@@ -12,8 +12,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
-__all__ = ["SHARED_DATA", "read_once"]
-
 P = ParamSpec("P")
 T = TypeVar("T")
 

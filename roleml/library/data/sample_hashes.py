@@ -18,8 +18,6 @@ from roleml.library.data.sources import Array, Source, blocks
 from roleml.library.data.strings import key_of, name_of
 from roleml.library.data.tables.source import TableSource
 
-__all__ = ["checksum", "duplicate_fraction"]
-
 #: fewer copies, as a number and as a share of the tested samples, hardly change a score
 _MIN_DUPLICATES = 3
 _MIN_DUPLICATE_FRACTION = 0.02

@@ -13,14 +13,6 @@ from typing import Any, SupportsIndex
 from roleml.core.actor import rng_state
 from roleml.library.data.bases import Dataset, IndexSampler
 
-__all__ = [
-    "BUILTIN_SAMPLERS",
-    "RandomOneOffIndexSampler",
-    "RandomReplaceIndexSampler",
-    "SequentialCycleIndexSampler",
-    "SequentialOneOffIndexSampler",
-]
-
 
 class SequentialOneOffIndexSampler(IndexSampler):
     """A sampler that reads every sample once, in the order of the dataset."""

@@ -14,8 +14,6 @@ from roleml.library.data.folder_layout import in_natural_order
 from roleml.library.data.sources import Array
 from roleml.library.data.strings import is_code, key_of, some
 
-__all__ = ["Input", "Schema", "moments"]
-
 
 @dataclass(frozen=True)
 class Input:

@@ -6,8 +6,6 @@ import logging
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 
-__all__ = ["not_warning", "told_warnings"]
-
 logger = logging.getLogger("roleml.data")
 
 _shown: list[Collection[str]] = []

@@ -13,8 +13,6 @@ from roleml.library.data.parts import Parts
 from roleml.library.data.sources import Array
 from roleml.library.floors import floors
 
-__all__ = ["apply_min_count", "refuse_column_rule", "require_client"]
-
 logger = logging.getLogger("roleml.data")
 
 

@@ -15,17 +15,6 @@ import numpy.typing as npt
 
 from roleml.library.data.options import PARTS
 
-__all__ = [
-    "LEFT_OUT",
-    "Array",
-    "Piece",
-    "Quoting",
-    "Source",
-    "SpooledArray",
-    "blocks",
-    "extra",
-]
-
 Array = npt.NDArray[Any]
 
 #: the split number of a sample that cannot be used

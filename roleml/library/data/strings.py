@@ -9,8 +9,6 @@ from typing import Any
 
 import numpy as np
 
-__all__ = ["is_code", "key_of", "name_of", "normalise_typography", "normalise_whitespace", "some"]
-
 _PLAIN_PUNCTUATION = str.maketrans("‘’“”–—", "''\"\"--")
 
 

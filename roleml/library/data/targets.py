@@ -15,8 +15,6 @@ from roleml.library.models.fields import IGNORED
 from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
 
-__all__ = ["Targets", "positions"]
-
 #: YAML reads the names yes and no as true and false
 _BOOLEAN_WORDS = {"yes": "true", "no": "false", "on": "true", "off": "false"}
 #: larger whole numbers in raw batches are not taken for classes

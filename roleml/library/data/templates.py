@@ -13,8 +13,6 @@ from roleml.library.compat import declared
 from roleml.library.data.bases import Dataset
 from roleml.library.models.arrays import is_tensor
 
-__all__ = ["SimpleDataset", "XYDataset", "reader_of"]
-
 Array = npt.NDArray[Any]
 
 

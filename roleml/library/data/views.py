@@ -24,15 +24,6 @@ from roleml.library.data.templates import XYDataset, reader_of
 from roleml.shared.errors import noted
 from roleml.shared.importing import load
 
-__all__ = [
-    "DatasetBatchView",
-    "DatasetPointView",
-    "DatasetView",
-    "DatasetViewFactory",
-    "Samples",
-    "identity",
-]
-
 
 def identity(data: Any) -> Any:
     """Return `data` itself: a modifier or combiner that does nothing."""

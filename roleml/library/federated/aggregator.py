@@ -32,8 +32,6 @@ from roleml.library.updates.merger import UnpackingMerger
 from roleml.library.updates.pipeline import Pipeline
 from roleml.shared.collections.merger import DictKeyValueMerger, as_kv_merger
 
-__all__ = ["CollectiveAggregator", "WeightedCollectiveAggregator", "objection_to_sum"]
-
 #: the channels of trainers that `aggregate` uses by default
 TRAIN, DATA_SIZE = "train", "get-data-size"
 MERGER_HINT = (

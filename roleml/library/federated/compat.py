@@ -31,16 +31,6 @@ from roleml.library.updates.pipeline import Pipeline
 from roleml.shared.shares import share_of
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = [
-    "ClientVersions",
-    "Merging",
-    "Neighbours",
-    "SummedMerging",
-    "guess_mode",
-    "mode_warning",
-    "only_in_aggregate",
-]
-
 logger = logging.getLogger("roleml.algorithms")
 
 REPORT_TIMEOUT_S = 60.0

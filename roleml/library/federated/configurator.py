@@ -11,8 +11,6 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import Service
 from roleml.library.federated.schedules import Schedule, ScheduledNumber
 
-__all__ = ["ClientConfigurator", "WarmUpClientConfigurator"]
-
 Configurations = dict[RoleInstanceID, dict[str, Any]]
 
 

@@ -30,8 +30,6 @@ from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.updates.step import Cohort
 from roleml.shared.errors import option_error
 
-__all__ = ["FLCoordinator"]
-
 #: the task of the clients
 TRAIN = "train2"
 

@@ -11,8 +11,6 @@ from roleml.library.rounds.quorum import Quorum
 from roleml.shared.deadline import Deadline
 from roleml.shared.waiting import poll_s
 
-__all__ = ["select_clients"]
-
 
 def select_clients(roles: ServerRoles, quorum: Quorum, *, waits: bool) -> list[RoleInstanceID]:
     """Let the selector draw the clients that a round still needs. If none is available, wait for one.

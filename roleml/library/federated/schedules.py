@@ -8,8 +8,6 @@ from typing import Annotated, Any
 from roleml.core.builders.value_types import FUNCTION, Anything, Either, ListOf, MappingOf, Number
 from roleml.shared.importing import load
 
-__all__ = ["Schedule", "ScheduledNumber"]
-
 _STEPS = MappingOf(Anything(), Anything(), "rounds to numbers")
 #: The annotation of an option that is a number, or a `Schedule` of numbers.
 ScheduledNumber = Annotated[Any, Either((Number(), ListOf(Number(), "numbers"), _STEPS, FUNCTION))]

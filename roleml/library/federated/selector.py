@@ -12,8 +12,6 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import Service
 from roleml.shared.shares import share_of
 
-__all__ = ["ClientSelector"]
-
 
 class ClientSelector(Role):
     """A selector that draws clients at random from the relationship `client`.

@@ -9,8 +9,6 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.library.rounds.round import Round
 
-__all__ = ["AGGREGATOR", "CONFIGURATOR", "SELECTOR", "ServerRoles"]
-
 SELECTOR, CONFIGURATOR, AGGREGATOR = "client-selector", "configurator", "aggregator"
 
 

@@ -11,8 +11,6 @@ from roleml.core.role.channels import MemberChange, MemberHandler, MemberHandler
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.shared.interfaces import Runnable
 
-__all__ = ["ClientInitiator"]
-
 
 class ClientInitiator(Role, Runnable):
     """A role that registers a role instance of this actor at the server, as soon as both actors run.

@@ -9,8 +9,6 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import Service
 from roleml.shared.interfaces import Runnable
 
-__all__ = ["ServerInitiator"]
-
 
 class ServerInitiator(Role, Runnable):
     """A role that starts a run when enough clients have registered, or when a time limit has passed.

@@ -8,8 +8,6 @@ from typing import Any, Generic, TypeVar
 
 from roleml.shared.collections.merger import KeyValueMerger
 
-__all__ = ["DefaultWeightedMerger", "WeightedMerger"]
-
 Key = TypeVar("Key")
 Value = TypeVar("Value")
 Merged = TypeVar("Merged")

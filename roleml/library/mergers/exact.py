@@ -27,8 +27,6 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-__all__ = ["ArraySum"]
-
 # The number of elements to process at a time, so that TwoSum's temporary arrays fit in the processor's cache.
 BLOCK = 1 << 14
 

@@ -19,8 +19,6 @@ from roleml.library.mergers.exact import ArraySum
 from roleml.library.models.arrays import as_array, as_like, is_tensor
 from roleml.shared.collections.merger import CumulativeValueMerger, ValueMerger
 
-__all__ = ["ArrayDictAverager", "ArrayDictCumulator", "ArrayDictSum", "WeightedArrayDictAverager"]
-
 Arrays = Mapping[str, npt.NDArray[Any]]
 Key = TypeVar("Key")
 

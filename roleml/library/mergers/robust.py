@@ -24,16 +24,6 @@ from roleml.shared.importing import as_class
 from roleml.shared.shares import share_of
 from roleml.shared.units import counted
 
-__all__ = [
-    "CoordinateMedian",
-    "Krum",
-    "MultiKrum",
-    "RobustMerger",
-    "TrimmedMean",
-    "least_models",
-    "merger_factory",
-]
-
 logger = logging.getLogger("roleml.rounds")
 
 Array = npt.NDArray[Any]

@@ -36,17 +36,6 @@ from roleml.shared.added import Added
 from roleml.shared.collections.merger import KeyValueMerger, as_kv_merger
 from roleml.shared.importing import load
 
-__all__ = [
-    "OPTIMIZERS",
-    "FedAdagrad",
-    "FedAdam",
-    "FedAvgM",
-    "FedYogi",
-    "RoundMerger",
-    "ServerOptimizer",
-    "make_optimizer",
-]
-
 Key = TypeVar("Key")
 Array = npt.NDArray[Any]
 Arrays = dict[str, Array]

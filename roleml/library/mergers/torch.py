@@ -21,13 +21,6 @@ from roleml.library.mergers.numpy import (
     require_dict,
 )
 
-__all__ = [
-    "StateDictSum",
-    "TorchStateDictAverager",
-    "TorchStateDictCumulator",
-    "WeightedTorchStateDictAverager",
-]
-
 Key = TypeVar("Key")
 
 

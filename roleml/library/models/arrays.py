@@ -10,19 +10,6 @@ import numpy.typing as npt
 
 from roleml.shared.errors import option_error
 
-__all__ = [
-    "are_distributions",
-    "as_array",
-    "as_labels",
-    "as_like",
-    "as_metrics",
-    "is_float",
-    "is_numeric",
-    "is_tensor",
-    "leaves",
-    "named",
-]
-
 
 def named(params: Any) -> Mapping[str, Any]:
     """Return a model's parameters as a mapping from names to values.

@@ -12,28 +12,6 @@ from typing import Any, Literal, Protocol, runtime_checkable
 
 from roleml.core.role.types import Stateful
 
-__all__ = [
-    "Freeable",
-    "GradientLRApplicable",
-    "GradientsApplicable",
-    "GradientsComputable",
-    "GradientsOperableModel",
-    "HookedModel",
-    "Kind",
-    "ParametersAccessible",
-    "ParametersDescribed",
-    "ParametersReadable",
-    "ParametersWriteable",
-    "PartsWriteable",
-    "Predictable",
-    "Scoring",
-    "Testable",
-    "TestableModel",
-    "Trainable",
-    "TrainableModel",
-    "can_be_put_away",
-]
-
 Kind = Literal["trained", "statistics", "other", "tied"]
 """The kind of an entry of a model's parameters: see `ParametersDescribed`."""
 

@@ -7,8 +7,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-__all__ = ["explain_errors", "label_message", "width_message"]
-
 
 def label_message(label: int, data: Any, option: str = "the size of its last layer") -> str:
     """Return the error message for a class label that is outside the range of a model's outputs.

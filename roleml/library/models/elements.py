@@ -11,8 +11,6 @@ from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
-__all__ = ["build_model", "is_instance_by_name", "with_restoring"]
-
 _RESTORING = "roleml.library.models.files.restoring"
 
 

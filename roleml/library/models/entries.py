@@ -30,8 +30,6 @@ import numpy as np
 from roleml.library.models.arrays import as_array, is_float, is_numeric, is_tensor, leaves, named
 from roleml.library.models.bases import Kind, ParametersDescribed
 
-__all__ = ["Entries", "Votes", "digest_of", "integers_in", "restore_integer_type"]
-
 
 class Entries:
     """A classification of a model's named parameters as "trained", "statistics", "other" or "tied".

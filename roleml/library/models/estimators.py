@@ -20,8 +20,6 @@ from roleml.library.models.pipelines import Steps
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
-__all__ = ["EstimatorModel", "any_classes", "load_weights", "weights_of"]
-
 _SUITABLE = (
     "use LogisticRegression, SGDClassifier, SGDRegressor, MLPClassifier or MLPRegressor, or the model 'trees'"
 )

@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-__all__ = ["IGNORED", "LABELS", "Inputs", "NamedPair", "RawBatch"]
-
 #: the label that the losses of torch ignore by default
 IGNORED = -100
 #: the usual keys of labels

@@ -14,8 +14,6 @@ from roleml.library.models.frozen import first_frozen_values
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
-__all__ = ["load_params", "model_file", "restoring"]
-
 
 def model_file(place: str | os.PathLike[str]) -> Path:
     """Return the file of saved weights: `place` itself, or the model file in the run folder `place`.

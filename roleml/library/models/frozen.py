@@ -9,8 +9,6 @@ from roleml.library.compat import declared
 from roleml.library.models.elements import is_instance_by_name
 from roleml.shared.units import some_of
 
-__all__ = ["changed_frozen_error", "first_frozen_values", "frozen_weights_of"]
-
 
 def frozen_weights_of(model: Any) -> Any:
     """Return the `FrozenWeights` object that tracks a torch model's parameters without `requires_grad`.

@@ -8,8 +8,6 @@ from pathlib import Path
 
 from roleml.shared.suggestions import nearest
 
-__all__ = ["model_name_advice"]
-
 _BUILT_IN = ("mlp", "lenet5", "trees")
 _OWN_CLASS_ADVICE = "name a class of your own, such as my_app.CNN for the class CNN in my_app.py"
 #: the families of torchvision, which takes seconds to import

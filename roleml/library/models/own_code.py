@@ -22,8 +22,6 @@ from weakref import WeakKeyDictionary
 
 import numpy as np
 
-__all__ = ["OwnCode", "contents_of", "referents_of"]
-
 #: The folders of RoleML and of Python's standard library.
 _LIBRARIES = (Path(__file__).parents[2], Path(sysconfig.get_path("stdlib")))
 #: A summary of a collection has its length, and so many of its items.

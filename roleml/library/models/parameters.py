@@ -13,16 +13,6 @@ import numpy as np
 from roleml.library.compat import declared
 from roleml.library.models.arrays import as_array, as_like, is_float, is_numeric, is_tensor, leaves, named
 
-__all__ = [
-    "apply_change",
-    "has_nan",
-    "is_unchanged",
-    "non_finite_names",
-    "size_of",
-    "validate_update",
-    "views_of",
-]
-
 
 def validate_update(update: Any, model: Any, name: str = "", *, unchecked: Collection[str] = ()) -> Any:
     """Validate a client's parameters against the server's, and return them with the server's dtypes.

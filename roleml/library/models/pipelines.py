@@ -19,8 +19,6 @@ from sklearn.preprocessing import (
     StandardScaler,
 )
 
-__all__ = ["Steps"]
-
 #: the mean and the deviation of each input of a step
 Scale = Sequence[Sequence[float]]
 

@@ -8,8 +8,6 @@ from typing import IO, Any
 import torch
 from safetensors.torch import save
 
-__all__ = ["write_safetensors"]
-
 logger = logging.getLogger("roleml.models")
 
 

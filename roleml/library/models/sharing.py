@@ -9,8 +9,6 @@ import sys
 from collections.abc import Collection
 from typing import Any, Protocol
 
-__all__ = ["Shared", "wrap_for_sharing"]
-
 
 class Shared(Protocol):
     """A model that simulated clients use in turn, with checks that no state passes between them."""

@@ -21,8 +21,6 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.data_errors import label_message, width_message
 from roleml.shared.errors import option_error
 
-__all__ = ["MLPClassifierModel"]
-
 Array = npt.NDArray[Any]
 
 EPSILON = np.finfo(np.float32).eps

@@ -18,8 +18,6 @@ from roleml.shared.deadline import Deadline
 from roleml.shared.executors import shared_pool, waiting
 from roleml.shared.waiting import poll_s
 
-__all__ = ["Peers"]
-
 #: The interval at which a waiting peer checks whether it should stop, and retries failed calls.
 LOOKS_EVERY_S = 0.5
 

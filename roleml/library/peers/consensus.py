@@ -8,8 +8,6 @@ from typing import Any
 
 import numpy as np
 
-__all__ = ["spread"]
-
 
 def spread(models: Sequence[Mapping[str, Any]]) -> float:
     """Return the root of the mean squared distance between the models and their mean, over all parameters.

@@ -24,8 +24,6 @@ from roleml.library.peers.base import Peers
 from roleml.library.peers.meeting import Arrival, Outcome, decide
 from roleml.library.peers.parts import Arrays, cut, join, mean_of, shapes_of
 
-__all__ = ["PeerGroup"]
-
 
 @dataclass
 class _Exchange:

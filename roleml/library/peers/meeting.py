@@ -10,8 +10,6 @@ from dataclasses import dataclass
 from roleml.core.context import RoleInstanceID
 from roleml.messaging.codec import register_dataclass
 
-__all__ = ["Arrival", "Outcome", "decide"]
-
 
 @register_dataclass
 @dataclass(frozen=True)

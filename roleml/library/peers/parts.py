@@ -10,8 +10,6 @@ import operator
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-__all__ = ["Arrays", "cut", "join", "mean_of", "shapes_of"]
-
 Arrays = Mapping[str, Any]
 
 

@@ -14,8 +14,6 @@ import numpy as np
 from roleml.library.data.preparation import Preparation
 from roleml.library.models.arrays import as_array
 
-__all__ = ["fingerprint", "matches"]
-
 _SAMPLES, _MOST_NUMBERS = 4, 64
 #: for the rounding of other devices and versions: a share of the outputs' range, and an amount
 _SHARE, _AMOUNT = 0.01, 0.001

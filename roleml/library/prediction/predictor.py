@@ -23,8 +23,6 @@ from roleml.library.prediction.sample_order import follows_order_of_samples
 from roleml.library.trees.forest import Forest
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["Predictor"]
-
 #: the limits for a block of samples that is prepared at once
 _BLOCK_BATCHES, _BLOCK_NUMBERS = 64, 2_000_000
 _NOT_BY_SAMPLE = (

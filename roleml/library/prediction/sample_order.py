@@ -14,8 +14,6 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.library.models.arrays import as_array
 
-__all__ = ["follows_order_of_samples"]
-
 #: the share of the largest output by which rounding may change an output, by the bytes of its type
 _ROUNDING = {2: 5e-2, 4: 1e-3}
 

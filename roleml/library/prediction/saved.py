@@ -32,16 +32,6 @@ from roleml.shared.importing import as_definition
 from roleml.shared.named import UNSAVED, Named, as_named, as_plain, with_objects
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = [
-    "MODEL_FILE",
-    "MissingCodeError",
-    "forest_in",
-    "model_fingerprint",
-    "needs_model",
-    "predictor_description",
-    "predictor_of",
-]
-
 Config = dict[str, Any]
 
 FORMAT = 1

@@ -17,8 +17,6 @@ from roleml.core.role.types import Args, Payloads
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.writers import DEFAULT_FORMATS, Writers
 
-__all__ = ["MetricsRecorder"]
-
 
 class MetricsRecorder(Role):
     """A role that records the channel `metrics` of all members of its relationship `recorded`.

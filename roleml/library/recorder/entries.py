@@ -12,22 +12,6 @@ from typing import Any, NamedTuple
 
 from roleml.core.context import RoleInstanceID
 
-__all__ = [
-    "CHOSEN_STEP",
-    "OF_THE_WORK",
-    "PARTICIPANTS",
-    "RECORD",
-    "SECONDS",
-    "STEPS",
-    "TOTAL_BYTES",
-    "TOTAL_SECONDS",
-    "Entry",
-    "RecordReader",
-    "checked_time",
-    "leading_role",
-    "read_record",
-]
-
 RECORD = "record.jsonl"
 #: Values with a meaning: the duration of a step, who took part in it, and the planned number of steps.
 SECONDS, PARTICIPANTS, STEPS = "seconds", "participants", "steps"

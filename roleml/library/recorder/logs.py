@@ -19,8 +19,6 @@ from roleml.core.role.types import Args, Payloads
 from roleml.library.recorder.entries import checked_time
 from roleml.library.recorder.writers import open_to_append
 
-__all__ = ["LOGS", "LogFile", "LogLine", "LogReader", "LogRecorder", "read_logs"]
-
 LOGS = "logs.jsonl"
 #: An actor's event channel with its log, which its native role emits.
 CHANNEL = "log"

@@ -13,8 +13,6 @@ from typing import Any
 
 from roleml.library.recorder.entries import Entry
 
-__all__ = ["MLflowWriter", "open_store"]
-
 _STATES = {"complete": "FINISHED", "interrupted": "KILLED", "failed": "FAILED"}
 _LONGEST_NAME, _LONGEST_VALUE = 250, 5000
 

@@ -9,8 +9,6 @@ import numpy as np
 
 from roleml.library.models.arrays import as_array, is_numeric, named
 
-__all__ = ["write_npz"]
-
 logger = logging.getLogger("roleml.recorder")
 
 

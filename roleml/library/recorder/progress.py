@@ -22,8 +22,6 @@ from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK, PARTICIPAN
 from roleml.shared.printable import printable
 from roleml.shared.units import duration
 
-__all__ = ["MOST_METRICS", "Member", "OnProgress", "PlainDisplay", "Progress", "Step", "Tracker", "clock"]
-
 #: The number of metrics to show. Others are in the record.
 MOST_METRICS = 3
 #: The number of last steps to remember for each role.

@@ -24,8 +24,6 @@ from roleml.library.recorder.writers import DEFAULT_FORMATS, Writers
 from roleml.shared.replacing import replace_text
 from roleml.shared.system_errors import explain, is_disk_full, require_writable
 
-__all__ = ["ACTORS", "NOT_WHOLE", "Record", "gaps_of", "reports_in"]
-
 logger = logging.getLogger("roleml.recorder")
 
 ACTORS = "actors.json"

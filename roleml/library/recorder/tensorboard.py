@@ -8,8 +8,6 @@ from typing import Any
 
 from roleml.library.recorder.entries import Entry
 
-__all__ = ["TensorBoardWriter"]
-
 
 class TensorBoardWriter:
     """A writer with one run for each role instance, so that curves of the same name are in one chart."""

@@ -9,8 +9,6 @@ from typing import Any
 
 from roleml.library.recorder.entries import Entry
 
-__all__ = ["WandbWriter"]
-
 
 class WandbWriter:
     """One run, named after the folder. Metrics are named `<actor>/<role>/<name>`, with their own steps."""

@@ -12,16 +12,6 @@ from roleml.library.recorder.entries import RECORD, Entry
 from roleml.shared.printable import write_rows
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = [
-    "DEFAULT_FORMATS",
-    "FORMATS",
-    "CSVWriter",
-    "JSONLinesWriter",
-    "Writer",
-    "Writers",
-    "open_to_append",
-]
-
 DEFAULT_FORMATS = ("jsonl", "csv")
 
 

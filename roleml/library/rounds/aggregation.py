@@ -23,8 +23,6 @@ from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
 from roleml.shared.errors import option_error
 
-__all__ = ["Aggregation", "Group"]
-
 Group = tuple[Any, Collection[RoleInstanceID]]
 """The parameters of a model, and the clients that train it."""
 

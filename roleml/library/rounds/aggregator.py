@@ -12,8 +12,6 @@ from roleml.library.mergers.robust import RobustMerger
 from roleml.library.mergers.server import ServerOptimizer
 from roleml.shared.collections.merger import as_kv_merger
 
-__all__ = ["Aggregator", "LocalAggregator"]
-
 
 class Aggregator(Protocol):
     """The merger and the server's optimiser of one round. See `CollectiveAggregator` for each method."""

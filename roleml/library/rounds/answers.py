@@ -22,8 +22,6 @@ from roleml.shared.deadline import Deadline
 from roleml.shared.executors import Instant, waiting
 from roleml.shared.waiting import poll_s
 
-__all__ = ["Answer", "Answers", "messages_for"]
-
 #: the pause before an unreachable client is called again
 ASK_AGAIN_S = 1.0
 #: A client that holds Python's lock misses its heartbeats, and is lost like a dead one. This takes longer

@@ -18,8 +18,6 @@ from roleml.library.rounds.scores import Tally
 from roleml.library.rounds.stopping import Goal
 from roleml.shared.errors import option_error
 
-__all__ = ["ALONE", "POOLED", "Baselines"]
-
 ALONE = "alone"
 """The role beside each client's trainer that trains the client's own model: see `LoneTrainer`."""
 POOLED = "pooled"

@@ -12,8 +12,6 @@ from typing import Any
 
 from roleml.library.mergers.numpy import ArrayDictSum, total_weight
 
-__all__ = ["CHANGED_FROZEN", "mean_of_changed"]
-
 CHANGED_FROZEN = "changed_frozen"
 
 

@@ -30,8 +30,6 @@ from roleml.library.rounds.unmoved import UnmovedWeights
 from roleml.shared.added import Added
 from roleml.shared.errors import option_error
 
-__all__ = ["BaseCoordinator"]
-
 
 class BaseCoordinator(Role):
     """The base class of `FLCoordinator`, and of the `Coordinator` of other architectures.

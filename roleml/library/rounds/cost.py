@@ -7,8 +7,6 @@ from typing import Any
 
 from roleml.library.recorder.entries import TOTAL_BYTES, TOTAL_SECONDS
 
-__all__ = ["Cost"]
-
 
 class Cost:
     """A running total of bytes and seconds. The `Progress` of a run is one.

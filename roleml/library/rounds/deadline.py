@@ -9,8 +9,6 @@ from typing import Literal
 
 from roleml.shared.errors import option_error
 
-__all__ = ["RoundDeadline"]
-
 #: the number of answers to keep, and the minimum number from which a deadline is learned
 REMEMBERED, NEEDED = 500, 5
 #: the ratio of the standard deviation to the median deviation, for a normal distribution

@@ -24,8 +24,6 @@ from roleml.library.rounds.uncertainty import interval_of_accuracy, intervals_of
 from roleml.library.secure.means import means_of
 from roleml.library.secure.messages import TooFewClientsError
 
-__all__ = ["Evaluation", "Measuring"]
-
 
 class Measuring:
     """The metrics of a model, with further `scores`: see `Tally`."""

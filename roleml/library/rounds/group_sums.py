@@ -12,8 +12,6 @@ from typing import Any
 
 from roleml.core.context import RoleInstanceID
 
-__all__ = ["Summable", "Summed"]
-
 
 class Summable(dict[str, Any]):
     """The payloads of requests whose updates may come back as one sum, with the `terms` of a `GroupSum`."""

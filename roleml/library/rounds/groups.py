@@ -22,8 +22,6 @@ from roleml.messaging.envelope import Failure
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.executors import Instant
 
-__all__ = ["GroupCall", "Outcome", "Placement", "by_group"]
-
 
 class Placement(dict[str, RoleInstanceID]):
     """The group trainer of each client, by the client's name. It is the `group_trainers` of a context."""

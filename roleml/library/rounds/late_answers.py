@@ -13,8 +13,6 @@ from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.round import Round
 from roleml.shared.deadline import Deadline
 
-__all__ = ["LateAnswers"]
-
 
 class LateAnswers:
     """The calls of the previous round that are still `open`."""

@@ -7,8 +7,6 @@ from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 from weakref import WeakSet
 
-__all__ = ["Lifeline"]
-
 
 class _Follower(Protocol):
     def wake(self) -> object: ...

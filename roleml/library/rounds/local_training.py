@@ -43,7 +43,6 @@ from roleml.shared.training_time import pace_training
 if TYPE_CHECKING:
     from roleml.library.models.torch.frozen import FrozenRecord
 
-__all__ = ["LocalTrainer", "Request", "load_params", "names_of", "plan_of", "trained_ahead"]
 
 trained_ahead: ContextVar[Callable[[LocalTrainer, Any, str], dict[str, Any] | None] | None] = ContextVar(
     "roleml_trained_ahead", default=None

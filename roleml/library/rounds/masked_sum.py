@@ -18,8 +18,6 @@ from roleml.library.secure.means import SAMPLES, means_of
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.secure.vector import fields_of
 
-__all__ = ["MaskedSum"]
-
 #: the number of times that a round begins, before the run fails
 ATTEMPTS = 5
 

@@ -10,8 +10,6 @@ from roleml.library.models.parameters import size_of
 from roleml.library.secure.role import HeldTerms
 from roleml.library.updates.pipeline import Pipeline
 
-__all__ = ["Memory"]
-
 
 class Memory(HeldTerms):
     """The algorithm of a trainer's last round, with its state, and the numbers that its update left out.

@@ -9,28 +9,6 @@ from typing import Any, Literal
 
 from roleml.shared.errors import option_error
 
-__all__ = [
-    "CLIENTS",
-    "DETAILS",
-    "DISTANCE",
-    "MEAN_MODEL",
-    "MODES",
-    "OWN",
-    "PREFIXES",
-    "USUAL",
-    "Mode",
-    "as_number",
-    "checked_test",
-    "failed_loss",
-    "lower_is_better",
-    "mode_of",
-    "of_part",
-    "part_of",
-    "plain_name",
-    "sample_count",
-    "summary",
-]
-
 Mode = Literal["min", "max"]
 """`min` if low values of a metric are better, as for a loss, and `max` if high values are."""
 MODES: tuple[Mode, ...] = ("min", "max")

@@ -29,8 +29,6 @@ from roleml.library.updates.pipeline import size_of_update
 from roleml.shared.errors import option_error
 from roleml.shared.units import some_of
 
-__all__ = ["PartialSum"]
-
 #: the size of one number in an exact sum
 _EXACT_BYTES = 16
 

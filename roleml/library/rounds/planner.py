@@ -7,8 +7,6 @@ from collections.abc import Iterable
 from itertools import repeat
 from typing import Any
 
-__all__ = ["FixedTrainingPlanner", "TrainingPlanner"]
-
 
 class TrainingPlanner(ABC):
     """The base class of planners, which make a plan for each call of a trainer's `train`.

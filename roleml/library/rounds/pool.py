@@ -16,8 +16,6 @@ from roleml.library.rounds.presence import CLIENT, Clients
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import option_error
 
-__all__ = ["ClientPool"]
-
 Messages = Mapping[RoleInstanceID, Message]
 
 

@@ -16,8 +16,6 @@ from roleml.shared.deadline import Deadline
 from roleml.shared.executors import waiting
 from roleml.shared.waiting import poll_s
 
-__all__ = ["CLIENT", "Clients"]
-
 CLIENT = "client"
 """The name of the relationship that lists the clients."""
 #: the time that a client has to start before a run begins without it

@@ -15,8 +15,6 @@ from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.pool import ClientPool
 from roleml.shared.deadline import Deadline
 
-__all__ = ["Quorum"]
-
 
 class Quorum:
     """The calls of one round. It ends with `enough` answers, or at the deadline if it has `at_least` some.

@@ -14,8 +14,6 @@ from roleml.library.updates.step import Cohort
 from roleml.shared.errors import option_error
 from roleml.shared.shares import share_of
 
-__all__ = ["Round", "sizes"]
-
 #: the fields of a `Round` with the clients of a sum
 _BY_CLIENT = ("asked", "answers", "late_answers", "lost", "empty", "failed")
 

@@ -19,8 +19,6 @@ from roleml.library.models.bases import Scoring
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["OF_NUMBERS", "SCORES", "Tally", "check_scores"]
-
 Array = npt.NDArray[Any]
 
 OF_NUMBERS = ("mae", "rmse", "r2")

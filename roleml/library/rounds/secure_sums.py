@@ -28,8 +28,6 @@ from roleml.library.secure.messages import (
 from roleml.library.secure.vector import BITS, Arrays, fields_of
 from roleml.shared.deadline import Deadline
 
-__all__ = ["SecureSums", "Total", "checked_receipt"]
-
 #: the task of `Summand`
 CHANNEL = "secure-sum"
 UNSIGNED = (

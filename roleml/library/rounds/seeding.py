@@ -13,8 +13,6 @@ from typing import Any
 from roleml.core.actor import rng_state
 from roleml.core.role.base import Role
 
-__all__ = ["LIKE_THE_SERVER", "seeded_training"]
-
 LIKE_THE_SERVER = {"model": "server/coordinator.model"}
 """With this as `_seeded_like`, a role's model has the same first weights as that of the classic server."""
 

@@ -24,8 +24,6 @@ from roleml.library.rounds.aggregator import Aggregator
 from roleml.library.rounds.round import Round
 from roleml.library.updates.pipeline import Pipeline
 
-__all__ = ["ServerStep"]
-
 
 class ServerStep:
     """The rules that all sums of a server share, and the step from a sum to the next model."""

@@ -26,8 +26,6 @@ from roleml.library.rounds.metrics import (
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["Best", "Goal", "Progress", "Tests", "leave_best_so_far"]
-
 Tests = Mapping[str | None, Mapping[str, Any]]
 """The tests of one model, by part and by client: `(samples, metrics, tally)`, or None within a secure sum."""
 

@@ -14,8 +14,6 @@ from typing import Any
 from roleml.library.rounds.stopping import Best, Goal, Progress, Tests
 from roleml.shared.build import build_id
 
-__all__ = ["Measurement", "StoredScores"]
-
 #: the metrics of a model, and the tests of the clients that have measured it
 Measurement = tuple[Mapping[str, Any], Tests]
 

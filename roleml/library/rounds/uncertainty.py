@@ -18,8 +18,6 @@ from roleml.library.models.bases import Scoring
 from roleml.library.rounds.scores import Array, Tally
 from roleml.shared.intervals import ENDS, SHARES, Interval, of_auc, of_mean, of_share, student
 
-__all__ = ["has_groups", "interval_of_accuracy", "intervals_of"]
-
 logger = logging.getLogger("roleml.rounds")
 
 #: the number of folds that the jackknife leaves out in turn

@@ -14,8 +14,6 @@ from roleml.library.rounds.server_step import ServerStep
 from roleml.library.updates.step import Stage
 from roleml.shared.units import some_of
 
-__all__ = ["UnmovedWeights"]
-
 #: steps for updates that may leave out the change of a whole layer
 _LOSSY = (Stage.SELECT, Stage.ROUND, Stage.SUM)
 

@@ -21,8 +21,6 @@ from roleml.library.rounds.metrics import as_number
 from roleml.library.script_clients.weights import ArrayWeights, weights_in
 from roleml.shared.errors import option_error
 
-__all__ = ["Client", "Round", "client", "rounds"]
-
 #: the environment variables with the `Client` of a script, the descriptor of its socket, and the run's seed
 CLIENT, SOCKET, SEED = "ROLEML_CLIENT", "ROLEML_SOCKET", "ROLEML_SEED"
 

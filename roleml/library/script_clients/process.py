@@ -22,8 +22,6 @@ from roleml.library.models.bases import Kind
 from roleml.library.script_clients.loop import CLIENT, SEED, SOCKET
 from roleml.shared.children import POLL_S, Children, signal_name
 
-__all__ = ["Script"]
-
 logger = logging.getLogger("roleml.scripts")
 
 #: The number of lines of a script's error output that its failure shows.

@@ -20,8 +20,6 @@ from roleml.library.rounds.round import Round
 from roleml.library.script_clients.process import Script
 from roleml.library.trainers.epoch import EpochTrainer
 
-__all__ = ["ScriptCoordinator", "ScriptTrainer", "Weights"]
-
 
 @wraps(Script, updated=())
 def _with_run_seed(*arguments: Any, **options: Any) -> Script:

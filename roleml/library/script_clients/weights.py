@@ -13,8 +13,6 @@ import numpy as np
 from roleml.library.models.arrays import as_array, is_tensor
 from roleml.library.models.bases import Kind
 
-__all__ = ["ArrayWeights", "weights_in"]
-
 #: the entry with a checksum of an estimator's classes
 CLASSES = "classes_"
 

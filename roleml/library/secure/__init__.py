@@ -18,8 +18,6 @@ clients, each one works with some neighbours only: Bell et al., "Secure Single-S
 
 from __future__ import annotations
 
-__all__ = ["KEYS", "THRESHOLD"]
-
 KEYS = "ROLEML_KEYS"
 """The environment variable with the folder of signing keys. An option could come through the broker."""
 THRESHOLD = "ROLEML_THRESHOLD"

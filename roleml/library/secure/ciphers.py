@@ -11,8 +11,6 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from roleml.library.secure.messages import ForgeryError
 
-__all__ = ["KeyPair", "mask_stream", "sealed", "unsealed"]
-
 #: Each key encrypts one message, so the nonce need not change.
 NONCE = bytes(12)
 

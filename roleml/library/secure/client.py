@@ -21,8 +21,6 @@ from roleml.library.secure.messages import (
 from roleml.library.secure.shares import new_secret, split
 from roleml.library.secure.vector import Arrays, Vector
 
-__all__ = ["ClientSide"]
-
 KEY = "the key in its name"
 
 

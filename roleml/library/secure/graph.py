@@ -10,8 +10,6 @@ from math import comb
 
 from roleml.library.secure.messages import Plan
 
-__all__ = ["Graph", "sparse_sizes"]
-
 #: Up to this number, all clients are neighbours.
 COMPLETE_UP_TO = 64
 #: A sparse graph is made for one client in 3 that leaves, and one in 10 that helps the server.

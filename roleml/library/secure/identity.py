@@ -15,8 +15,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from roleml.library.secure.messages import KEY_BYTES, ForgeryError
 from roleml.shared.text_files import read_text
 
-__all__ = ["PUBLIC", "Identity", "read_identity", "read_public", "write_keys", "write_public"]
-
 PUBLIC = "public.txt"
 
 

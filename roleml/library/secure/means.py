@@ -9,8 +9,6 @@ from typing import Any
 from roleml.library.models.arrays import as_array, is_numeric
 from roleml.library.secure.vector import LARGEST_FLOAT, Arrays
 
-__all__ = ["SAMPLES", "means_of", "metric_terms"]
-
 SAMPLES, PREFIX = "samples", "metrics."
 
 

@@ -22,22 +22,6 @@ from roleml.core.context import RoleInstanceID
 from roleml.messaging.codec import Codec, register_dataclass, register_named_tuple
 from roleml.shared.errors import RoleMLError
 
-__all__ = [
-    "KEY_BYTES",
-    "Alarm",
-    "Field",
-    "ForgeryError",
-    "Masked",
-    "Plan",
-    "PublicKeys",
-    "Receipt",
-    "TooFewClientsError",
-    "digest",
-    "least_threshold",
-    "request_digest",
-    "require_cryptography",
-]
-
 #: the size of a public key, a secret, a share and a digest
 KEY_BYTES = 32
 

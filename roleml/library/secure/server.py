@@ -19,8 +19,6 @@ from roleml.library.secure.messages import (
 from roleml.library.secure.shares import combine
 from roleml.library.secure.vector import Arrays, Vector
 
-__all__ = ["Phase", "ServerSide"]
-
 
 class Phase(NamedTuple):
     """One exchange with the clients."""

@@ -9,8 +9,6 @@ from functools import lru_cache
 
 from roleml.library.secure.messages import KEY_BYTES
 
-__all__ = ["PRIME", "combine", "new_secret", "split"]
-
 #: the largest prime that fits into 32 bytes
 PRIME = 2**256 - 189
 

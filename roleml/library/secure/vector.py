@@ -15,7 +15,6 @@ from roleml.library.secure.messages import Field
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers import CipherContext
 
-__all__ = ["BITS", "LARGEST_FLOAT", "Arrays", "Vector", "checked", "fields_of"]
 
 Arrays = dict[str, npt.NDArray[Any]]
 

@@ -10,8 +10,6 @@ import numpy as np
 
 from roleml.library.analytics.integers import Array
 
-__all__ = ["differences"]
-
 #: A smaller difference of two shares is not reported, however many rows there are.
 LEAST = 0.1
 #: the accepted probability of a finding in a study whose clients are all alike

@@ -15,8 +15,6 @@ from roleml.library.analytics.integers import MOMENTS, Array, Ask, Moments, join
 from roleml.library.analytics.search import Bins, Columns, find_values
 from roleml.library.statistics.options import StatisticsOptions
 
-__all__ = ["Figures", "Layout", "Tally", "exact_figures", "round_edges", "tallies", "tally"]
-
 #: For each column its `kind`, and its `categories` or the `edges` of its histogram. Numbers may be `whole`.
 Layout = dict[str, dict[str, Any]]
 #: the figures of a column; hidden ones are absent

@@ -15,8 +15,6 @@ import numpy as np
 from roleml.library.analytics.integers import Array
 from roleml.library.statistics.figures import Figures
 
-__all__ = ["hide_clients", "hide_groups"]
-
 #: The costs of a rectangle, beside about 1 for each visible count of a client: for each row that cannot move,
 #: for a count of all clients, and if no row can move.
 SHORTFALL, TOTAL, STUCK = 10.0, 1e6, 1e9

@@ -24,8 +24,6 @@ from roleml.library.statistics.options import StatisticsOptions
 from roleml.library.updates.accountant import required_multiplier
 from roleml.library.updates.gaussian import add_noise
 
-__all__ = ["deviation_for", "noisy_figures"]
-
 POWERS = 2.0 ** np.arange(-40, 61)
 COARSE = np.concatenate([-POWERS[::-1], [0], POWERS])
 #: A coarse bin belongs to the range if its count is so many deviations of the noise above 0.

@@ -10,8 +10,6 @@ from typing import Annotated
 from roleml.shared.errors import option_error
 from roleml.shared.options import HelpGroup, Option, declared_options
 
-__all__ = ["StatisticsOptions"]
-
 
 @dataclass(frozen=True, kw_only=True)
 class StatisticsOptions:

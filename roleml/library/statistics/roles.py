@@ -26,8 +26,6 @@ from roleml.library.statistics.noise import deviation_for, noisy_figures
 from roleml.library.statistics.options import StatisticsOptions
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["StatisticsClient", "StatisticsServer"]
-
 SHARE = "ROLEML_SHARE"
 
 

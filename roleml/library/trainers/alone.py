@@ -18,8 +18,6 @@ from roleml.library.rounds.seeding import LIKE_THE_SERVER
 from roleml.library.rounds.stopping import Best, Goal, Progress
 from roleml.library.trainers.epoch import EpochTrainer
 
-__all__ = ["LoneTrainer"]
-
 
 class LoneTrainer(EpochTrainer):
     """A trainer that runs all rounds by itself, and chooses the best of them on its `dataset_validation`."""

@@ -25,8 +25,6 @@ from roleml.library.rounds.local_training import load_params, names_of
 from roleml.library.rounds.scores import Tally
 from roleml.library.rounds.uncertainty import has_groups
 
-__all__ = ["BaseModelMaintainer"]
-
 
 class BaseModelMaintainer(Role):
     """A role that keeps a model. Only one handler uses the model at a time: each one holds `lock`.

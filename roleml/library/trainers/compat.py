@@ -11,8 +11,6 @@ from roleml.core.role.types import Args, Payloads
 from roleml.library.data.counting import count_samples
 from roleml.library.models.arrays import named
 
-__all__ = ["answer_with_own_train"]
-
 
 def answer_with_own_train(cls: type) -> None:
     """Let a new subclass answer `train2` with its `train`, if it has overridden only that."""

@@ -23,15 +23,6 @@ from roleml.library.models.torch.entry_kinds import BATCH_NORM
 from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.library.updates.gaussian import add_noise
 
-__all__ = [
-    "backward",
-    "check_model",
-    "gradients_of_records",
-    "refusal",
-    "summed_loss",
-    "train_privately",
-]
-
 
 def refusal(reason: str) -> ValueError:
     """Return the error for a model with which clipping would not bound the influence of a record."""

@@ -19,8 +19,6 @@ from roleml.library.rounds.seeding import seeded_training
 from roleml.library.trainers.base import BaseModelMaintainer
 from roleml.shared.training_time import pace_training, training_pace
 
-__all__ = ["GradientTrainer", "GradientsTrainer"]
-
 
 class GradientsTrainer(BaseModelMaintainer):
     """A trainer that computes the gradients of one batch per call, and iterates over `dataset` repeatedly."""

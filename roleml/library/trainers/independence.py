@@ -24,8 +24,6 @@ from roleml.library.models.torch.batches import as_batch, labels_for_loss
 from roleml.library.models.torch.copies import copy_module
 from roleml.library.trainers.dp_sgd import backward, gradients_of_records, refusal, summed_loss
 
-__all__ = ["check_independence"]
-
 Records = Sequence[tuple[Any, Any]]
 
 #: the number of real records in the test, and the factor of one more, which makes weak mixing visible

@@ -20,8 +20,6 @@ from roleml.library.updates.accountant import Accountant, required_multiplier
 from roleml.shared.errors import option_error
 from roleml.shared.training_time import pace_training
 
-__all__ = ["RecordTrainer"]
-
 
 class RecordTrainer(EpochTrainer):
     """A trainer of torch models that adds noise in each step, and keeps the account of its own budget.

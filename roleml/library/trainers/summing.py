@@ -18,8 +18,6 @@ from roleml.library.secure.role import KEYS, Summand
 from roleml.library.trainers.base import BaseModelMaintainer
 from roleml.library.updates.sender import Sender
 
-__all__ = ["SummingTrainer", "for_sum"]
-
 _within_sum = ContextVar("within_sum", default=False)
 
 

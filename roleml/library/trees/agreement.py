@@ -14,8 +14,6 @@ from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.problem import Problem
 from roleml.shared.errors import option_error
 
-__all__ = ["agree", "check_columns"]
-
 
 def agree(server: TableServer, options: TreeOptions, *, directly: bool) -> Problem:
     """Return the problem of the server's members. `directly` asks each one for its categories, in one call.

@@ -25,8 +25,6 @@ from roleml.library.trees.scoring import score_sums
 from roleml.library.trees.tree import Tree
 from roleml.shared.training_time import pace_training
 
-__all__ = ["TreeClient"]
-
 #: The trees of a `run` `since` some number. From 0, it also has the `problem`, `options`, `seed` and `cuts`.
 News = Mapping[str, Any]
 

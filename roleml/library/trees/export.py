@@ -13,8 +13,6 @@ import numpy as np
 from roleml.library.trees.problem import Problem
 from roleml.library.trees.tree import Node, Tree
 
-__all__ = ["from_xgboost", "to_xgboost"]
-
 NO_PARENT = 2**31 - 1
 #: the parts of a `Problem` that are attributes of the model, as JSON
 ATTRIBUTES = ("inputs", "categories", "target", "classes")

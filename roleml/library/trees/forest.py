@@ -26,8 +26,6 @@ from roleml.library.trees.export import from_xgboost, to_xgboost
 from roleml.library.trees.problem import Problem
 from roleml.library.trees.tree import Tree
 
-__all__ = ["Forest", "write_xgboost"]
-
 logger = logging.getLogger("roleml.models")
 
 

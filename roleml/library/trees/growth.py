@@ -15,8 +15,6 @@ from roleml.library.analytics.search import Bins, find_values
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.tree import Node, Tree
 
-__all__ = ["Cuts", "Growth", "Histograms", "find_cuts"]
-
 #: For each column, the thresholds between its bins, or the number of its categories.
 Cuts = Sequence[Array | int]
 #: the integer that stands for a derivative of 1

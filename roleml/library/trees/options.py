@@ -7,8 +7,6 @@ from typing import Annotated
 
 from roleml.shared.errors import option_error
 
-__all__ = ["TreeOptions"]
-
 
 @dataclass(frozen=True, kw_only=True)
 class TreeOptions:

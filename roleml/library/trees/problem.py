@@ -11,8 +11,6 @@ from roleml.library.analytics.search import Columns
 from roleml.library.trees.growth import Cuts, find_cuts
 from roleml.library.trees.options import TreeOptions
 
-__all__ = ["Problem"]
-
 
 @dataclass(frozen=True)
 class Problem:

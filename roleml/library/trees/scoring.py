@@ -11,8 +11,6 @@ from roleml.library.analytics.integers import MOMENTS, Array, Moments, joined, m
 from roleml.library.rounds.scores import SCORES, Tally
 from roleml.library.trees.problem import Problem
 
-__all__ = ["length_of", "possible_scores", "score_sums", "scores_of"]
-
 OF_NUMBERS = ("mae", "rmse", "r2")
 #: For the AUC, log-odds from -16 to 16 are counted in so many bins.
 RANKS = 4096

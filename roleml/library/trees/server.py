@@ -26,8 +26,6 @@ from roleml.library.trees.scoring import length_of, possible_scores, scores_of
 from roleml.library.trees.tree import Tree
 from roleml.shared.errors import option_error
 
-__all__ = ["TreeServer"]
-
 Scores = list[dict[str, Any]]
 
 

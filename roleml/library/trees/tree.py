@@ -9,8 +9,6 @@ import numpy as np
 
 from roleml.library.analytics.integers import Array
 
-__all__ = ["Node", "Tree"]
-
 
 @dataclass
 class Node:

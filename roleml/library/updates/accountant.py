@@ -7,8 +7,6 @@ from collections.abc import Collection, Mapping
 from functools import lru_cache
 from typing import Any
 
-__all__ = ["Accountant", "required_multiplier"]
-
 #: The resolution of privacy losses. Smaller values cost time, and change the third digit of epsilon at most.
 RESOLUTION = 1e-3
 #: With a smaller noise multiplier, epsilon is above 90. Sampling then hides little, and its calculation would

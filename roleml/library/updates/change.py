@@ -8,8 +8,6 @@ import numpy as np
 
 from roleml.library.updates.step import Array, Stage, Step, Transfer
 
-__all__ = ["Delta"]
-
 
 class Delta(Step):
     """Send how much the model has changed since the server sent it.

@@ -10,8 +10,6 @@ from roleml.library.updates.gaussian import length
 from roleml.library.updates.step import Array, Cohort, Stage, Step, Transfer
 from roleml.shared.errors import option_error
 
-__all__ = ["Clip"]
-
 #: Clipped updates are this much shorter than the limit, so that they do not exceed it after numbers were
 #: rounded to 32 bits.
 MARGIN = 1e-3

@@ -13,8 +13,6 @@ from roleml.library.models.arrays import is_float, leaves, named
 from roleml.library.models.entries import Entries
 from roleml.library.updates.layout import Array, Layout
 
-__all__ = ["trained_part"]
-
 
 def trained_part(
     row: Array, layout: Layout, untrained: Collection[str], role: Role

@@ -15,8 +15,6 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-__all__ = ["add_noise", "length"]
-
 #: the number of values to process at a time, so that temporary arrays fit in the processor's cache
 BLOCK = 1 << 16
 #: Sums are multiples of the standard deviation / 2**30, rounded to a power of two. This is too fine to matter

@@ -15,8 +15,6 @@ from roleml.library.models.bases import Kind
 from roleml.library.models.entries import Entries
 from roleml.library.models.parameters import validate_update
 
-__all__ = ["Array", "Layout"]
-
 Array = npt.NDArray[Any]
 
 

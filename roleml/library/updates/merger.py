@@ -14,8 +14,6 @@ from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
 from roleml.shared.collections.merger import KeyValueMerger, as_kv_merger
 
-__all__ = ["UnpackingMerger"]
-
 
 class UnpackingMerger(KeyValueMerger[RoleInstanceID, Any, Any]):
     """A merger that unpacks each update, and passes it on to another merger.

@@ -18,8 +18,6 @@ from roleml.library.updates.gaussian import add_noise
 from roleml.library.updates.step import Array, Cohort, Stage, Step, Transfer
 from roleml.shared.errors import option_error
 
-__all__ = ["Noise"]
-
 #: The share of the privacy loss that an adaptive clip costs. The model gets 2.6% more noise for it.
 VOTES = 0.05
 #: tolerance for rounding errors when the noise is computed from the budget

@@ -9,8 +9,6 @@ import numpy as np
 
 from roleml.library.updates.step import Array, Stage, Step, Transfer
 
-__all__ = ["Zstd"]
-
 #: Smaller arrays are left as they are.
 LEAST_BYTES = 128
 #: A higher level takes much longer, and finds nothing more in numbers.

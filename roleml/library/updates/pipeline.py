@@ -32,8 +32,6 @@ from roleml.shared.errors import option_error
 from roleml.shared.importing import as_class
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["STEPS", "Packed", "Pipeline", "StepSpec", "read_steps", "size_of_update"]
-
 logger = logging.getLogger("roleml.updates")
 
 STEPS: dict[str, type[Step]] = {

@@ -8,8 +8,6 @@ import numpy as np
 
 from roleml.library.updates.step import Array, Stage, Step, Transfer
 
-__all__ = ["Half", "Int4", "Int8"]
-
 #: the number of values that share a scale
 BLOCK = 256
 

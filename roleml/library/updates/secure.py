@@ -19,8 +19,6 @@ from roleml.library.updates.noise import Noise
 from roleml.library.updates.step import Array, Cohort, Stage, Step
 from roleml.shared.errors import option_error
 
-__all__ = ["SecureSum"]
-
 #: the least standard deviation of a client's part of the noise, in units
 UNITS_OF_NOISE = 4
 FINER = "give it more 'bits' or a smaller 'limit'"

@@ -11,8 +11,6 @@ import numpy as np
 from roleml.library.updates.step import Array, Stage, Step, Transfer
 from roleml.shared.errors import option_error
 
-__all__ = ["LowRank", "RandomK", "TopK"]
-
 #: the number of values from which the threshold of the largest ones is estimated
 SAMPLE = 1 << 14
 #: the constants of SplitMix64 (Steele, Lea, Flood, OOPSLA 2014)

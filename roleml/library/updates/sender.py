@@ -12,8 +12,6 @@ from roleml.library.floors import floors
 from roleml.library.updates.pipeline import STEPS, Pipeline, StepSpec, read_steps
 from roleml.library.updates.step import Stage
 
-__all__ = ["Sender"]
-
 
 class Sender:
     """The steps for the updates that a role sends.

@@ -21,15 +21,6 @@ from roleml.messaging.codec.registry import Decoding, Encoding, Row, Unsupported
 from roleml.messaging.exceptions import DecodeError
 from roleml.names import released_name
 
-__all__ = [
-    "CLASS_ROWS",
-    "NAMED_TUPLE",
-    "register_dataclass",
-    "register_named_tuple",
-    "row_of_class",
-    "wire_name",
-]
-
 C = TypeVar("C", bound=type[Any])
 
 # The latest class of each name: a notebook cell is run more than once.

@@ -9,8 +9,6 @@ from typing import Any
 
 from roleml.messaging.exceptions import EncodeError
 
-__all__ = ["Refused", "full_name"]
-
 
 class Refused(Exception):
     """A value cannot be sent."""

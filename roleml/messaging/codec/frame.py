@@ -15,8 +15,6 @@ from itertools import accumulate, pairwise
 
 from roleml.messaging.exceptions import DecodeError
 
-__all__ = ["Body", "huge_pages"]
-
 _MAGIC = b"RMLb"
 _VERSION = 1
 _PREFIX = struct.Struct("<4sHIQ")

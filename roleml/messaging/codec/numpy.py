@@ -11,8 +11,6 @@ import numpy as np
 from roleml.messaging.codec.registry import Decoding, Encoding, Row, Unsupported, checked_shape, shown
 from roleml.messaging.exceptions import DecodeError
 
-__all__ = ["ROWS", "row_of_type"]
-
 # byte order, kind, size, unit of time: everything but objects
 _SIMPLE = re.compile(r"[<>|][biufcmMSUV]\d{1,10}(\[\d{0,10}[A-Za-z]{1,7}\])?")
 

@@ -9,8 +9,6 @@ from typing import Any
 from roleml.messaging.codec.registry import Decoding, Encoding, Row, Unsupported
 from roleml.messaging.exceptions import DecodeError
 
-__all__ = ["ROWS"]
-
 try:
     from cloudpickle import dumps as _dumps  # also takes lambdas, and the classes of a script
 

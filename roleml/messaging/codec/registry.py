@@ -18,9 +18,6 @@ from msgpack import ExtType
 
 from roleml.messaging.exceptions import DecodeError
 
-__all__ = ["Decoding", "Encoding", "Row", "Unsupported", "checked_shape", "hashable", "paired", "shown"]
-
-
 #: A table of this many keys is always built quickly. In a larger one, at most this many may share a hash.
 MANY_KEYS, MAX_ALIKE = 1000, 100
 

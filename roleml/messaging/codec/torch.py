@@ -11,8 +11,6 @@ import torch
 from roleml.messaging.codec.registry import Decoding, Encoding, Row, Unsupported, checked_shape, shown
 from roleml.messaging.exceptions import DecodeError
 
-__all__ = ["ROWS", "row_of_type"]
-
 _DTYPES = {str(dtype): dtype for dtype in vars(torch).values() if isinstance(dtype, torch.dtype)}
 #: Types whose tensors also need a scale. Without one, they crash the process when they are used.
 _QUANTIZED = frozenset(name for name in _DTYPES if name.startswith(("torch.qint", "torch.quint")))

@@ -15,8 +15,6 @@ from roleml.messaging.codec.registry import Decoding, Encoding, Row, Unsupported
 from roleml.messaging.exceptions import DecodeError
 from roleml.shared.collections.frozen import OrderedFrozenSet
 
-__all__ = ["PLAIN", "ROW_OF_TAG", "find_row", "load_row", "pickle_row", "row_of"]
-
 
 def _state_dict_parts(value: OrderedDict[Any, Any], out: Encoding) -> Iterable[Any]:
     attributes = vars(value)

@@ -23,8 +23,6 @@ from roleml.messaging.rabbitmq.topology import Binding
 from roleml.messaging.transport import Receiver
 from roleml.shared.deadline import StopDeadline
 
-__all__ = ["Bindings", "Subscriptions"]
-
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 

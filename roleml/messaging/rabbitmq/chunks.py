@@ -34,19 +34,6 @@ try:
 except ImportError:  # not every machine has it; the checksums are the same, and take longer
     from zlib import crc32
 
-__all__ = [
-    "CHUNK_BYTES",
-    "STALLED_S",
-    "WHOLE_BYTES",
-    "Assembly",
-    "Chunks",
-    "Kept",
-    "Transfer",
-    "TransferError",
-    "Uploads",
-    "note_to",
-    "split",
-]
 
 #: RabbitMQ disconnects a receiver that needs more than 30 s for a message. 1 MiB takes 8.4 s at 1 Mbit/s.
 WHOLE_BYTES = CHUNK_BYTES = 1 << 20

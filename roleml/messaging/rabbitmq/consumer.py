@@ -27,8 +27,6 @@ from roleml.messaging.rabbitmq.steps import Steps, consume, one, together
 from roleml.messaging.rabbitmq.topology import OWN_ENDPOINT, Endpoint
 from roleml.shared.deadline import StopDeadline
 
-__all__ = ["Consumer"]
-
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 _NOTHING = Endpoint()

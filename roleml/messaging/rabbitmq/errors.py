@@ -13,23 +13,6 @@ from pika.adapters.utils.connection_workflow import AMQPConnectorException
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.url import ESCAPES, BrokerURL
 
-__all__ = [
-    "CONNECTION_ERRORS",
-    "NOT_FOUND",
-    "OWN_ERROR",
-    "PRECONDITION_FAILED",
-    "explain",
-    "explain_queue",
-    "explain_refusal",
-    "login_refused",
-    "may_pass",
-    "name_refused",
-    "name_taken",
-    "other_arguments",
-    "own_error",
-    "reply_code",
-]
-
 #: The errors of pika and the system for a connection that cannot be opened. An unknown host and a refused
 #: certificate are an `AMQPConnectorException`, which is not an `AMQPError`.
 CONNECTION_ERRORS = (pika.exceptions.AMQPError, AMQPConnectorException, OSError)

@@ -26,8 +26,6 @@ from roleml.messaging.rabbitmq.redeliveries import Ledger
 from roleml.messaging.rabbitmq.validation import Incoming, Validator
 from roleml.messaging.transport import Receiver
 
-__all__ = ["Handover"]
-
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 #: The time that a request waits for its body, before a check whether the body can still arrive.

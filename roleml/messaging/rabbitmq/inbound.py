@@ -31,8 +31,6 @@ from roleml.messaging.rabbitmq.tasks import ArrivingTasks
 from roleml.messaging.rabbitmq.validation import Delivery, Incoming, Validator
 from roleml.messaging.transport import Arriving, Receiver
 
-__all__ = ["Inbound"]
-
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 

@@ -26,21 +26,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-__all__ = [
-    "KIND",
-    "Arrived",
-    "Check",
-    "Chunk",
-    "Lost",
-    "Note",
-    "Reference",
-    "Resend",
-    "has_transfer",
-    "is_kept",
-    "note_headers",
-    "note_in",
-]
-
 #: The header ``kind`` of chunks and notes.
 KIND = "chunk"
 

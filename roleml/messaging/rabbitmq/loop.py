@@ -8,8 +8,6 @@ from collections.abc import Callable
 
 from pika.adapters.select_connection import IOLoop
 
-__all__ = ["Loop"]
-
 
 class Loop(IOLoop):
     """pika's loop. It can also write at once, and end the connection without an answer from the broker.

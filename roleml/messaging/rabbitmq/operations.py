@@ -31,8 +31,6 @@ from roleml.messaging.rabbitmq.errors import (
 from roleml.messaging.rabbitmq.steps import ChannelSteps, Steps, delete_unused
 from roleml.shared.deadline import Deadline, StopDeadline
 
-__all__ = ["Channels", "Operations", "QueueOwner"]
-
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 #: A step gets more time if more has arrived meanwhile: its answer may be behind a payload on a slow line.

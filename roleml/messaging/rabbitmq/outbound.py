@@ -27,8 +27,6 @@ from roleml.messaging.rabbitmq.validation import Incoming
 from roleml.messaging.transport import Absence, Receiver
 from roleml.shared.deadline import Deadline, StopDeadline
 
-__all__ = ["Outbound"]
-
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 #: A body for several receivers is sent separately, once for all, if this saves more than `SPARED_BYTES`. It

@@ -26,8 +26,6 @@ from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
 from roleml.messaging.rabbitmq.steps import Steps, together
 from roleml.messaging.transport import Absence, Presence, Receiver
 
-__all__ = ["MOST_QUESTIONS", "LastWills", "PresenceMonitor", "wants_reply"]
-
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 #: Delays of further pings after the first contact with an actor, or after its last will. The will may have

@@ -46,8 +46,6 @@ from roleml.messaging.rabbitmq.validation import Delivery, Incoming, Validator
 from roleml.messaging.transport import Absence, Presence, Receiver
 from roleml.shared.deadline import StopDeadline
 
-__all__ = ["Nobody", "Process", "join", "leave", "process_of"]
-
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 #: The maximum number of unacknowledged events and chunks.

@@ -15,8 +15,6 @@ import pika
 import pika.exceptions
 from pika.spec import BasicProperties
 
-__all__ = ["Properties", "PropertiesToSend"]
-
 _FLAGS, _SIZE = struct.Struct(">H"), struct.Struct(">I")
 #: the flags, and the size of the headers
 _START = struct.Struct(">HI")

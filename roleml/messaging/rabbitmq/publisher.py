@@ -19,8 +19,6 @@ from roleml.messaging.rabbitmq.properties import PropertiesToSend
 from roleml.messaging.rabbitmq.topology import CALL
 from roleml.shared.deadline import CHECK_S, Deadline, StopDeadline
 
-__all__ = ["Outgoing", "Publisher"]
-
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 

@@ -33,18 +33,6 @@ from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.publisher import Outgoing
 from roleml.messaging.rabbitmq.validation import Incoming
 
-__all__ = [
-    "KEPT_REPLIES",
-    "MAX_CRASHES",
-    "SMALL_REPLY_BYTES",
-    "Acks",
-    "Decision",
-    "Held",
-    "Ledger",
-    "Outcome",
-    "Recent",
-]
-
 #: Limits for the recorded messages, requests and tasks, each.
 REMEMBERED = 20_000
 #: Limit for the kept replies. A broker has fewer that are confirmed but not delivered.

@@ -16,8 +16,6 @@ from pika.spec import Basic
 
 from roleml.messaging.exceptions import MsgConnectionError
 
-__all__ = ["ChannelSteps", "Steps", "consume", "delete_unused", "one", "together"]
-
 #: Yields functions that begin an operation of a channel, and call their ``callback`` when the broker answers.
 Steps = Generator[Callable[..., Any], Any, None]
 ChannelSteps = Callable[[pika.channel.Channel], Steps]

@@ -39,8 +39,6 @@ from roleml.messaging.rabbitmq.outbound import Outbound
 from roleml.messaging.rabbitmq.redeliveries import Acks, Decision, Held, Ledger
 from roleml.messaging.rabbitmq.validation import Incoming
 
-__all__ = ["ArrivingTasks", "Backlog"]
-
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 #: The limit for a count in a header. AMQP could not carry the successor of the largest one.

@@ -18,44 +18,6 @@ from roleml.messaging.observers import owner_of
 from roleml.messaging.rabbitmq.headers import stamp_headers
 from roleml.messaging.rabbitmq.steps import ChannelSteps, Steps, one, together
 
-__all__ = [
-    "CALL",
-    "OWN_ENDPOINT",
-    "PRESENCE",
-    "Binding",
-    "Endpoint",
-    "bind_endpoint",
-    "bind_process",
-    "call_key",
-    "consumer_tag",
-    "dead_key",
-    "dead_queue",
-    "declare_dead_queue",
-    "declare_event",
-    "declare_inbox",
-    "declare_shared_exchanges",
-    "delete_events",
-    "event_bindings",
-    "event_exchange",
-    "filter_exchange",
-    "inbox_key",
-    "inbox_queue",
-    "is_task_key",
-    "labelled",
-    "name_exchange",
-    "presence_binding",
-    "presence_key",
-    "process_key",
-    "process_queue",
-    "request_key",
-    "request_queue",
-    "take_name",
-    "unbind_process",
-    "user_of",
-    "wills_key",
-    "wills_queue",
-]
-
 CALL = "rml.call"
 """The topic exchange for messages to one actor."""
 PRESENCE = "rml.presence"

@@ -27,8 +27,6 @@ from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.messaging.rabbitmq.validation import Validator
 from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
 
-__all__ = ["RabbitTransport"]
-
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 

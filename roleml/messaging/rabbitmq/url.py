@@ -21,8 +21,6 @@ from roleml.shared.build import build_id
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.text_files import read_text
 
-__all__ = ["ESCAPES", "BrokerURL"]
-
 #: Less than the broker's default of 60 s, so that a frozen peer is noticed within half a minute.
 HEARTBEAT_S = 8
 CONNECT_TIMEOUT_S = 10.0

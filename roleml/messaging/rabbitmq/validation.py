@@ -19,16 +19,6 @@ from roleml.messaging.rabbitmq import large_bodies, topology
 from roleml.messaging.rabbitmq.headers import PLAIN, MalformedError, envelope_of
 from roleml.shared.printable import printable
 
-__all__ = [
-    "MAX_HEADER_BYTES",
-    "MAX_MESSAGE_BYTES",
-    "Delivery",
-    "Incoming",
-    "Reason",
-    "RejectedError",
-    "Validator",
-]
-
 #: The limit of RabbitMQ 4. With RabbitMQ 3, an attacker could send messages of eight times this size.
 MAX_MESSAGE_BYTES = 16 << 20
 MAX_HEADER_BYTES = 8 << 10

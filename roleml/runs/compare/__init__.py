@@ -10,8 +10,6 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from roleml.runs.compare.table import ComparisonTable
 
-__all__ = ["compare"]
-
 
 def compare(
     *runs: Any, metrics: Sequence[str] | None = None, last: int = 1, target: float | str | None = None

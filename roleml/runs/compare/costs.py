@@ -11,19 +11,6 @@ from typing import NamedTuple
 from roleml.library.rounds.metrics import Mode
 from roleml.runs.compare.recorded_run import Curve, RecordedRun
 
-__all__ = [
-    "AXES",
-    "BYTES",
-    "ROUNDS",
-    "SECONDS",
-    "CostToTarget",
-    "Target",
-    "align_curves",
-    "cost_to_target",
-    "cumulative_cost",
-    "curve_by_cost",
-]
-
 AXES = ROUNDS, BYTES, SECONDS = "rounds", "bytes", "seconds"
 
 

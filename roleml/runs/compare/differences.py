@@ -15,17 +15,6 @@ from roleml.runs.json_values import plain
 from roleml.runs.option_facts import EXPERIMENT_ABSENT_IN_OLD_RUNS, EXPERIMENT_NOT_COMPARED
 from roleml.runs.settings import Setting
 
-__all__ = [
-    "MISSING",
-    "canonical_json",
-    "differences",
-    "differing_settings",
-    "format_distinctly",
-    "relevant_settings",
-    "shown",
-    "without_seeds",
-]
-
 #: The value of a setting that a configuration does not have.
 MISSING: Any = object()
 

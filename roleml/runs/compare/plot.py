@@ -24,8 +24,6 @@ from roleml.shared.replacing import replacing
 from roleml.shared.units import some_of
 from roleml.shared.usage import CommandError
 
-__all__ = ["figure_of", "plot"]
-
 #: colours of Okabe and Ito, which colour-blind readers can tell apart. More groups go from dark to light.
 COLORS = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#000000", "#56b4e9", "#7f7f7f")
 #: Dashes and markers tell the groups apart in grey. Their numbers have no common divisor.

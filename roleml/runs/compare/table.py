@@ -21,7 +21,6 @@ from roleml.shared.printable import printable, write_rows
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-__all__ = ["ComparisonTable", "align_columns", "to_csv", "to_latex", "to_markdown", "to_text"]
 
 _MOST_DECIMALS = 6
 #: Other numbers are written with an exponent.

@@ -13,8 +13,6 @@ from roleml.library.recorder.entries import CHOSEN_STEP, SECONDS, STEPS, Entry
 from roleml.library.recorder.progress import Progress, Tracker
 from roleml.runs.report.curves import Curve, Values, natural, with_bands
 
-__all__ = ["MOST_BARS", "Digest", "Digester", "Share", "Span"]
-
 #: The maximum number of bars in a timeline.
 MOST_BARS = 3000
 #: A round lasts from one entry with participants to the next, and this time longer.

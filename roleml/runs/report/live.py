@@ -17,8 +17,6 @@ from typing import Any
 from roleml.runs.report.data import Reader
 from roleml.runs.report.page import POLICY, html
 
-__all__ = ["LivePage"]
-
 #: The time that pages have to fetch the last state, when the run has ended. Nobody waits for a closed page.
 LAST_FETCH_S = 5.0
 

@@ -16,8 +16,6 @@ from roleml.runs.report.subject import dataset_name
 from roleml.runs.run import BEST_SO_FAR
 from roleml.shared.collections.nested import value_at
 
-__all__ = ["Result", "result_of"]
-
 #: The data of a coordinator's metrics by the start of their names, the most important first, and its element.
 _CAPTION_BY_PREFIX = {
     "test_": ("on the server's test data", "dataset"),

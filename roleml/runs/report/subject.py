@@ -11,8 +11,6 @@ from roleml.runs.options import OPTIONS
 from roleml.runs.run import Run
 from roleml.runs.settings import settings
 
-__all__ = ["dataset_name", "subject_of"]
-
 #: the options of the short form that follow each subject
 _DETAILS = {
     "model": ("model_args", "script", "start_from"),

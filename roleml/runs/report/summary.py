@@ -19,8 +19,6 @@ from roleml.runs.report.subject import subject_of
 from roleml.shared.intervals import ENDS
 from roleml.shared.units import counted, duration, size
 
-__all__ = ["by_class", "summary"]
-
 MOST_TILES = 8
 MOST_CLASSES = 50
 OPEN_WARNINGS = 2

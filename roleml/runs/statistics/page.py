@@ -9,8 +9,6 @@ from typing import Any
 
 from roleml.runs.statistics.text import cells, findings, labels, notes, shown
 
-__all__ = ["body", "page"]
-
 HERE = Path(__file__).parent
 #: the number of categories in a plot, and of clients in a table, beyond which only notable ones are shown
 MOST_CATEGORIES = 12

@@ -15,8 +15,6 @@ from roleml.runs.statistics.text import cells, findings, labels, notes, shown
 from roleml.shared.printable import printable, write_rows
 from roleml.shared.replacing import replace_text, replacing
 
-__all__ = ["Statistics"]
-
 #: the numbers of categories and of findings in the terminal
 MOST_CATEGORIES = 4
 MOST_FINDINGS = 20

@@ -10,8 +10,6 @@ from typing import Any
 
 from roleml.shared.units import counted
 
-__all__ = ["HIDDEN", "cells", "findings", "labels", "notes", "shown"]
-
 HIDDEN = "–"
 EPOCH = datetime.date(1970, 1, 1).toordinal()
 

@@ -20,8 +20,6 @@ from roleml.hosting.foreground import tell
 from roleml.hosting.processes import process_name, refuse_unreachable
 from roleml.shared.usage import CommandError
 
-__all__ = ["batch_initiate", "batch_initiate_with_profiling", "run_actors_from_cli"]
-
 Builder = type[BaseActorBuilder[Any]]
 
 

@@ -24,8 +24,6 @@ from roleml.core.actor.actor import BaseActor
 from roleml.core.builders.actor import BaseActorBuilder
 from roleml.hosting.foreground import FAILED, run_gracefully, tell
 
-__all__ = ["run_actor", "run_actor_from_cli", "run_actor_gracefully", "run_actor_with_profiling"]
-
 Builder = type[BaseActorBuilder[Any]]
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, TypeVar, overload
 
-__all__ = ["OrderedFrozenSet"]
-
 T_co = TypeVar("T_co", covariant=True)
 
 

@@ -9,19 +9,6 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import Any, Generic, TypeVar
 
-__all__ = [
-    "CumulativeAddingValueMerger",
-    "CumulativeValueMerger",
-    "DictKeyValueMerger",
-    "KeyAgnosticKeyValueMerger",
-    "KeyValueMerger",
-    "ListValueMerger",
-    "MergedValue",
-    "ValueMerger",
-    "as_kv_merger",
-    "make_kv_merger",
-]
-
 Key = TypeVar("Key")
 Value = TypeVar("Value")
 MergedValue = TypeVar("MergedValue")

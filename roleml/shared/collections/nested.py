@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-__all__ = ["value_at"]
-
 
 def value_at(value: Any, *keys: str) -> Any:
     """Return the value in nested mappings, or None if a key is missing."""

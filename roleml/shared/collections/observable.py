@@ -7,8 +7,6 @@ import threading
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
-__all__ = ["ObservableTable"]
-
 Listener = TypeVar("Listener", bound=Callable[..., Any])
 Table = TypeVar("Table", bound="ObservableTable[Any]")
 

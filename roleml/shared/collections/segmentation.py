@@ -6,8 +6,6 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Generic, TypeVar
 
-__all__ = ["SegmentedList"]
-
 T = TypeVar("T")
 
 

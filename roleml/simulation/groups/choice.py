@@ -27,8 +27,6 @@ from roleml.shared.interfaces import Runnable
 from roleml.simulation.groups.division import divide
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE
 
-__all__ = ["Grouping", "choose_groups", "is_passive_role"]
-
 #: Keys of an actor that mean nothing to a client without one.
 _OF_ACTORS = ("log_file_path", "tracing", "handshakes", "handwaves")
 

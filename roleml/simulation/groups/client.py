@@ -32,8 +32,6 @@ from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
 from roleml.simulation.groups.lending import Borrower, Lender
 
-__all__ = ["Call", "Client", "Surroundings"]
-
 T = TypeVar("T")
 
 

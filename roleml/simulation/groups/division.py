@@ -5,8 +5,6 @@ from __future__ import annotations
 import heapq
 from collections.abc import Mapping, Sequence
 
-__all__ = ["divide"]
-
 
 def divide(clients: Sequence[str], number: int, samples: Mapping[str, int]) -> list[list[str]]:
     """Return this number of groups, each with its clients in their order. Without `samples`, deal them.

@@ -21,7 +21,6 @@ from roleml.library.compat import declared
 if TYPE_CHECKING:
     from roleml.library.models.sharing import Shared
 
-__all__ = ["Borrower", "Lender"]
 
 #: So many clients make their own model first, to find out whether new models differ in more than weights.
 COMPARED = 8

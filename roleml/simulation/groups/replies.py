@@ -13,8 +13,6 @@ from roleml.simulation.groups.work import Reply
 if TYPE_CHECKING:
     from roleml.simulation.groups.summing import GroupSum
 
-__all__ = ["Replies"]
-
 
 class Replies:
     """The content of the replies to one call. An outcome whose update is in a sum waits for the last one.

@@ -34,7 +34,6 @@ from roleml.simulation.groups.client import Call, Client
 if TYPE_CHECKING:
     from roleml.library.models.torch.stacking import Epoch, Stacker, Weights
 
-__all__ = ["Stacks"]
 
 logger = logging.getLogger("roleml.simulation")
 

@@ -20,8 +20,6 @@ from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import EncodeError
 from roleml.simulation.groups.client import Client
 
-__all__ = ["State", "States", "checkpoint_of", "restore"]
-
 #: The limit for a state without checkpoints. That of a generator which shuffles has about 3,000 bytes.
 MOST_BYTES = 32_000
 

@@ -21,8 +21,6 @@ from roleml.library.rounds.server_step import ServerStep
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
 
-__all__ = ["GroupSum"]
-
 
 class GroupSum(PartialSum):
     """The updates for one model, with the checks of the server. Several threads may `take` answers.

@@ -20,7 +20,6 @@ from roleml.simulation.groups.work import Work
 if TYPE_CHECKING:
     from roleml.simulation.groups.stacked import Stacks
 
-__all__ = ["CLIENTS", "FEW", "GROUPS", "ROLE", "GroupTrainer"]
 
 #: The name of the role in the actor of a group.
 ROLE = "trainer"

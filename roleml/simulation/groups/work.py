@@ -20,7 +20,6 @@ from roleml.simulation.groups.client import Call, Client
 if TYPE_CHECKING:
     from roleml.simulation.groups.stacked import Stacks
 
-__all__ = ["Reply", "Work"]
 
 #: For each client: its actor and role, the result of its task, and the parts of its `Failure` or None.
 Reply = list[tuple[str, str, Any, Any]]

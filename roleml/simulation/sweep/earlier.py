@@ -15,8 +15,6 @@ from roleml.shared.named import UNSAVED
 from roleml.shared.usage import CommandError
 from roleml.simulation.launching import read_experiment
 
-__all__ = ["experiment_of_run"]
-
 
 def experiment_of_run(path: str, **changes: Any) -> Experiment:
     """Work like `read_experiment` for the folder of a run. Keep the short form, if the run had one."""

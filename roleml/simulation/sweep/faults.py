@@ -15,8 +15,6 @@ from roleml.shared.units import counted
 from roleml.simulation.sweep.plan import PlannedRun
 from roleml.simulation.sweep.pool import reason
 
-__all__ = ["FAILED", "Fault", "complete_list", "faults_of", "short_list"]
-
 #: The file in the folder of a sweep that has the `complete_list`.
 FAILED = "failed.txt"
 #: The limits of the `short_list`: its faults, and the lines, commands and seeds of each.

@@ -14,8 +14,6 @@ from roleml.runs.finding import find_folder
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
 
-__all__ = ["SWEEP", "SweepOptions", "find_config", "read_sweep"]
-
 
 @dataclass(frozen=True)
 class SweepOptions:

@@ -34,8 +34,6 @@ from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml, save_yaml
 from roleml.simulation.sweep.search import random_combinations
 
-__all__ = ["PlannedRun", "columns_of", "continuing", "incomparable", "number_of_runs", "planned"]
-
 #: A string that no other value is shown as, and that is unique in file systems that ignore case.
 _WORD = re.compile(r"(?!(true|false|none|inf|nan)$)[a-z][a-z0-9_.-]*")
 #: The end of the name of a folder that a repetition of its run has replaced: see `set_aside`.

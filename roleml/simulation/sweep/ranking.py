@@ -15,8 +15,6 @@ from roleml.shared.usage import CommandError
 from roleml.simulation.sweep.plan import PlannedRun
 from roleml.simulation.sweep.search import MedianRule, require_optuna
 
-__all__ = ["EarlyEnd", "best_of", "refuse_test_metric"]
-
 
 def refuse_test_metric(metric: str | None) -> None:
     """Raise CommandError if settings would be chosen on the test data."""

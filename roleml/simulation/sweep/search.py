@@ -10,8 +10,6 @@ from roleml.library.rounds.metrics import Mode
 from roleml.runs.compare.differences import canonical_json
 from roleml.shared.usage import CommandError
 
-__all__ = ["MedianRule", "random_combinations", "require_optuna"]
-
 #: No run ends early before this many are complete.
 LEAST_COMPLETE = 3
 #: The draws for each wanted combination, after which no new one is expected.

@@ -41,7 +41,6 @@ from roleml.simulation.workers import EXIT_S, LAST_S, WorkerEndedError, ending
 if TYPE_CHECKING:
     from roleml.simulation.virtual.copies import Copies
 
-__all__ = ["require_clock", "run_virtually", "suggestion"]
 
 logger = logging.getLogger("roleml.simulation")
 

@@ -22,8 +22,6 @@ import cloudpickle
 from roleml.messaging.codec.classes import register_dataclass, register_named_tuple, row_of_class
 from roleml.shared.named import Named, for_pickling
 
-__all__ = ["Copies"]
-
 
 class Copies:
     """The classes that have been copied. The caller packs and unpacks first and last, the process between."""

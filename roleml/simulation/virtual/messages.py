@@ -8,8 +8,6 @@ from typing import NamedTuple
 
 from roleml.experiments.experiment import Experiment
 
-__all__ = ["News", "Setup"]
-
 
 class Setup(NamedTuple):
     """The first message to the process, except for the folders of the application."""

@@ -30,8 +30,6 @@ from roleml.simulation.worker import leave, portable_error
 from roleml.virtual.outside import refuse_outside
 from roleml.virtual.world import World
 
-__all__ = ["serve"]
-
 NO_PRIVACY = "with 'seeded_noise', the noise follows the seed: the model has no privacy, whatever its epsilon"
 
 

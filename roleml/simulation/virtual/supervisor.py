@@ -23,8 +23,6 @@ from roleml.virtual.loop import TURN_S
 from roleml.virtual.watchdog import Stall, watch
 from roleml.virtual.world import World
 
-__all__ = ["Halt", "Supervisor"]
-
 logger = logging.getLogger("roleml.simulation")
 
 #: The processor time of one turn after which a note says who computes.

@@ -21,8 +21,6 @@ from roleml.shared.units import some_of
 from roleml.simulation.hosts import Hosts
 from roleml.virtual.locks import HeldLock
 
-__all__ = ["describe_turn", "describe_waits"]
-
 T = TypeVar("T")
 
 #: The number of different waits that an error lists.

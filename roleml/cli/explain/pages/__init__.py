@@ -8,8 +8,6 @@ from __future__ import annotations
 from functools import cache
 from importlib.resources import files
 
-__all__ = ["codes", "file_name", "page", "title"]
-
 
 @cache
 def _files() -> dict[str, str]:

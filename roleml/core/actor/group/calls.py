@@ -30,8 +30,6 @@ from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import Instant, waiting
 
-__all__ = ["GroupCalls", "GroupMode"]
-
 logger = logging.getLogger("roleml.managers.group")
 
 GroupMode = Literal["parallel", "sequential", "disabled"]

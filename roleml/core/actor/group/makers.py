@@ -8,8 +8,6 @@ from collections.abc import Iterable
 from roleml.core.context import Context, RoleInstanceID, as_instance
 from roleml.shared.collections.frozen import OrderedFrozenSet
 
-__all__ = ["ActorGroup", "Relationship", "RoleInstances"]
-
 
 class ActorGroup(ABC):
     """Base class of objects that determine the members of a group."""

@@ -16,8 +16,6 @@ from roleml.core.role.types import (
     TaskInvocation,
 )
 
-__all__ = ["Partner"]
-
 
 class Partner(PluginAttribute):
     """An attribute of a role that represents the members of one of its relationships.

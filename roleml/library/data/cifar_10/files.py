@@ -9,8 +9,6 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-__all__ = ["load_array_from_files", "rows_to_images", "unpickle"]
-
 
 def unpickle(file: str | os.PathLike[str]) -> tuple[npt.NDArray[np.uint8], list[int]]:
     """Return the rows, of shape `(n, 3072)`, and the labels of an original file, such as `data_batch_1`.

@@ -10,8 +10,6 @@ import torch
 from roleml.library.data.batches import as_labels
 from roleml.library.data.templates import XYDataset
 
-__all__ = ["combine", "transform_torch"]
-
 
 def transform_torch(dataset: XYDataset) -> XYDataset:
     """Convert each image to a float tensor `(3, 32, 32)` with values from -1 to 1. Labels are not changed."""

@@ -22,8 +22,6 @@ from roleml.library.data.cifar_10.files import (
 from roleml.library.data.reading import read_once
 from roleml.library.data.templates import XYDataset
 
-__all__ = ["CiFar10Dataset", "CiFar10SlicedDataset"]
-
 TRAINING_FILES = tuple(f"data_batch_{number}" for number in range(1, 6))
 
 

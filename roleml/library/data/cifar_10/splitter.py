@@ -18,8 +18,6 @@ from roleml.library.data.cifar_10.files import rows_to_images, unpickle
 from roleml.library.data.cifar_10.impl import TRAINING_FILES, CiFar10Dataset
 from roleml.library.data.partition import split_by_shards, split_dirichlet, split_evenly
 
-__all__ = ["slice_cifar_10_dataset", "slice_cifar_10_dataset_from_cli", "split_cifar_10_dataset"]
-
 
 def slice_cifar_10_dataset(
     root: str | os.PathLike[str], output_path: str | os.PathLike[str], parts: int = 2

@@ -11,16 +11,6 @@ import numpy as np
 from roleml.library.data.sources import Array
 from roleml.library.data.tables.values import UNKNOWN, TypedNumber
 
-__all__ = [
-    "SAMPLE_SIZE",
-    "Cells",
-    "Numbers",
-    "Words",
-    "find_unambiguous_decimal",
-    "parse_column",
-    "parse_floats",
-]
-
 #: the number of cells that show which conversion is worth trying
 SAMPLE_SIZE = 40
 #: A column with at most so many different cells may have categories, even if most of them are numbers.

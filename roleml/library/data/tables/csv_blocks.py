@@ -16,8 +16,6 @@ import numpy as np
 from roleml.library.data.sources import Array
 from roleml.library.data.tables.cells import SAMPLE_SIZE, Cells, Numbers, Words, find_unambiguous_decimal
 
-__all__ = ["read_block"]
-
 #: In fewer lines, the work for each column outweighs the gain.
 _MIN_LINES = 20
 

@@ -24,8 +24,6 @@ from roleml.library.data.tables.values import is_number_or_date
 from roleml.shared.errors import option_error
 from roleml.shared.limits import LIMITS, check_limit
 
-__all__ = ["TextFile", "read_delimited"]
-
 _BYTE_ORDER_MARKS = {
     codecs.BOM_UTF32_LE: "utf-32",
     codecs.BOM_UTF32_BE: "utf-32",

@@ -35,18 +35,6 @@ from roleml.library.data.tables.progress import Progress
 from roleml.library.data.tables.values import TypedNumber
 from roleml.library.data.tables.workbook import sheet_rows
 
-__all__ = [
-    "FORMATS",
-    "as_cell",
-    "as_rows",
-    "columns_of",
-    "grid_of",
-    "has_images",
-    "is_frame",
-    "suffix_of",
-    "with_index",
-]
-
 _NUMBER_TYPES = (float, int, np.floating, np.integer, Decimal)
 
 

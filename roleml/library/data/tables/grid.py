@@ -21,18 +21,6 @@ from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
 from roleml.shared.text_files import TOTAL
 
-__all__ = [
-    "Block",
-    "Body",
-    "Chunk",
-    "Grid",
-    "Rows",
-    "check_size",
-    "chunk_rows",
-    "grid_of_rows",
-    "unique_names",
-]
-
 #: the number of a line, and its cells
 Row = tuple[int, list[str]]
 Rows = Generator[Row, None, None]

@@ -16,8 +16,6 @@ from roleml.library.data.tables.grid import Grid
 from roleml.library.data.tables.table import Table
 from roleml.shared.errors import option_error
 
-__all__ = ["groups_in", "is_identifier_name", "repeating_identifiers", "times_in"]
-
 _ENTITY = re.compile(
     r"(.* )?(id|uid|uuid|guid|pid|mrn)|id .*|(patient|subject|participant|person|individual|user|customer|"
     r"client|account|household|student|speaker|author|driver|animal|device|machine|session|case|firm|company)"

@@ -16,8 +16,6 @@ from roleml.library.data.targets import positions
 from roleml.library.floors import floors
 from roleml.shared.limits import check_limit
 
-__all__ = ["Encoder", "describe_input_columns"]
-
 
 def describe_input_columns(source: TableSource, train: Array, options: ReadOptions) -> list[Input]:
     """Return the type of each input column of a table, with its categories, or its mean and standard

@@ -9,8 +9,6 @@ from typing import Any
 
 from roleml.library.data.tables.delimited import TextFile
 
-__all__ = ["Records", "flatten_record", "json_records"]
-
 #: the number of each row, and its values by column
 Records = Iterator[tuple[int, Mapping[str, Any]]]
 

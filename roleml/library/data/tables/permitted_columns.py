@@ -14,8 +14,6 @@ from roleml.library.data.tables.formats import grid_of
 from roleml.library.data.tables.grid import Grid
 from roleml.library.floors import floors, headings
 
-__all__ = ["permitted_grid"]
-
 
 def permitted_grid(piece: Piece, options: ReadOptions) -> Grid:
     """Open the table in `piece`, and return its cells without the columns that the site's privacy rules

@@ -5,8 +5,6 @@ from __future__ import annotations
 import logging
 import time
 
-__all__ = ["Progress"]
-
 logger = logging.getLogger("roleml.data.progress")
 
 #: the time before the first report, and between two reports

@@ -16,8 +16,6 @@ from roleml.library.data.tables.table import Table
 from roleml.library.data.targets import positions
 from roleml.shared.errors import option_error
 
-__all__ = ["rename", "rename_hints"]
-
 
 def rename(grids: Sequence[Grid], given: Mapping[Any, Any]) -> list[str]:
     """Apply the option `rename`, such as `{"Gender": "Sex", "Sex": {"female": "F"}}`, to tables in place.

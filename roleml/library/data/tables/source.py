@@ -23,8 +23,6 @@ from roleml.library.data.tables.table import Table, unify_column_names
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["IMAGE_SUFFIXES", "TARGETS", "TableSource", "is_pandas_index", "read_tables"]
-
 IMAGE_SUFFIXES = tuple(".jpg .jpeg .jfif .png .tif .tiff .bmp .gif .webp .pgm .ppm .jp2 .avif".split())
 #: the usual names of a target
 TARGETS = ("target", "label", "labels", "class")

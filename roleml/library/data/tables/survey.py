@@ -32,8 +32,6 @@ from roleml.library.data.tables.values import (
     parse_number,
 )
 
-__all__ = ["ColumnSurvey", "Style", "infer_column_type"]
-
 #: How a column is written: its `decimal` sign, the order of its `dates`, and its `unit`, which may be empty.
 #: A key is absent if the table does not tell.
 Style = dict[str, str]

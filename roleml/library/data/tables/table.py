@@ -21,8 +21,6 @@ from roleml.library.data.tables.progress import Progress
 from roleml.library.data.tables.survey import ColumnSurvey, Style, infer_column_type
 from roleml.library.data.tables.values import MISSING, is_number_or_date
 
-__all__ = ["Column", "Table", "unify_column_names"]
-
 
 @dataclass
 class Column:

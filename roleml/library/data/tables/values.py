@@ -11,18 +11,6 @@ import numpy as np
 
 from roleml.library.data.sources import Array
 
-__all__ = [
-    "MISSING",
-    "UNKNOWN",
-    "Percent",
-    "TypedNumber",
-    "is_number_or_date",
-    "may_be_value",
-    "parse_date",
-    "parse_iso_dates",
-    "parse_number",
-]
-
 #: missing values in any column, in lower case
 MISSING = frozenset(
     {"", *"n/a n.a. <na> nan nat null ? \\n #n/a #na #nv #div/0! #value! #ref! #name? #num! #null!".split()}

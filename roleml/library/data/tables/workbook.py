@@ -20,8 +20,6 @@ from roleml.library.data.strings import name_of, some
 from roleml.library.data.tables.values import Percent
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = ["sheet_rows"]
-
 #: A cell with only a format, and a row without cells. Those without an address keep the place of the next.
 _EMPTY_CELL = re.compile(rb'<(?:\w+:)?c r="[^>]*(?:/>|></(?:\w+:)?c>)')
 _EMPTY_ROW = re.compile(rb'<(?:\w+:)?row r="[^>]*(?:/>|></(?:\w+:)?row>)')

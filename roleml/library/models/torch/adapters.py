@@ -9,8 +9,6 @@ import torch
 from peft.utils import ModulesToSaveWrapper
 from torch import nn
 
-__all__ = ["add_missing_layers", "save_statistics", "train_in_float32"]
-
 
 def train_in_float32(module: nn.Module) -> None:
     """Convert the trained layers that have float16 to float32. Their outputs stay float16.

@@ -7,8 +7,6 @@ from typing import NamedTuple
 import torch
 from torch import nn
 
-__all__ = ["Alias", "address_of", "aliased_ids", "aliases_in"]
-
 
 class Alias(NamedTuple):
     """A layer's parameter, buffer or attribute that is a view of another parameter or buffer."""

@@ -8,8 +8,6 @@ import torch
 from torch import nn
 from torch.optim import Optimizer
 
-__all__ = ["default_xy_apply_gradients"]
-
 
 def default_xy_apply_gradients(
     module: nn.Module, optimizer: Optimizer, gradients: Sequence[torch.Tensor]

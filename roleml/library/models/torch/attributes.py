@@ -20,8 +20,6 @@ from roleml.core.logs import warn_once
 from roleml.messaging.codec import Codec
 from roleml.messaging.exceptions import EncodeError
 
-__all__ = ["Part", "deep_copy", "parts_in", "restore", "save"]
-
 logger = logging.getLogger("roleml.models")
 
 #: Methods that read and replace a state: of schedulers and modules, of torch's generators, and of `Random`.

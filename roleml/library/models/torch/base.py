@@ -29,8 +29,6 @@ from roleml.library.models.torch.normalisation import fixed_buffers
 from roleml.library.models.torch.step_hooks import StepHooks
 from roleml.shared.suggestions import nearest
 
-__all__ = ["SimpleTorchModel", "warn_of_misspelt"]
-
 logger = logging.getLogger("roleml.models")
 
 # torch has one random generator per process, so models with a seed are built one after the other

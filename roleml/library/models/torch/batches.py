@@ -14,20 +14,6 @@ from torch.overrides import TorchFunctionMode
 from roleml.core.logs import warn_once
 from roleml.library.models.torch.normalisation import outputs_of
 
-__all__ = [
-    "CLASS_LOSSES",
-    "ELEMENTWISE_LOSSES",
-    "THRESHOLDS",
-    "BroadcastWatch",
-    "MeanLoss",
-    "as_batch",
-    "clear_gradients",
-    "computes_ahead",
-    "count_correct",
-    "labels_for_loss",
-    "loss_of",
-]
-
 logger = logging.getLogger("roleml.models")
 
 Batch = tuple[torch.Tensor, torch.Tensor]

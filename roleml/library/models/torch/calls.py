@@ -13,20 +13,6 @@ from torch import nn
 from roleml.library.models.fields import LABELS, Inputs, NamedPair, RawBatch
 from roleml.library.models.torch.batches import CLASS_LOSSES, ELEMENTWISE_LOSSES, as_batch, labels_for_loss
 
-__all__ = [
-    "WHOLE_BATCH_NAMES",
-    "CallSignature",
-    "OwnLoss",
-    "batch_to_device",
-    "call_loss",
-    "call_module",
-    "computing_loss",
-    "is_builtin_loss",
-    "loss_in_outputs",
-    "prediction_in",
-    "unpack_batch",
-]
-
 #: the usual names of a parameter that takes all inputs in one dict
 WHOLE_BATCH_NAMES = ("batch", "inputs", "features", "sample", "data")
 

@@ -18,13 +18,6 @@ from roleml.library.models.torch.compute_gradients import (
 from roleml.library.models.torch.test import default_xy_scores, default_xy_test
 from roleml.library.models.torch.train import default_xy_train
 
-__all__ = [
-    "SimpleTorchGradientsOperableModel",
-    "SimpleTorchXYModel",
-    "SimpleTorchXYTestableModel",
-    "SimpleTorchXYTrainableModel",
-]
-
 Batch = tuple[torch.Tensor, torch.Tensor]
 
 

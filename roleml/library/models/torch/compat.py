@@ -9,8 +9,6 @@ from torch import nn
 from roleml.library.models.torch.stacking import is_large
 from roleml.library.models.torch.train import default_xy_train
 
-__all__ = ["Batching", "batching", "pays"]
-
 
 def pays(module: nn.Module) -> bool:
     """Tell whether a module is small enough that training many copies as one computation is faster."""

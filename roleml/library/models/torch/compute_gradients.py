@@ -8,8 +8,6 @@ from torch.optim import Optimizer
 
 from roleml.library.models.torch.batches import as_batch, loss_of
 
-__all__ = ["default_xy_compute_gradients", "default_xy_compute_gradients_impl", "retrieve_gradients"]
-
 
 def default_xy_compute_gradients(
     module: nn.Module,

@@ -25,8 +25,6 @@ from roleml.library.models.torch.hooks import tensor_hooks
 from roleml.shared.errors import option_error
 from roleml.shared.named import for_pickling
 
-__all__ = ["copy_error", "copy_module", "first_difference", "have_common_state"]
-
 T = TypeVar("T")
 
 #: Reading the hooks of a tensor adds one for a moment, and several clients may copy one module at once.

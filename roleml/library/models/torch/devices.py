@@ -18,9 +18,6 @@ from torch.optim import Optimizer
 
 from roleml.core.logs import warn_once
 
-__all__ = ["check_devices", "choose_device", "move"]
-
-
 logger = logging.getLogger("roleml.models")
 
 #: Types of devices whose presence torch can check by itself. Others, such as `xla`, are used as configured.

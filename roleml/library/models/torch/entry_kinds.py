@@ -11,8 +11,6 @@ from torch import Tensor, nn
 from roleml.library.models.bases import Kind
 from roleml.library.models.torch.memory import is_extra
 
-__all__ = ["Origin", "module_kinds", "modules_of", "origins"]
-
 BATCH_NORM = (nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d, nn.SyncBatchNorm)
 
 

@@ -11,8 +11,6 @@ from torch.optim.sgd import sgd
 
 from roleml.library.models.torch.hooks import hooks_at, step_hooks
 
-__all__ = ["fast_step_function", "has_plain_step"]
-
 #: The options of SGD that define its step, and those that only choose an implementation.
 FORMULA = frozenset({"lr", "momentum", "dampening", "weight_decay", "nesterov", "maximize"})
 VARIANTS = frozenset({"foreach", "fused", "differentiable"})

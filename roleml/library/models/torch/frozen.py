@@ -12,8 +12,6 @@ import torch
 from torch import nn
 from torch.optim import Optimizer
 
-__all__ = ["FrozenRecord", "FrozenWeights", "checksum", "training_unfrozen"]
-
 #: the number of bytes that `checksum` adds up to one number
 _BLOCK_BYTES = 4096
 

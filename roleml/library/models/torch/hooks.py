@@ -13,8 +13,6 @@ from torch import nn
 from torch.optim import Optimizer
 from torch.utils.hooks import RemovableHandle
 
-__all__ = ["hooks_at", "layer_has_hooks", "step_hooks", "tensor_hooks"]
-
 #: If torch does not tell the hooks, there may be some.
 _UNKNOWN = (None,)
 

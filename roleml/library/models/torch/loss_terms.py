@@ -11,8 +11,6 @@ from torch.optim import Optimizer
 
 from roleml.shared.errors import option_error
 
-__all__ = ["add_gradients", "backward", "expecting_term"]
-
 _expecting: WeakSet[Optimizer] = WeakSet()
 
 

@@ -14,15 +14,6 @@ from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
 
-__all__ = [
-    "LOSSES",
-    "OWN_LOSS",
-    "CrossEntropyOfProbabilities",
-    "build_loss",
-    "default_loss_name",
-    "resolve_option",
-]
-
 #: the name for the loss that a module computes itself
 OWN_LOSS = "own"
 LOSSES: dict[str, type[nn.Module]] = {

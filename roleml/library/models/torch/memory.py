@@ -11,8 +11,6 @@ from torch.optim.swa_utils import AveragedModel
 
 from roleml.library.models.torch.aliases import aliased_ids
 
-__all__ = ["FreeableModel", "is_extra"]
-
 
 class FreeableModel:
     """A model that can free the memory of its module, of its optimisers, and of averaged copies."""

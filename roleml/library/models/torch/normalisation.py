@@ -12,8 +12,6 @@ from torch import nn
 
 from roleml.library.models.torch.entry_kinds import BATCH_NORM, modules_of
 
-__all__ = ["fixed_buffers", "fixed_statistics_of", "norms_of_one", "outputs_of"]
-
 Batch = tuple[torch.Tensor, torch.Tensor]
 BatchNorm = nn.BatchNorm1d | nn.BatchNorm2d | nn.BatchNorm3d | nn.SyncBatchNorm
 

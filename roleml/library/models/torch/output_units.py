@@ -14,8 +14,6 @@ from torch import nn
 from roleml.library.models.torch.trial import FAILURES, eager_mode
 from roleml.library.models.torch.wrapped import ModuleModel
 
-__all__ = ["OutputUnit", "measure_output_unit"]
-
 #: the layers whose results are a module's raw predictions
 _LAYERS = (
     *(nn.Linear, nn.Bilinear, nn.Embedding, nn.EmbeddingBag),

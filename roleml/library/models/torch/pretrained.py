@@ -29,8 +29,6 @@ from roleml.library.models.torch.wrapped import implied_lr, make_optimizer
 from roleml.shared.importing import as_definition
 from roleml.shared.named import Named
 
-__all__ = ["PretrainedModel"]
-
 LOSSES: dict[str, type[nn.Module]] = {"regression": nn.MSELoss, "multilabel": nn.BCEWithLogitsLoss}
 #: Otherwise transformers offers to run the code in a model's folder, which a stranger's run may have named.
 _NO_CODE: dict[str, Any] = {"trust_remote_code": False}

@@ -23,14 +23,6 @@ from roleml.library.models.torch.calls import call_loss, call_module, is_builtin
 from roleml.library.models.torch.copies import copy_error, copy_module, first_difference
 from roleml.library.models.torch.trial import FAILURES, eager_mode
 
-__all__ = [
-    "UntrainedWeights",
-    "changing_frozen_weights",
-    "require_equal_copy",
-    "require_independent_copy",
-    "untrained_loss_weights",
-]
-
 
 def require_equal_copy(module: nn.Module) -> None:
     """Raise ValueError if a copy of a module lacks a layer or a function, or has other weights."""

@@ -23,8 +23,6 @@ from roleml.library.models.torch.aliases import aliased_ids
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.hooks import hooks_at, tensor_hooks
 
-__all__ = ["SharedModel", "set_modes"]
-
 #: From this size on, an idle model frees the memory of its weights.
 LARGE_BYTES = 32_000_000
 

@@ -25,8 +25,6 @@ from roleml.library.models.torch.stacked_embeddings import EMBEDDINGS
 from roleml.library.models.torch.stacked_losses import Batch, WithLoss
 from roleml.library.models.torch.stacked_steps import Tensors
 
-__all__ = ["PlainStep", "StackCheck", "StepResult", "step_result"]
-
 #: The attributes of a tensor that a stack hides, with the values that they have there.
 _HIDDEN = {"torch.Tensor.requires_grad.__get__": False, "torch.Tensor.grad_fn.__get__": None}
 #: A difference is a matter of rounding unless it is so many times the effect of slightly different weights.

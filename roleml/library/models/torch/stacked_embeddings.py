@@ -12,8 +12,6 @@ import torch
 from torch.nn import functional
 from torch.overrides import TorchFunctionMode
 
-__all__ = ["EMBEDDINGS", "SeparateEmbeddings"]
-
 #: An index that is outside of any table.
 _INVALID_INDEX = 2**40
 

@@ -17,8 +17,6 @@ from roleml.library.models.torch.entry_kinds import BATCH_NORM
 from roleml.library.models.torch.hooks import layer_has_hooks
 from roleml.library.models.torch.stacked_steps import Tensors
 
-__all__ = ["Batch", "StackedLosses", "WithLoss"]
-
 #: samples and labels, as arrays or tensors
 Batch = tuple[Any, Any]
 

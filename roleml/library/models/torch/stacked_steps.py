@@ -9,8 +9,6 @@ from typing import Any
 import torch
 from torch.optim import SGD, Adam, AdamW, Optimizer
 
-__all__ = ["OPTIMIZERS", "STEP", "Tensors", "UpdateRule", "read_update_rule", "step_count"]
-
 Tensors = dict[str, torch.Tensor]
 
 OPTIMIZERS = (SGD, Adam, AdamW)

@@ -48,8 +48,6 @@ from roleml.library.models.torch.stacked_steps import (
     step_count,
 )
 
-__all__ = ["NO_MODEL", "Epoch", "Stacker", "Weights", "is_large", "why_not_stackable"]
-
 logger = logging.getLogger("roleml.simulation")
 
 #: On the CPU, stacking the parameters of a larger model takes more time than it saves.

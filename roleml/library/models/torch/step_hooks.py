@@ -12,8 +12,6 @@ from torch.optim import Optimizer
 
 from roleml.library.models.torch.loss_terms import add_gradients
 
-__all__ = ["StepHooks"]
-
 Tensors = Mapping[str, torch.Tensor]
 
 

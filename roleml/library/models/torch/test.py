@@ -18,8 +18,6 @@ from roleml.library.models.torch.batches import (
     labels_for_loss,
 )
 
-__all__ = ["default_xy_scores", "default_xy_test"]
-
 
 def default_xy_test(
     module: nn.Module,

@@ -6,8 +6,6 @@ import threading
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-__all__ = ["Tokens"]
-
 #: stands for the content of a message in a chat template
 _CONTENT = "RoleMLContent"
 

@@ -14,8 +14,6 @@ from roleml.library.models.torch.batches import MeanLoss, as_batch, clear_gradie
 from roleml.library.models.torch.fast_step import fast_step_function
 from roleml.library.models.torch.loss_terms import backward
 
-__all__ = ["default_xy_train"]
-
 #: The number of steps whose batches are prepared and copied without a wait for the GPU.
 STEPS_AHEAD = 16
 

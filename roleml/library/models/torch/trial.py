@@ -34,15 +34,6 @@ from roleml.library.models.torch.losses import (
 )
 from roleml.shared.errors import option_error
 
-__all__ = [
-    "FAILURES",
-    "SwappedDimensionsError",
-    "TrialSettings",
-    "convert_inputs",
-    "probe_module",
-    "try_forward",
-]
-
 #: the errors of a module or a loss that does not fit a batch
 FAILURES = (RuntimeError, AssertionError, LookupError, TypeError, AttributeError, ValueError)
 #: Operations in autograd's graph that only arrange numbers, and those with which layers give logits.

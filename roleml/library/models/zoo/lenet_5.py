@@ -14,8 +14,6 @@ from torch import nn, optim
 
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 
-__all__ = ["LeNet5Model", "LeNet5RGBModel", "ScaledTanh"]
-
 
 class ScaledTanh(nn.Module):
     """The activation of the paper, whose output has about the same variance as its input."""

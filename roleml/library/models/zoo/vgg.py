@@ -10,8 +10,6 @@ from torch import nn, optim
 
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 
-__all__ = ["VGGLiteModel", "VGGModel"]
-
 # (convolutions, channels) of each block; every block halves width and height
 BLOCKS = {
     "VGG11": ((1, 64), (1, 128), (2, 256), (2, 512), (2, 512)),

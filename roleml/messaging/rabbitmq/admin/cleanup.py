@@ -22,19 +22,6 @@ from roleml.messaging.rabbitmq.errors import NOT_FOUND, reply_code
 from roleml.messaging.rabbitmq.headers import MalformedError, envelope_of, headers_of
 from roleml.messaging.rabbitmq.url import BrokerURL
 
-__all__ = [
-    "Leftovers",
-    "Session",
-    "connected_actors",
-    "connected_layouts",
-    "connected_processes",
-    "count_messages",
-    "count_tasks",
-    "delete_actors",
-    "give_up_tasks",
-    "leftovers",
-]
-
 _OWNED = re.compile(r"[qx]\.(?P<actor>[A-Za-z0-9_-]+)\..+")
 #: queues whose messages must not be deleted by accident: tasks, dead-lettered tasks, and stored values
 _KEPT = re.compile(r"q\.[^.]+\.(.+\.tasks|@dead|@shelf\..+)")

@@ -15,8 +15,6 @@ from roleml.messaging.rabbitmq.admin.sync_connection import SyncChannel, SyncCon
 from roleml.messaging.rabbitmq.chunks import CHUNK_BYTES
 from roleml.messaging.rabbitmq.url import BrokerURL
 
-__all__ = ["CODES", "OLDEST", "Finding", "probe"]
-
 #: The oldest RabbitMQ that is tested.
 OLDEST = (3, 10)
 ACCESS_REFUSED, NOT_FOUND, PRECONDITION_FAILED = 403, 404, 406

@@ -20,7 +20,6 @@ from roleml.messaging.exceptions import MsgConnectionError
 if TYPE_CHECKING:
     from roleml.messaging.rabbitmq.url import BrokerURL
 
-__all__ = ["ManagementAPI"]
 
 TIMEOUT_S = 60.0
 #: The usual distance from the port of a broker to that of its management plugin: 5672 and 15672, or 5671 and

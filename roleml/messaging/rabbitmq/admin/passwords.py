@@ -10,8 +10,6 @@ from pathlib import Path
 from roleml.shared.text_files import read_text
 from roleml.shared.usage import CommandError
 
-__all__ = ["read_passwords", "write_passwords"]
-
 
 def read_passwords(file: Path) -> dict[str, str]:
     """Return the passwords by user, or an empty dict if there is no file.

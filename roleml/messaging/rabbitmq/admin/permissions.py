@@ -22,8 +22,6 @@ from typing import Any
 
 from roleml.messaging.rabbitmq import topology
 
-__all__ = ["Grant", "Provision", "TopicGrant", "grant_of", "new_password"]
-
 MAX_CONNECTIONS, MAX_CHANNELS = 8, 64
 #: The limits of an observer are this many times higher, since a person runs several commands at once.
 OBSERVER_FACTOR = 8

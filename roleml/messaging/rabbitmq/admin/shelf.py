@@ -8,8 +8,6 @@ from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.admin.cleanup import Session
 from roleml.messaging.rabbitmq.url import BrokerURL
 
-__all__ = ["Shelf"]
-
 
 class Shelf:
     """The stored values of one actor, of at most 16 MiB each. Only its broker user can read or write them.

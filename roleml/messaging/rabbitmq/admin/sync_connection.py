@@ -23,8 +23,6 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.errors import CONNECTION_ERRORS, explain, login_refused
 from roleml.messaging.rabbitmq.url import BrokerURL
 
-__all__ = ["SyncChannel", "SyncConnection", "connect"]
-
 #: Timeout for a small operation of a tool. After that, the broker counts as blocked.
 BLOCKED_TIMEOUT_S = 5.0
 

@@ -7,8 +7,6 @@ import socket
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.shared.certificates import Certificate, certificates_in, first_end
 
-__all__ = ["certificate_ends"]
-
 TIMEOUT_S = 3.0
 
 

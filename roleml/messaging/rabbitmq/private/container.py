@@ -16,8 +16,6 @@ from roleml.messaging.rabbitmq.private.broker import (
 )
 from roleml.messaging.rabbitmq.private.node import HERE, speaks_amqp
 
-__all__ = ["IMAGE", "ContainerBroker"]
-
 #: A tested minor version. The Compose files and brokers/make-env.sh name the same one.
 IMAGE = "rabbitmq:4.3-management"
 

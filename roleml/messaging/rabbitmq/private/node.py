@@ -12,8 +12,6 @@ from pathlib import Path
 
 from roleml.messaging.rabbitmq.private.server import Server
 
-__all__ = ["HERE", "PORTS", "NodeFiles", "Ports", "free_ports", "is_free", "speaks_amqp"]
-
 HERE = "127.0.0.1"
 
 #: These are below the ports that the system gives to clients. Otherwise, a client that reconnects while the

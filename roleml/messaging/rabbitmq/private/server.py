@@ -8,8 +8,6 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
-__all__ = ["Server"]
-
 # Debian's /usr/sbin/rabbitmq-server is a wrapper that switches to the user rabbitmq, and only works for root.
 _DEBIAN = Path("usr/lib/rabbitmq/bin")
 _TARBALL = Path("sbin")

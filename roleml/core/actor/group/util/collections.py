@@ -14,16 +14,6 @@ from roleml.shared.deadline import Deadline
 from roleml.shared.errors import RoleMLError
 from roleml.shared.executors import waiting
 
-__all__ = [
-    "AsynchronousKeyValueMerger",
-    "DataFilter",
-    "FilteredOut",
-    "MergerTimeoutError",
-    "MergingFailedError",
-    "TaskResultCollector",
-    "TaskResultFilter",
-]
-
 logger = logging.getLogger(__name__)
 
 Key = TypeVar("Key")

@@ -10,8 +10,6 @@ from abc import ABC, abstractmethod
 from pathlib import Path
 from types import TracebackType
 
-__all__ = ["MeasurementSession"]
-
 INTERVAL_S = 0.5
 INITIAL_STATE_S = 10.0
 

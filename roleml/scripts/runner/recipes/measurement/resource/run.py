@@ -7,8 +7,6 @@ from typing import Any
 from roleml.scripts.runner.recipes.measurement.resource.session import ResourceMeasurementSession
 from roleml.scripts.runner.single import run_actor_from_cli
 
-__all__ = ["run_with_resource_measurements"]
-
 
 def run_with_resource_measurements(app_name: str = "dml", **options: Any) -> None:
     """Measure for 10 s, then run the actor that the command line describes, and continue to measure.

@@ -6,8 +6,6 @@ import os
 
 from roleml.scripts.runner.recipes.measurement.base import MeasurementSession
 
-__all__ = ["ResourceMeasurementSession"]
-
 
 class ResourceMeasurementSession(MeasurementSession):
     """Lines such as `2026-11-24T22:05:01.123456789 -- CPU: 98.7%; RAM: VSZ 81234kB, RSS 41234kB`.

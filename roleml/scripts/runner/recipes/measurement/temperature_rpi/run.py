@@ -10,8 +10,6 @@ from roleml.cli.command import positive
 from roleml.scripts.runner.recipes.measurement.temperature_rpi.session import RPITemperatureMeasurementSession
 from roleml.scripts.runner.single import run_actor_from_cli
 
-__all__ = ["run_with_temperature_rpi_measurements"]
-
 
 def run_with_temperature_rpi_measurements(
     app_name: str = "dml", *, default_time: float = 140, **options: Any

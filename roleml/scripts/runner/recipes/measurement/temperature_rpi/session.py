@@ -8,8 +8,6 @@ from pathlib import Path
 
 from roleml.scripts.runner.recipes.measurement.base import MeasurementSession
 
-__all__ = ["RPITemperatureMeasurementSession"]
-
 #: the file in which Linux shows the temperature, in thousandths of a degree Celsius
 SENSOR = Path("/sys/class/thermal/thermal_zone0/temp")
 
