@@ -9,7 +9,7 @@ import numpy as np
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.data.data import Data
 from roleml.library.data.options import listed
-from roleml.library.data.sources import name_of
+from roleml.library.data.strings import name_of
 from roleml.library.models.fields import IGNORED
 from roleml.library.rounds.scores import OF_NUMBERS, SCORES
 from roleml.shared.importing import as_definition

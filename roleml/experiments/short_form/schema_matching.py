@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from roleml.library.data.schema import Input, Schema
-from roleml.library.data.sources import key_of, some
+from roleml.library.data.strings import key_of, some
 from roleml.library.data.targets import positions
 from roleml.shared.errors import option_error
 

@@ -16,7 +16,7 @@ from roleml.experiments.short_form.schema_matching import SchemaMatcher
 from roleml.library.data.data import Data
 from roleml.library.data.options import DataOptions, listed
 from roleml.library.data.schema import Schema
-from roleml.library.data.sources import key_of, name_of, some
+from roleml.library.data.strings import key_of, name_of, some
 from roleml.library.data.tables.survey import Style
 from roleml.shared.errors import option_error
 from roleml.shared.named import as_plain, with_objects
