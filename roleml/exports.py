@@ -129,10 +129,13 @@ def exports_of(package: str) -> dict[str, str]:
     return modules
 
 
-def export_lazily(package: str) -> None:
-    """Let a package import each of its public names on first use (PEP 562)."""
+def export_lazily(package: str, modules: dict[str, str] | None = None) -> None:
+    """Let a package import each of its public names on first use (PEP 562).
+
+    `modules` has the defining module of each name. A package of the library gets it from the table.
+    """
     namespace = vars(sys.modules[package])
-    modules = exports_of(package)
+    modules = modules or exports_of(package)
 
     def import_name(name: str) -> Any:
         if name not in modules:
