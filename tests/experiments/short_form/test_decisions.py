@@ -51,12 +51,12 @@ def guess_other_parts(monkeypatch):
         return tuple(len(labels) - 1 - each for each in split(labels[::-1], share))
 
     monkeypatch.setattr(parts_module, "split_for_test", from_the_other_end)
-    monkeypatch.setattr(data_module, "_divided", data_module.Cache())
+    monkeypatch.setattr(data_module, "_data_cache", data_module.Cache())
 
 
 def guess_other_scales(monkeypatch):
     """Act as a later version that scales the columns differently."""
-    measure = data_module.Data._measure
+    measure = data_module.Data._infer_schema
 
     def on_other_numbers(data):
         schema = measure(data).to_dict()
@@ -64,8 +64,8 @@ def guess_other_scales(monkeypatch):
             column["mean"] += 1
         return data_module.Schema.of(schema)
 
-    monkeypatch.setattr(data_module.Data, "_measure", on_other_numbers)
-    monkeypatch.setattr(data_module, "_divided", data_module.Cache())
+    monkeypatch.setattr(data_module.Data, "_infer_schema", on_other_numbers)
+    monkeypatch.setattr(data_module, "_data_cache", data_module.Cache())
 
 
 @pytest.mark.parametrize(
