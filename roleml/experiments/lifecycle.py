@@ -33,7 +33,7 @@ from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.recorded_options import short_options
 from roleml.experiments.validation import require_valid
 from roleml.runs.compat import LossUnit
-from roleml.runs.earlier_files import destinations
+from roleml.runs.earlier_files import output_files
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, PREDICTOR, RUN, holds_run
 from roleml.runs.options import OPTIONS
 from roleml.runs.privacy import record_guarantee
@@ -73,7 +73,7 @@ def as_run(experiment: Experiment, record: Path | Run | None, execute: Execute) 
             experiment, models = with_model_files(experiment, run.folder, shared)
             stack.enter_context(tracked(run, experiment.track, shared, models))
         if run.resumed:
-            run.keep_earlier([*destinations(experiment.actor_configs().values()), run.folder / PREDICTOR])
+            run.keep_earlier([*output_files(experiment.actor_configs().values()), run.folder / PREDICTOR])
         outcome = execute(experiment, run.folder)
         run.result = outcome.result
         record_guarantee(run)

@@ -36,7 +36,7 @@ from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, pl
 from roleml.library.rounds.scores import Tally
 from roleml.library.updates.pipeline import read_steps
 from roleml.runs.baselines import baselines_in
-from roleml.runs.compare.differences import shown as shown_setting
+from roleml.runs.compare.differences import format_setting
 from roleml.runs.folder import PAGE, PREDICTOR, RUNS
 from roleml.runs.privacy import MODEL_EPSILON, guarantee_in
 from roleml.shared.collections.nested import value_at
@@ -125,7 +125,7 @@ class Overview:
         devices = self.experiment.devices
         clock = f"on the {self.experiment.clock} clock"
         parts = [
-            f"{'clients' if pattern == ClientNames.ALL else pattern}: {shown_setting(entry)}"
+            f"{'clients' if pattern == ClientNames.ALL else pattern}: {format_setting(entry)}"
             for pattern, entry in devices.items()
         ]
         if len(parts) > 3:

@@ -23,7 +23,7 @@ from roleml.hosting.processes import (
 )
 from roleml.hosting.restarts import RestartPolicy
 from roleml.monitoring.backlog import RunTasks
-from roleml.runs.earlier_files import destinations
+from roleml.runs.earlier_files import output_files
 from roleml.runs.run import RESUME_WARNING, Run
 from roleml.shared.importing import importing_from
 from roleml.shared.interruptions import Interruption, StopSignals
@@ -56,7 +56,7 @@ def begin(launches: Sequence[Launch], folder: Path) -> Run:
         run.details.pop(RESUME_WARNING, None)
         if progress is not None and (run.resumed or run.earlier) and (warning := progress.warning()):
             run.details[RESUME_WARNING] = warning
-        run.keep_earlier(destinations(configs))
+        run.keep_earlier(output_files(configs))
         on_error.pop_all()
     return run
 

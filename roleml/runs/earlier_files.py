@@ -59,7 +59,7 @@ class EarlierFiles:
         return file.parent / self.name / file.name
 
 
-def destinations(actors: Iterable[Mapping[str, Any]]) -> list[Path]:
+def output_files(actors: Iterable[Mapping[str, Any]]) -> list[Path]:
     """Return the files to which these actor configurations save models and other objects.
 
     These are the values of `serializer_destination`. Objects that are also loaded from a file are left out,

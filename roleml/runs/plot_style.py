@@ -9,7 +9,7 @@ INK = "#111827"
 FAINT = "#6b7280"
 
 
-def quiet(axes: Axes, label_size: int) -> None:
+def style_axes(axes: Axes, label_size: int) -> None:
     """Style matplotlib axes with only horizontal grid lines, behind the data, and a base line."""
     axes.grid(axis="y", color=GRID)
     axes.set_axisbelow(True)

@@ -16,7 +16,7 @@ from roleml.library.recorder.entries import RECORD, Entry, RecordReader
 from roleml.library.recorder.mlflow import MLflowWriter, open_store
 from roleml.library.recorder.tensorboard import TensorBoardWriter
 from roleml.library.recorder.wandb import WandbWriter
-from roleml.runs.compare.differences import shown
+from roleml.runs.compare.differences import format_setting
 from roleml.runs.compare.recorded_run import Curves
 from roleml.runs.folder import RUN, RUNS
 from roleml.runs.run import Run
@@ -178,14 +178,17 @@ def _with_real_time(entry: Entry) -> Entry:
 
 def _flat_settings(run: Run) -> dict[str, Any]:
     """Return a run's id, code version and settings as a flat dict, with keys like `trainer.model.lr`."""
-    flat: dict[str, Any] = {"run": run.id, **{f"code.{key}": shown(each) for key, each in run.code.items()}}
+    flat: dict[str, Any] = {
+        "run": run.id,
+        **{f"code.{key}": format_setting(each) for key, each in run.code.items()},
+    }
     for each in settings(run.settings):
         in_list = any(isinstance(key, int) for key in each.path[2:])
         if in_list or isinstance(each.value, Mapping) or each.path == ("profiles",):
             continue
         value = each.value
         if not isinstance(value, int | float):
-            value = shown(value)
+            value = format_setting(value)
         if flat.setdefault(".".join(each.plain), value) != value:
             flat[".".join(each.names)] = value
     return flat

@@ -15,8 +15,8 @@ from roleml.runs.compare.differences import (
     MISSING,
     differences,
     format_distinctly,
+    format_setting,
     relevant_settings,
-    shown,
     without_seeds,
 )
 from roleml.runs.compare.plot import plot
@@ -64,7 +64,7 @@ def test_where_a_run_computes_and_what_it_writes_is_not_a_setting() -> None:
     ids=range(14),
 )  # fmt: skip
 def test_a_setting_is_shown_in_its_shortest_form(value: Any, text: str) -> None:
-    assert shown(value) == text
+    assert format_setting(value) == text
 
 
 def test_a_name_is_shown_without_its_escapes() -> None:

@@ -11,7 +11,7 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator
 
 from roleml.cli.demo.report import RoundRecord
-from roleml.runs.plot_style import FAINT, INK, quiet
+from roleml.runs.plot_style import FAINT, INK, style_axes
 from roleml.shared.replacing import replacing
 
 ACCURACY, LOSS = "#0f766e", "#b45309"
@@ -52,4 +52,4 @@ def draw_curve(
     axes.set_title(title, loc="left", fontsize=10, color=INK)
     axes.set_xlabel("round", fontsize=9, color=FAINT)
     axes.xaxis.set_major_locator(MaxNLocator(integer=True, steps=[1, 2, 5, 10]))
-    quiet(axes, label_size=9)
+    style_axes(axes, label_size=9)

@@ -151,7 +151,7 @@ def differing_settings(
 
 def format_distinctly(values: Sequence[Any]) -> list[str]:
     """Format configuration values for a table. If two different values would look alike, use JSON for all."""
-    texts = list(map(shown, values))
+    texts = list(map(format_setting, values))
     exact = list(map(canonical_json, values))
     text_by_json = dict(zip(exact, texts, strict=True))
     if len(set(text_by_json.values())) == len(text_by_json):
@@ -159,7 +159,7 @@ def format_distinctly(values: Sequence[Any]) -> list[str]:
     return exact
 
 
-def shown(value: Any) -> str:
+def format_setting(value: Any) -> str:
     """Format a configuration value: `fedprox(mu=0.1)` for `{type: fedprox, options: {mu: 0.1}}`."""
     if value is MISSING:
         return "default"
@@ -178,13 +178,19 @@ def shown(value: Any) -> str:
             name = value["type"]
             options = value.get("options") or {}
         if not isinstance(options, Mapping):
-            return "{" + ", ".join(f"{shown(key)}: {shown(item)}" for key, item in value.items()) + "}"
-        arguments = ", ".join(f"{shown(key)}={shown(item)}" for key, item in options.items())
+            return (
+                "{"
+                + ", ".join(f"{format_setting(key)}: {format_setting(item)}" for key, item in value.items())
+                + "}"
+            )
+        arguments = ", ".join(
+            f"{format_setting(key)}={format_setting(item)}" for key, item in options.items()
+        )
         if arguments:
-            return f"{shown(name)}({arguments})"
-        return shown(name)
+            return f"{format_setting(name)}({arguments})"
+        return format_setting(name)
     if isinstance(value, list):
-        text = ", ".join(map(shown, value))
+        text = ", ".join(map(format_setting, value))
         if all(isinstance(item, str | Mapping) for item in value):
             return text
         return f"[{text}]"

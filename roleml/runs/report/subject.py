@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from roleml.runs.compare.differences import shown
+from roleml.runs.compare.differences import format_setting
 from roleml.runs.options import OPTIONS
 from roleml.runs.run import Run
 from roleml.runs.settings import settings
@@ -39,10 +39,10 @@ def _phrases_from_options(options: Mapping[str, Any]) -> dict[str, list[str]]:
     phrases: dict[str, list[str]] = {heading: [] for heading in _DETAILS}
     for heading, details in _DETAILS.items():
         if heading in options:
-            phrases[heading].append(shown(options[heading]))
+            phrases[heading].append(format_setting(options[heading]))
         for name in details:
             if name in options and (name, options[name]) != ("epochs", 1):
-                phrases[heading].append(f"{name}={shown(options[name])}")
+                phrases[heading].append(f"{name}={format_setting(options[name])}")
     return phrases
 
 
@@ -55,9 +55,9 @@ def _phrases_from_roles(config: Any) -> dict[str, list[str]]:
         elif setting.names[-2:] == ("impl", "dataset"):
             phrases["data"].append(dataset_name(setting.value))
         elif setting.names[-2:] == ("options", "algorithm"):
-            phrases["algorithm"].insert(0, shown(setting.value))
+            phrases["algorithm"].insert(0, format_setting(setting.value))
         elif setting.names[-2:] in (("options", "optimizer"), ("options", "updates")) and setting.value:
-            phrases["algorithm"].append(f"{setting.names[-1]}={shown(setting.value)}")
+            phrases["algorithm"].append(f"{setting.names[-1]}={format_setting(setting.value)}")
     return {name: list(filter(None, texts)) for name, texts in phrases.items()}
 
 

@@ -19,8 +19,8 @@ from roleml.runs.compare.differences import (
     canonical_json,
     differences,
     format_distinctly,
+    format_setting,
     relevant_settings,
-    shown,
 )
 from roleml.runs.compat import LossUnit, has_first_guesses
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, file_name, holds_run
@@ -222,7 +222,7 @@ def _written_to_run(config: Any) -> Any:
 
 def _folder_name(chosen: Mapping[str, Any], seed: int | str) -> str:
     """Return a readable name. It ends with a hash if other settings could have the same text."""
-    text = ",".join([*(f"{name}={shown(value)}" for name, value in chosen.items()), f"seed={seed}"])
+    text = ",".join([*(f"{name}={format_setting(value)}" for name, value in chosen.items()), f"seed={seed}"])
     if file_name(text) == text and all(
         isinstance(each, int | float) or (isinstance(each, str) and _WORD.fullmatch(each))
         for each in chosen.values()
