@@ -148,7 +148,7 @@ class Sites:
         if seen.reasons:
             return seen
         self._patch.setattr(process, "check_rules", check_rules if judges else lambda *_: None)
-        for name in ("_sources", "_divided"):
+        for name in ("_source_cache", "_data_cache"):
             self._patch.setattr(data, name, Cache())
         parts = [self._process(each, run, submission) for each in machines.values()]
         if (last := floors.floors()).columns:  # threads share the floors, which name the last device's table
