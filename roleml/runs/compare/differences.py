@@ -11,6 +11,7 @@ from typing import Any
 
 from roleml.library.conductor.helpers import unescaped
 from roleml.library.data.options import STORED_DECISIONS
+from roleml.names import released_name
 from roleml.runs.json_values import plain
 from roleml.runs.option_facts import EXPERIMENT_ABSENT_IN_OLD_RUNS, EXPERIMENT_NOT_COMPARED
 from roleml.runs.settings import Setting
@@ -30,8 +31,11 @@ _TORCH_DEVICE = re.compile(r"None|((auto|cpu|cuda|mps|xpu)(:\d+)?,? ?)+")
 def relevant_settings(config: Any, path: tuple[Any, ...] = ()) -> Any:
     """Return a configuration without the keys that cannot change a result, such as `workers` and logging.
 
+    All import paths of a library class become one, so that they compare as equal.
     `path` is for the recursion: it has the keys that lead to `config`.
     """
+    if isinstance(config, str):
+        return released_name(config)
     if isinstance(config, list):
         return [relevant_settings(value, (*path, position)) for position, value in enumerate(config)]
     if not isinstance(config, Mapping):

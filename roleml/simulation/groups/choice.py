@@ -23,6 +23,7 @@ from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import DEFAULT_CONDUCTOR
 from roleml.library.compat import declared
 from roleml.library.rounds.groups import Placement
+from roleml.names import with_released_names
 from roleml.shared.interfaces import Runnable
 from roleml.simulation.groups.division import divide
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE
@@ -162,7 +163,7 @@ def _objections_of_run(experiment: Experiment, broker: str) -> Iterator[str]:
         yield "the run simulates devices"
     if not broker.startswith("embedded:") and not experiment.remote_workers:
         yield "other programs may use the clients through the broker"
-    if experiment.conductor != DEFAULT_CONDUCTOR:
+    if with_released_names(experiment.conductor) != DEFAULT_CONDUCTOR:
         yield "a Conductor of your own may call single clients"
     for key in filter(experiment.actor.get, (*_OF_ACTORS, "element_preset")):
         yield f"the actors have the key {key!r}"
