@@ -560,7 +560,7 @@ class Experiment:
         """Return the configuration of each actor by name, in the order in which the actors start.
 
         With a Conductor, the configurations have the roles and relationships that it would deploy. So the
-        actors are the same as if each had been deployed to. ``warn`` is called as by `expand`.
+        actors are the same as if each had been deployed to. `warn` gets the text of each warning.
         """
         return dict(self.configs(warn))
 

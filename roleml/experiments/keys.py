@@ -171,7 +171,7 @@ def without_replaced_stack(section: Mapping[str, Any], changes: Any) -> dict[str
 
 
 def with_old_stack_key(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a run configuration with `stack` for `experiment.stack`, which older hubs would reject."""
+    """Return a configuration with `experiment.stack` renamed to `batch`, the key that older hubs know."""
     section = dict(config.get("experiment") or {})
     if "stack" not in section:
         return dict(config)
@@ -191,9 +191,9 @@ def with_all_defaults(config: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def configures_actors(config: Any) -> bool:
-    """Return True if a configuration's `profiles` define whole actors, as with their own `roles`.
+    """Return True if any entry of a configuration's `profiles` has settings of an actor, such as `roles`.
 
-    Otherwise, they have only names, counts and addresses, and a Conductor deploys the roles.
+    Otherwise, the entries have only names, counts and addresses, and a Conductor deploys the roles.
     """
     if isinstance(config, Mapping):
         profiles = config.get("profiles")

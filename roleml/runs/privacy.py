@@ -145,7 +145,7 @@ def _single_run_guarantee(run: Run) -> Guarantee | None:
 
 
 def _initial_model_file(run: Run) -> Path | None:
-    """Return the file from which a run loaded its initial model, as with `start_from`, or None."""
+    """Return the file from which a run loaded its initial model (the option `start_from`), or None."""
     for model in (value_at(role, "impl", "model") for role in _role_configs(run)):
         file = value_at(model, "constructor", "options", "file") or value_at(model, "deserializer_source")
         if isinstance(file, str):

@@ -41,7 +41,7 @@ class Saved:
     def read(folder: Path) -> Saved | None:
         """Read `settings.json` from a checkpoint folder. Raises CommandError if it is damaged.
 
-        Return None if the file is missing, as with the checkpoints of earlier versions.
+        Return None if the file is missing. Checkpoints of earlier versions lack it.
         """
         try:
             return Saved(**json.loads((folder / NOTE).read_text(encoding="utf-8")))

@@ -34,7 +34,7 @@ def find_contradiction(conditions: Sequence[Condition]) -> str | None:
 
 
 def _is_empty_range(lower: Condition, upper: Condition) -> bool:
-    """Return True if no number meets both a lower and an upper bound, as with `> 5` and `< 3`."""
+    """Return True if no number meets both a lower and an upper bound, such as `> 5` and `< 3`."""
     are_numbers = isinstance(lower.value, int | float) and isinstance(upper.value, int | float)
     if not are_numbers:
         return False

@@ -110,7 +110,10 @@ def _choose_scores(plan: Plan, model: Config, metric: str | None) -> list[str]:
 
 
 def _refuse_builtin_scores(option: str, value: Any) -> None:
-    """Raise ValueError if an option names one of RoleML's scores, for a model whose outputs allow none."""
+    """Raise ValueError if an option's value names a built-in metric, such as `f1` or `auc`.
+
+    Call this for a model that lacks one output for each label or class, which these metrics need.
+    """
     if set(map(plain_name, listed(value))) & set(SCORES):
         raise option_error(
             option,

@@ -86,9 +86,7 @@ def misalignment_warnings(transforms: Sequence[Any], augment_count: int) -> list
 
 
 def _is_v2(transform: Any) -> bool:
-    """Return True if a transform's class is from `torchvision.transforms.v2`, or inherits from
-    one that is.
-    """
+    """Return True if a transform's class, or one of its bases, is from `torchvision.transforms.v2`."""
     return any(base.__module__.startswith("torchvision.transforms.v2") for base in type(transform).__mro__)
 
 

@@ -93,7 +93,7 @@ def duplicate_fraction(source: Source, y: Array, train: Array, held_out: Array) 
 def checksum(source: Source, rows: Array) -> str:
     """Return a hash of 16 hex digits for the samples with the indices `rows`.
 
-    It covers their number and about 500 of them, and does not depend on the order of a table's columns.
+    The hash covers the sample count and about 500 samples. The order of columns does not change it.
     """
     chosen = rows[:: max(1, len(rows) // _CHECKSUM_SAMPLES)]
     digest = hashlib.sha256(str(len(rows)).encode())

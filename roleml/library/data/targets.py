@@ -388,9 +388,7 @@ class Targets:
         return {name.strip(" []'\"") for name in cell.split(self._separator)} - {""}
 
     def _multi_hot(self, labels: Array) -> Array:
-        """Encode cells that list class names, such as `sea|sun`, as a matrix with a 0/1 column for each
-        class.
-        """
+        """Encode cells that list class names, such as `sea|sun`, as a matrix with a 0/1 column per class."""
         lists = {cell: self._parse_label_list(cell) for cell in set(labels) - {None}}
         names = sorted(set().union(*lists.values()))
         numbers = dict(zip(names, positions(names, self.classes), strict=True))

@@ -171,9 +171,12 @@ class SimpleTorchModel(FreeableModel, ABC):
     def saved_parts(self) -> Mapping[str, Any]:
         """Return the attributes that a checkpoint stores besides the module and the optimiser, by name.
 
-        By default, these are all other attributes. One of them can be an object with `state_dict` and
-        `load_state_dict`, such as a scheduler, a random generator, or data that can be sent. It can also be a
-        list, tuple or dict of them. Functions are left out.
+        By default, these are all other attributes. A checkpoint skips functions, and can store:
+
+        - objects with `state_dict` and `load_state_dict`, such as a scheduler;
+        - random generators;
+        - plain data, such as numbers, strings, arrays and tensors;
+        - lists, tuples and dicts of the above.
         """
         return {
             name: value

@@ -173,7 +173,10 @@ class ModuleModel(SimpleTorchXYModel):
 
     @property
     def predicts_one_class(self) -> bool:
-        """True if the labels are one-hot or soft, and the `scores` are the probabilities of their classes."""
+        """True if each label is a vector that stands for one class (one-hot or soft), not for several.
+
+        The method `scores` then returns class probabilities that add up to 1.
+        """
         return bool(self.__found.get("one_class"))
 
     def saved_parts(self) -> Mapping[str, Any]:
