@@ -18,8 +18,10 @@ PYTHON   ?= python3
 VENV     ?= .venv
 VERSIONS ?= constraints.txt
 ARGS     ?=
-# What `make unit` runs by default. It leaves out the folders whose tests run whole studies.
+# What `make unit` runs by default: the runtime, the library with its architectures, and `federated.train`.
+# It leaves out the folders whose tests run whole studies.
 TESTS    := tests/shared tests/messaging tests/core tests/library --ignore=tests/library/secure --ignore=tests/library/analytics
+TESTS    += tests/federated/test_training.py
 DIST     ?= dist
 # The tests of a file share their fixtures, so they run in one process. Many tests wait, so there are more processes
 # than cores. tests/durations.py sorts the files, with long ones first.
