@@ -152,7 +152,8 @@ def execute_actor_list(
     names = experiment.actor_names
     configs = experiment.config["profiles"]
     errors_by_role: Future[dict[str, BaseException]] = Future()
-    with _one_thread(), recorded(broker, folder, on_progress, name=new_session(CONDUCTOR)) as recording:
+    # As a session of the conductor, the recorder would give its name to the conductor's connections.
+    with _one_thread(), recorded(broker, folder, on_progress) as recording:
 
         def before_start(actors: Mapping[str, Actor]) -> None:
             recording.follow(names)
