@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 from itertools import chain
@@ -29,7 +29,7 @@ from roleml.hosting.foreground import when_all_returned
 from roleml.hosting.session import running_apart
 from roleml.library.conductor.base import Conductor
 from roleml.library.recorder.progress import OnProgress
-from roleml.library.recorder.recording import recorded
+from roleml.library.recorder.recording import Recording, Unrecorded, recorded
 from roleml.messaging.observers import new_session
 from roleml.messaging.stats import Sent
 from roleml.runs.run import Run
@@ -152,10 +152,14 @@ def execute_actor_list(
     names = experiment.actor_names
     configs = experiment.config["profiles"]
     errors_by_role: Future[dict[str, BaseException]] = Future()
-    # As a session of the conductor, the recorder would give its name to the conductor's connections.
-    with _one_thread(), recorded(broker, folder, on_progress) as recording:
+    recording: Recording | Unrecorded = Unrecorded()
+    with _one_thread(), ExitStack() as stack:
 
         def before_start(actors: Mapping[str, Actor]) -> None:
+            # The actors of a process share connections, which the management pages show under the name of
+            # the first actor. So the recorder is built after the conductor.
+            nonlocal recording
+            recording = stack.enter_context(Recording(broker, folder, on_progress=on_progress))
             recording.follow(names)
             when_all_returned(actors[CONDUCTOR], errors_by_role.set_result)
 
