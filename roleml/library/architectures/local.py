@@ -19,7 +19,9 @@ class LocalObserver(Observer):
     scores_own_models = True
 
     def train_round(self, this: Round) -> None:
-        clients, models, first = self.clients(), self.models(), self.first_params
+        clients = self.clients()
+        models = self.models()
+        first = self.first_params
         trained = self.train_groups(this, [(models.get(client, first), [client]) for client in clients])
         models.update(
             (client, own) for client, own in zip(clients, trained, strict=True) if client in this.answers
@@ -30,21 +32,26 @@ class LocalObserver(Observer):
 class Local(Architecture):
     """Clients that share nothing."""
 
-    supports = frozenset({"records"})
+    supports = frozenset({"records", "deadline"})
     reasons = {
         **dict.fromkeys(FEATURES.keys() - supports, "no client uses the updates of another"),
         "per-round": "each client trains in each round",
+        **dict.fromkeys(("quorum", "wait-for-lost"), "no client waits for another"),
         "script": "only a server leads scripts",
     }
 
     def build(self, setup: Setup) -> dict[str, Any]:
         if "baselines" in setup.options:
             raise option_error("baselines", "needs a model that the clients train together; remove it")
+        if "deadline_s" in setup.options:
+            at_least = 1
+        else:
+            at_least = None
         return {
             "profiles": [{"name": "observer"}],
             "roles": {
                 ClientNames.ALL: {"trainer": setup.trainer("observer")},
-                "observer": {"coordinator": LocalObserver.configured(setup)},
+                "observer": {"coordinator": LocalObserver.configured(setup, at_least=at_least)},
             },
             "relationship_rules": {"observer": {"client": f"{ClientNames.ALL}/trainer"}},
         }

@@ -4,26 +4,36 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, ClassVar
 
 from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
 from roleml.core.role.elements import Element
-from roleml.core.role.types import Message
 from roleml.library.architectures.coordinator import Coordinator
 from roleml.library.architectures.setup import Setup
 from roleml.library.models.arrays import as_array, is_numeric, named
 from roleml.library.peers.consensus import spread
 from roleml.library.rounds.aggregation import Aggregation
-from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, of_part, summary
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.stopping import Best, Progress
 
 #: the largest number of own models that are tested on the observer's data: in a round, and for the result
-SAMPLE, LAST_SAMPLE = 32, 100
+SAMPLE = 32
+LAST_SAMPLE = 100
 _AT_CLIENTS = f"{CLIENTS}test_"
+
+
+def _shapes_of(params: Any) -> dict[str, tuple[int, ...]]:
+    """Return the shape of each entry of a model's parameters, by name."""
+    return {name: tuple(getattr(value, "shape", ())) for name, value in named(params).items()}
+
+
+def _has_shapes(params: Any, shapes: Mapping[str, tuple[int, ...]]) -> bool:
+    """Return True if a model's parameters have all of these names, each with its shape."""
+    return shapes.items() <= _shapes_of(params).items()
 
 
 class OwnModels(dict[RoleInstanceID, Any]):
@@ -50,6 +60,11 @@ class Observer(Coordinator):
     scores_own_models: ClassVar[bool] = False
     """True if metrics such as `accuracy` are those of the own models, and not of their mean."""
 
+    has_equal_shapes: ClassVar[bool] = True
+    """False if the clients' models differ in their shapes, as in distillation. Each client then tests its own
+    model, there is no `distance`, and `model` becomes the mean of only those models that have its shapes.
+    """
+
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
         self.__means = Aggregation(self, weighted=False)
@@ -62,8 +77,15 @@ class Observer(Coordinator):
 
     @classmethod
     def configured(cls, setup: Setup, **options: Any) -> dict[str, Any]:
-        """Work like `Setup.coordinator`. The run also saves the own models, as `own-models.npz`."""
+        """Return this role's configuration for `build`. The run then also saves `own-models.npz`."""
+        metric = setup.options.get("metric")
+        if metric and not cls.has_equal_shapes:
+            options = {"metric": CLIENTS + metric.removeprefix(CLIENTS), "evaluate_every": 1, **options}
         role = setup.coordinator(cls, **options)
+        if not cls.has_equal_shapes:
+            if "records" in setup.uses:
+                raise ValueError("only the clients can test its models, and 'of: records' forbids that")
+            role["impl"] = {"model": role["impl"]["model"]}
         writer = "roleml.library.recorder.model_file.write_npz"
         role["impl"]["models"] = {"serializer": writer, "serializer_destination": "$run/own-models.npz"}
         return role
@@ -74,8 +96,11 @@ class Observer(Coordinator):
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         super().load_state_dict(state_dict)
-        self.first_params, self.__candidates = state_dict["first"], dict(state_dict["candidates"])
-        self.__use(state_dict.get("used"))  # a complete run does not begin again, but writes its models
+        self.first_params = state_dict["first"]
+        self.__candidates = dict(state_dict["candidates"])
+        self.__load_round(
+            state_dict.get("used")
+        )  # a complete run does not begin again, but writes its models
 
     def _before_rounds(self) -> None:
         super()._before_rounds()
@@ -83,39 +108,59 @@ class Observer(Coordinator):
         if not self._progress.rounds_done:
             self.first_params = copy.deepcopy(self.aggregation.sent(self.model().get_params()))
             self.__candidates.clear()
-        self.__use(self._progress.rounds_done - 1)
+        self.__load_round(self._progress.rounds_done - 1)
 
     def _test(self, this: Round) -> None:
-        total = self.__means.begin(self.model(), this.number)
-        sent = Message({}, {"update": total.round.sent})
-        total.round.asked.update(self.models())
-        for client, params in self.models().items():
-            total.add(Answer(client, sent, {"update": params, "data_size": 1}))
-        self.model().set_params(total.next_model())
+        """Make `model` the mean of the clients' models, test it, and add their `distance` to the result."""
+        shapes = _shapes_of(self.aggregation.entries.trained(named(self.first_params)))
+        fitting = {client: params for client, params in self.models().items() if _has_shapes(params, shapes)}
+        if self.has_equal_shapes and len(fitting) < len(self.models()):
+            raise ValueError(
+                f"the model of {min(self.models().keys() - fitting.keys())} has other shapes than the run's; "
+                f"write 'has_equal_shapes = False' in {type(self).__name__}"
+            )
+        if self.models() and not fitting:
+            warn_once(self.logger, "no client has the shapes of the run's model, so use only own-models.npz")
+        self.model().set_params(self.__means.average(self.model(), fitting, number=this.number))
         super()._test(this)
-        if self.models():
-            this.result = {**(this.result or {}), DISTANCE: self.__distance()}
+        if self.models() and self.has_equal_shapes:
+            this.result = {**(this.result or {}), DISTANCE: self.__consensus_distance()}
+
+    def _snapshot_models(self) -> Callable[[], None]:
+        load_mean = super()._snapshot_models()
+        own_models = dict(self.models())
+
+        def load() -> None:
+            load_mean()
+            self.models().clear()
+            self.models().update(own_models)
+
+        return load
 
     def _tell(self, this: Round) -> None:
+        """Keep the clients' models of this round and of the best ones, and report the round."""
         assert self._progress is not None
         rounds = [each.round for each in (self._progress.best, self._progress.runner_up) if each is not None]
         self.__candidates = {number: each for number, each in self.__candidates.items() if number in rounds}
-        self.__candidates[this.number], self.__used = dict(self.models()), this.number
+        self.__candidates[this.number] = dict(self.models())
+        self.__used = this.number
         super()._tell(this)
 
     def _test_on(self, dataset: Any, part: str | None) -> dict[str, Any]:
+        """Test the mean model on a dataset, or with `scores_own_models` a sample of the clients' models."""
         if not (self.scores_own_models and self.models()):
             return super()._test_on(dataset, part)
         if part != "test":
-            found = self.__of_own_models(SAMPLE, dataset)
+            found = self.__test_own_models(SAMPLE, dataset)
             return of_part(part, {name: each for name, each in found.items() if not part or "." not in name})
         mean = {MEAN_MODEL + name: each for name, each in super()._test_on(dataset, None).items()}
-        return of_part(part, self.__of_own_models(LAST_SAMPLE, dataset, part) | mean)
+        return of_part(part, self.__test_own_models(LAST_SAMPLE, dataset, part) | mean)
 
     @contextmanager
     def _with_model_of(self, best: Best) -> Iterator[None]:
-        current, used = dict(self.models()), self.__used
-        self.__use(best.round)
+        current = dict(self.models())
+        used = self.__used
+        self.__load_round(best.round)
         try:
             with super()._with_model_of(best):
                 yield
@@ -125,26 +170,33 @@ class Observer(Coordinator):
             self.models().update(current)
 
     def _scored_models(self) -> OwnModels | None:
-        return self.models() if self.scores_own_models else None
+        if self.scores_own_models or not self.has_equal_shapes:
+            return self.models()
+        return None
 
     def _test_chosen(self, progress: Progress) -> dict[str, Any]:
+        """Test the best round's mean model, and add the spread of the clients' own models."""
         if progress.best is not None:
-            self.__use(progress.best.round)
+            self.__load_round(progress.best.round)
         tested = super()._test_chosen(progress)
-        if self.scores_own_models or not self.models():
+        if self._scored_models() is not None or not self.models():
             return tested
         if self.dataset.implemented:
-            found = self.__of_own_models(LAST_SAMPLE, self.dataset())
+            found = self.__test_own_models(LAST_SAMPLE, self.dataset())
         elif any(name.startswith(CLIENTS) for name in tested):
-            at_clients = self._round_tests.at_clients(self.model(), "test", goal=self.goal, own=self.models())
+            at_clients = self._round_tests.at_clients(
+                self.model(), "test", goal=self.goal, timeout_s=self._test_timeout_s(), own=self.models()
+            )
             found = {name.removeprefix(_AT_CLIENTS): each for name, each in at_clients.items()}
         else:
             return tested
         return tested | of_part("test", {OWN + name: each for name, each in found.items()})
 
-    def __of_own_models(self, most: int, dataset: Any, part: str | None = None) -> dict[str, Any]:
+    def __test_own_models(self, most: int, dataset: Any, part: str | None = None) -> dict[str, Any]:
         """Test at `most` so many models on the same data. Return the mean and the spread of each number."""
-        model, tests, clients = self.model(), [], sorted(self.models())
+        model = self.model()
+        tests = []
+        clients = sorted(self.models())
         mean = copy.deepcopy(model.get_params())
         try:
             for client in clients[:: math.ceil(len(clients) / most)]:
@@ -158,17 +210,20 @@ class Observer(Coordinator):
         }
         return {name: each for name, each in found.items() if name.count(".") < 2}  # no spread of an interval
 
-    def __distance(self) -> float:
+    def __consensus_distance(self) -> float:
+        """Return the root mean square difference between the clients' weights and their mean."""
         in_order = (each for _, each in sorted(self.models().items()))  # the last bits depend on it
         models = (self.aggregation.entries.trained(named(each) or {"": each}) for each in in_order)
         return spread([{name: as_array(v) for name, v in each.items() if is_numeric(v)} for each in models])
 
     def _leave_best_so_far(self) -> dict[str, Any] | None:
-        if (result := super()._leave_best_so_far()) is not None:
-            self.__use(result.get("round", max(self.__candidates)))
+        result = super()._leave_best_so_far()
+        if result is not None:
+            self.__load_round(result.get("round", max(self.__candidates)))
         return result
 
-    def __use(self, number: int | None) -> None:
+    def __load_round(self, number: int | None) -> None:
+        """Put the stored models of round `number` into `models()`. None leaves it empty."""
         self.__used = number
         self.models().clear()
         self.models().update({} if number is None else self.__candidates.get(number, {}))

@@ -28,12 +28,14 @@ from roleml.library.mergers.server import (
 from roleml.library.models.entries import Entries
 from roleml.library.models.parameters import has_nan
 from roleml.library.rounds.answers import messages_for
+from roleml.library.rounds.merger_rules import merger_conflict
 from roleml.library.updates.merger import UnpackingMerger
 from roleml.library.updates.pipeline import Pipeline
 from roleml.shared.collections.merger import DictKeyValueMerger, as_kv_merger
 
 #: the channels of trainers that `aggregate` uses by default
-TRAIN, DATA_SIZE = "train", "get-data-size"
+TRAIN = "train"
+DATA_SIZE = "get-data-size"
 MERGER_HINT = (
     "use the class 'weighted-aggregator' for the merger 'weighted-average', and 'aggregator' for mergers "
     "without weights"
@@ -41,20 +43,17 @@ MERGER_HINT = (
 
 
 def objection_to_sum(merger: type) -> str:
-    """Return why a merger cannot work with the sum of the models, or an empty string if it can."""
-    if declared(merger, "is_plain_mean"):
-        return ""
-    return (
-        f"the merger {merger.__name__} needs single updates, which 'secure-sum' hides; use 'average' or "
-        "'weighted-average'"
-    )
+    """Return why a class of mergers does not work with secure aggregation, or "" if it does."""
+    return merger_conflict(merger, secure=True)
 
 
-def _is_divisible(merger: object) -> TypeGuard[RoundMerger[Any]]:
+def _has_separate_optimizer(merger: object) -> TypeGuard[RoundMerger[Any]]:
+    """Return True if a merger is only a mean and a server optimiser, which can then be run apart."""
     return isinstance(merger, RoundMerger) and declared(merger, "is_only_mean_and_step")
 
 
-def _failed(error: Exception) -> TaskInvocation:
+def _failed_invocation(error: Exception) -> TaskInvocation:
+    """Return a task invocation that has already ended with this error."""
     task: Future[Any] = Future()
     task.set_exception(error)
     return cast("TaskInvocation", task)
@@ -118,8 +117,9 @@ class CollectiveAggregator(Role):
 
     @staticmethod
     def why_single_clients(options: Mapping[str, Any], elements: Mapping[str, ElementImplementation]) -> str:
-        """Return why these options or this merger need calls to single clients, or an empty string."""
-        if names := sorted(options.keys() & {"collect_channel", "weight_source_channel"}):
+        """Return why a simulation needs an actor for each client with this configuration, or ""."""
+        names = sorted(options.keys() & {"collect_channel", "weight_source_channel"})
+        if names:
             return f"has the option {names[0]!r}"
         merger = elements.get("merger", ElementImplementation())
         cls = merger.constructor or merger.cls
@@ -131,7 +131,9 @@ class CollectiveAggregator(Role):
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state of the optimiser. An interrupted round starts again from the beginning."""
-        return {} if self.__given_optimizer is None else {"optimizer": self.__given_optimizer.state_dict()}
+        if self.__given_optimizer is None:
+            return {}
+        return {"optimizer": self.__given_optimizer.state_dict()}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         if self.__given_optimizer is not None and "optimizer" in state_dict:
@@ -152,7 +154,8 @@ class CollectiveAggregator(Role):
             CallerError: the caller needs the `mean` of the models, and the merger does something else.
         """
         only = self._only_in_aggregate()
-        self.__coordinated, self.__optimizer = only is not None, self.__given_optimizer
+        self.__coordinated = only is not None
+        self.__optimizer = self.__given_optimizer
         self.__untrained = frozenset(untrained)
         if only:
             return f"{self.id} has its own {only}"
@@ -161,43 +164,36 @@ class CollectiveAggregator(Role):
             f"{self.id} has the option 'updates', which only its task 'aggregate' uses; give it to the "
             "coordinator instead",
         )
-        self._sources, self._weights = [], {}
+        self._sources = []
+        self._weights = {}
         merger = self._merger = self.make_merger(self._weights)
-        if _is_divisible(merger):
-            self.__optimizer, merger = self.__optimizer or merger.optimizer, merger.mean
-        if mean:
-            self.require(
-                isinstance(merger, ArrayDictAverager | WeightedArrayDictAverager),
-                f"noise protects clients in a mean, and {self.id} merges with {type(merger).__name__}; use "
-                "the merger 'average'",
-            )
+        if _has_separate_optimizer(merger):
+            self.__optimizer = self.__optimizer or merger.optimizer
+            merger = merger.mean
+        conflict = merger_conflict(type(merger), private=mean, scattered=scattered)
+        self.require(not conflict, conflict)
         if isinstance(merger, RobustMerger):
-            self.require(
-                not scattered,
-                f"each client sends other numbers of the model, which the merger {type(merger).__name__} of "
-                f"{self.id} cannot compare; use the merger 'average', or steps without 'random-k'",
-            )
             merger.untrained = self.__untrained
         return None
 
     @Service(expand=True)
     def optimizes(self, _: RoleInstanceID) -> bool:
-        """Take over the step of the optimiser in this round. Return True if there is a `step` to make.
+        """Return True if there is a server optimiser. The caller must then call `step` after `merge`.
 
         For other callers, a merger with an optimiser makes the step in `merge`.
         """
         self.__coordinated = True
-        if _is_divisible(self._merger):
+        if _has_separate_optimizer(self._merger):
             self._merger = self._merger.mean
         return self.__optimizer is not None
 
     @Service(expand=True)
     def merges_any_form(self, _: RoleInstanceID) -> bool:
-        """Return False if the merger of this round declares that it `merges_only_models`."""
+        """Return True if this round's merger may get values that are not parameters of the model."""
         return not declared(self._merger, "merges_only_models")
 
     def __entries_of(self, sources: Sequence[RoleInstanceID]) -> Entries:
-        """Return the kinds of the model's entries, as the first source tells them that can."""
+        """Ask the trainers in turn which entries of the model are trained, and cache the first answer."""
         for source in sources if self.__entries is None else ():
             try:
                 self.__entries = Entries(self.call(source, "get-param-kinds"))
@@ -211,9 +207,12 @@ class CollectiveAggregator(Role):
 
     def _only_in_aggregate(self) -> str | None:
         """Return the option, or the method of a subclass, that only `aggregate` uses, if there is any."""
-        if method := only_in_aggregate(type(self)):
+        method = only_in_aggregate(type(self))
+        if method:
             return f"method {method!r}"
-        return None if to_standardized_name(self.collect_channel) == TRAIN else "option 'collect_channel'"
+        if to_standardized_name(self.collect_channel) == TRAIN:
+            return None
+        return "option 'collect_channel'"
 
     @Service(expand=True)
     def add(
@@ -239,13 +238,17 @@ class CollectiveAggregator(Role):
         own = not declared(self, "accepts_mean")
         own |= getattr(self._merger, "weights", self._weights) is not self._weights
         self.require(not own, f"{self.id} has its own 'add' or weights, for updates that 'secure-sum' hides")
-        self.require(not (text := objection_to_sum(type(self._merger))), text)
-        return self.max_weight if isinstance(self._merger, WeightedArrayDictAverager) else None
+        conflict = objection_to_sum(type(self._merger))
+        self.require(not conflict, conflict)
+        if isinstance(self._merger, WeightedArrayDictAverager):
+            return self.max_weight
+        return None
 
     @Service(expand=True)
     def add_mean(self, caller: RoleInstanceID, sources: Sequence[RoleInstanceID], update: Any) -> None:
         """Take the mean of the models of all sources, in place of the single models."""
-        self._weights[caller], self._sources = 1.0, list(sources)
+        self._weights[caller] = 1.0
+        self._sources = list(sources)
         merger: Any = as_kv_merger(self._merger)
         merger.push(caller, update)
 
@@ -255,7 +258,8 @@ class CollectiveAggregator(Role):
 
         `tensors` is True if all entries of the models are torch tensors.
         """
-        merger, weighted = self._merger, declared(self, "merges_with_weights")
+        merger = self._merger
+        weighted = declared(self, "merges_with_weights")
         is_mean = isinstance(merger, WeightedArrayDictAverager if weighted else ArrayDictAverager)
         if not (is_mean and declared(merger, "is_plain_mean") and declared(self, "accepts_mean")):
             return None
@@ -280,8 +284,10 @@ class CollectiveAggregator(Role):
         if isinstance(self._merger, RoundMerger):
             RoundMerger.entries.put(self._merger, self.__entries_of(self._sources))
             RoundMerger.model.put(self._merger, None)
-        merged, self._merger = self._merger.merge(), None
-        if release := getattr(self.merger, "release", None):  # a subclass may have any callable there
+        merged = self._merger.merge()
+        self._merger = None
+        release = getattr(self.merger, "release", None)
+        if release:  # a subclass may have any callable there
             release()  # with the sum, which is twice as large as the model
         self.aggregation_completed.emit(args={"sources": self._sources})
         return merged
@@ -322,10 +328,12 @@ class CollectiveAggregator(Role):
             update is not None or not self.updates,
             f"the steps {self.updates.names} need the payload 'update', the model to train from",
         )
-        merger, steps = self.new_merger(sources), {}
+        merger = self.new_merger(sources)
+        steps = {}
         self.__optimizer = self.__given_optimizer
-        if self.__coordinated and _is_divisible(merger):
-            self.__optimizer, merger = self.__optimizer or merger.optimizer, merger.mean
+        if self.__coordinated and _has_separate_optimizer(merger):
+            self.__optimizer = self.__optimizer or merger.optimizer
+            merger = merger.mean
         elif isinstance(merger, RoundMerger):
             RoundMerger.entries.put(merger, self.__entries_of(sources))
             RoundMerger.model.put(merger, update)
@@ -340,8 +348,9 @@ class CollectiveAggregator(Role):
 
         def collect(source: RoleInstanceID, task: TaskInvocation) -> None:
             if needs_numbers and task.exception() is None and has_nan(task.result()):
-                task = _failed(ValueError("its model has values that are not numbers"))
-            if failure := task.exception():
+                task = _failed_invocation(ValueError("its model has values that are not numbers"))
+            failure = task.exception()
+            if failure:
                 failures.append(failure)
             collector.push(source, task)
 
@@ -411,7 +420,10 @@ class WeightedCollectiveAggregator(CollectiveAggregator):
         return super()._only_in_aggregate() or ("option 'weight_source_channel'" if weighted else None)
 
     def new_merger(self, sources: list[RoleInstanceID]) -> Any:
-        patient = ErrorHandlingStrategy.RETRY if self.keeps_checkpoints else ErrorHandlingStrategy.RAISE_FIRST
+        if self.keeps_checkpoints:
+            patient = ErrorHandlingStrategy.RETRY
+        else:
+            patient = ErrorHandlingStrategy.RAISE_FIRST
         weights = self.call_group(sources, self.weight_source_channel, on_error=patient)
         return self.make_merger({source: min(weight, self.max_weight) for source, weight in weights})
 

@@ -58,28 +58,38 @@ class ClientSelector(Role):
         With a `probability`, each client is selected independently of the others. This protects their
         privacy, so nobody can predict it: it does not depend on the seed.
         """
-        members = self.__members()
+        members = self.__sorted_members()
         if probability is not None:
             secret = random.SystemRandom()
             drawn = [member for member in members if secret.random() < probability]
             return [member for member in drawn if member not in without]
-        k = share_of(len(members), ratio) if ratio else count or 1
+        if ratio:
+            k = share_of(len(members), ratio)
+        else:
+            k = count or 1
         self.require(
             0 < k <= len(members),
             f"cannot select {k} of the {len(members)} members of relationship {self.RELATIONSHIP_NAME!r} "
             f"(ratio={ratio}, count={count})",
         )
         excluded = set(without)
-        candidates = [member for member in members if member not in excluded] if excluded else members
-        return list(candidates) if k >= len(candidates) else self._draw(candidates, k)
+        candidates = members
+        if excluded:
+            candidates = [member for member in members if member not in excluded]
+        if k >= len(candidates):
+            return list(candidates)
+        return self._draw(candidates, k)
 
-    def __members(self) -> Sequence[RoleInstanceID]:
-        view, known = self.ctx.members(self.RELATIONSHIP_NAME), self.__sorted
+    def __sorted_members(self) -> Sequence[RoleInstanceID]:
+        """Return the clients in the order of their names, from a cache while the relationship is the same."""
+        view = self.ctx.members(self.RELATIONSHIP_NAME)
+        known = self.__sorted
         if known[0] is not view:
             known = self.__sorted = view, sorted(view)
         return known[1]
 
     def _draw(self, candidates: Sequence[RoleInstanceID], k: int) -> list[RoleInstanceID]:
+        """Return `k` random candidates, from a generator that follows the actor's seed."""
         # the state of the shared `random` module depends on all other draws of this process, so do not use it
         with self._lock:
             if self._generator is None:

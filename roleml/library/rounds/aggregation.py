@@ -1,30 +1,29 @@
-"""A role's way to merge answers: it begins a partial sum for each round."""
+"""The aggregation of a server: it creates a partial sum for each round, with the run's merger and steps."""
 
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.library.algorithms import Algorithm, make_algorithm, saved_state
-from roleml.library.compat import declared
+from roleml.library.mergers.robust import MultiKrum, RobustMerger, models_needed_by
 from roleml.library.mergers.server import ServerOptimizer, make_optimizer
 from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.masked_sum import MaskedSum
+from roleml.library.rounds.merger_rules import conflict_with_steps
 from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.runner import Group as Group  # noqa: PLC0414  # released here
+from roleml.library.rounds.runner import RoundRunner
 from roleml.library.rounds.secure_sums import SecureSums
 from roleml.library.rounds.server_step import ServerStep
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
 from roleml.shared.errors import option_error
-
-Group = tuple[Any, Collection[RoleInstanceID]]
-"""The parameters of a model, and the clients that train it."""
 
 
 class Aggregation(ServerStep):
@@ -67,7 +66,8 @@ class Aggregation(ServerStep):
         self.optimizer: ServerOptimizer | None = optimizer if is_made else make_optimizer(optimizer)
         if merger is not None and not callable(merger):
             raise option_error("merger", f"is {merger!r}; pass a class, such as CoordinateMedian", TypeError)
-        self._merger, self.weighted = merger, weighted
+        self._merger = merger
+        self.weighted = weighted
         self._refuse_conflicts()
         step = self.updates.secure
         self.sums: SecureSums | None = None
@@ -77,21 +77,23 @@ class Aggregation(ServerStep):
         self._described: Any = None
 
     def change(self, algorithm: Algorithm, *, late_answers: bool) -> None:
-        """Use other options between two runs. Raises as the constructor."""
-        self.algorithm, self.late_answers = algorithm, late_answers
+        """Replace the algorithm and `late_answers` between two runs. Raises ValueError if they conflict."""
+        self.algorithm = algorithm
+        self.late_answers = late_answers
         self._refuse_conflicts()
 
     def _refuse_conflicts(self) -> None:
-        algorithm, updates = self.algorithm, self.updates
+        """Raise ValueError if the algorithm, the merger or late answers do not work with the update steps."""
+        algorithm = self.algorithm
+        updates = self.updates
         name = algorithm.spec["type"]
         if updates.private and self.late_answers:
             raise option_error("late_weight", "would reveal more of a client than the noise hides; remove it")
         if updates.private and (algorithm.reports is True or algorithm.partial is True):
-            text = (
-                "sends more than the noise hides"
-                if algorithm.reports is True
-                else "needs tests at the clients"
-            )
+            if algorithm.reports is True:
+                text = "sends more than the noise hides"
+            else:
+                text = "needs tests at the clients"
             raise option_error("algorithm", f"is {name}, which {text}; remove the noise, or use fedavg")
         if updates.secure and self.late_answers:
             raise option_error("late_weight", "needs single updates, which 'secure-sum' hides; remove it")
@@ -101,8 +103,32 @@ class Aggregation(ServerStep):
                 f"is {name}, which needs a state of each client that 'secure-sum' would not "
                 "hide; use fedavg or fedprox",
             )
-        if self._merger is not None and (updates.private or updates.secure or updates.scattered):
-            raise ValueError(f"the steps {updates.names} need a mean; remove them, or remove 'merger'")
+        if self._merger is not None:
+            cls = getattr(self._merger, "func", self._merger)
+            if not (isinstance(cls, type) and issubclass(cls, RobustMerger)):
+                cls = RobustMerger  # any other merger gets single updates without weights, too
+            conflict = conflict_with_steps(cls, updates)
+            if conflict:
+                raise ValueError(conflict)
+
+    @property
+    def secure_threshold(self) -> int:
+        """The fewest clients in a secure sum, or 1 without secure aggregation."""
+        if self.updates.secure is None:
+            return 1
+        return self.updates.secure.threshold
+
+    def fewest_updates(self, *, robustly: bool = True) -> int:
+        """Return the number of updates that a secure sum needs, or a robust merger to tolerate a bad one.
+
+        Without `robustly`, a median may become the plain mean of one or two updates.
+        """
+        if self._merger is None:
+            return self.secure_threshold
+        merger = self._merger()
+        if robustly or isinstance(merger, MultiKrum):
+            return models_needed_by(merger)
+        return 1
 
     @property
     def replayable(self) -> bool:
@@ -122,7 +148,8 @@ class Aggregation(ServerStep):
         if hasattr(model, "get_params"):
             if model is not self._described:
                 self.describe(model)
-            self._described, model = model, model.get_params()
+            self._described = model
+            model = model.get_params()
         if cohort is None:
             if self.updates.needs_rounds:
                 raise ValueError(
@@ -131,7 +158,8 @@ class Aggregation(ServerStep):
                 )
             known = len(self.pool.all())
             cohort = Cohort(self.role, known, known, at_least=1, rounds=1)
-        if (reason := self.updates.end(cohort)) is not None:
+        reason = self.updates.end(cohort)
+        if reason is not None:
             raise RuntimeError(f"round {number + 1} cannot begin: {reason}")
         # an answer may arrive when the model has already changed
         this = self.new_round(copy.deepcopy(model), number, cohort, cohort.known)
@@ -141,7 +169,7 @@ class Aggregation(ServerStep):
     def collect(
         self, groups: Sequence[Group], this: Round, *, key: str = "", waits: bool = False, **options: Any
     ) -> list[PartialSum]:
-        """Let each group train its model, all at the same time. Return their sums, and record all in `this`.
+        """Let each group of clients train its model, and return their sums. `this` gets the outcomes.
 
         `key` and `waits` are those of `ClientPool.ask`, and `options` those of `PartialSum.requests`. A group
         that is too small for a secure sum is not asked.
@@ -149,58 +177,59 @@ class Aggregation(ServerStep):
         Raises:
             ValueError: a client is in two groups, or the groups would share the state of one server.
         """
-        if len(groups) > 1 and (self.optimizer is not None or declared(self.algorithm, "acts_at_server")):
-            raise ValueError(
-                "a server's optimiser or algorithm has the state of one model, and these are several groups; "
-                "give each group its own Aggregation"
-            )
-        least = self.updates.secure.threshold if self.updates.secure else 1
-        sums, members = [], {}
-        for params, clients in groups:
-            cohort = replace(this.cohort, wanted=max(len(clients), least), at_least=least)
-            sums.append(total := self.begin(params, this.number, cohort))
-            members[total] = list(clients)
-        if len({client for _, clients in groups for client in clients}) < sum(map(len, members.values())):
-            raise ValueError("a client is in two groups; give each client one model to train")
-        while members := {total: clients for total, clients in members.items() if len(clients) >= least}:
-            sum_of = {client: total for total, clients in members.items() for client in clients}
-            requests = (total.summable(total.requests(own, **options)) for total, own in members.items())
-            messages = {client: message for each in requests for client, message in each.items()}
-            for answer in self.pool.ask("train2", messages, key=key, waits=waits):
-                sum_of[answer.client].add(answer)
-            members = {  # a secure sum begins again without the clients that have left it
-                total: [each for each in clients if each not in {*total.round.lost, *total.round.failed}]
-                for total, clients in members.items()
-                if not total.complete()
-            }
-        for total in sums:
-            this.include(total.round.record())
-            this.first_error = this.first_error or total.round.first_error
-        return sums
+        runner = RoundRunner(self)
+        runner.begin_round(this.number, key, waits=waits)
+        return runner.train_groups(this, groups, **options)
+
+    def average(
+        self,
+        own: Any,
+        models: Mapping[RoleInstanceID, Any],
+        weights: Mapping[RoleInstanceID, float] | None = None,
+        number: int = 0,
+    ) -> Any:
+        """Return the weighted mean of some models' parameters, or the result of the robust merger.
+
+        Args:
+            own: a model or its parameters, whose names and shapes all `models` must have; others are logged
+                and left out. These parameters are the result if too few models remain for the merger.
+            models: the parameters to merge, by their owners.
+            weights: the weight of each owner; by default 1. Robust mergers ignore weights.
+            number: the round, counted from 0, for the log.
+        """
+        total = self.begin(own, number)
+        for owner, params in models.items():
+            total.add_model(owner, params, 1.0 if weights is None else weights[owner])
+        if total.count < self.fewest_updates():
+            total.discard_updates()
+        return total.next_model()
 
     def new_round(self, params: Any, number: int, cohort: Cohort, enough: int) -> Round:
-        """Return the record of a round that begins with these parameters."""
+        """Return an empty record for round `number`, with its first parameters, cohort and quorum."""
         params = self.entries.sent(params)
         return Round(number, params, self.sent(params), cohort, enough)
 
     def sum_for(self, this: Round, aggregator: Aggregator) -> PartialSum:
-        """Return an empty sum whose models go to a given aggregator, such as another role."""
-        total = (
-            MaskedSum(self, this, aggregator, self.sums) if self.sums else PartialSum(self, this, aggregator)
-        )
+        """Return an empty sum for the round `this`, whose updates `aggregator` merges."""
+        if self.sums:
+            total: PartialSum = MaskedSum(self, this, aggregator, self.sums)
+        else:
+            total = PartialSum(self, this, aggregator)
         total.begin()
         return total
 
     def expect(self, clients: frozenset[RoleInstanceID], offline: set[RoleInstanceID]) -> int:
-        """Tell the algorithm which clients can take part. Return the number of those that have samples."""
-        clients = _without(clients, self.empty)
-        Algorithm.clients.put(self.algorithm, _without(clients, offline))
+        """Tell the algorithm which `clients` are online and have samples. Return how many have samples."""
+        clients = _difference(clients, self.empty)
+        Algorithm.clients.put(self.algorithm, _difference(clients, offline))
         return len(clients)
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state for a checkpoint between two rounds."""
         state = {"algorithm": saved_state(self.algorithm), "updates": self.updates.state_dict()}
-        return state if self.optimizer is None else {**state, "optimizer": self.optimizer.state_dict()}
+        if self.optimizer is None:
+            return state
+        return {**state, "optimizer": self.optimizer.state_dict()}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         self.algorithm.load_state_dict(state_dict["algorithm"])
@@ -209,5 +238,9 @@ class Aggregation(ServerStep):
             self.optimizer.load_state_dict(state_dict["optimizer"])
 
 
-def _without(clients: frozenset[RoleInstanceID], some: set[RoleInstanceID]) -> frozenset[RoleInstanceID]:
-    return clients - some if some else clients  # a copy of a million clients takes long
+def _difference(clients: frozenset[RoleInstanceID], some: set[RoleInstanceID]) -> frozenset[RoleInstanceID]:
+    """Return the set `clients` without `some`, and avoid a copy if `some` is empty."""
+    # a copy of a million clients takes long
+    if some:
+        return clients - some
+    return clients

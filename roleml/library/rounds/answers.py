@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import queue
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from functools import partial
 from types import TracebackType
 from typing import Any, NamedTuple, TypeAlias
@@ -14,19 +14,20 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange
 from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.helpers import check_cancelled
-from roleml.core.role.types import Message, TaskInvocation
-from roleml.library.rounds.groups import GroupCall, Outcome, by_group
+from roleml.core.role.types import Message
+from roleml.library.rounds.backend import BatchCall, Invocation, backend_of
 from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.deadline import Deadline
-from roleml.shared.executors import Instant, waiting
+from roleml.shared.executors import waiting
 from roleml.shared.waiting import poll_s
 
 #: the pause before an unreachable client is called again
 ASK_AGAIN_S = 1.0
-#: A client that holds Python's lock misses its heartbeats, and is lost like a dead one. This takes longer
+#: A client that holds the GIL misses its heartbeats, and is lost like a dead one. This takes longer
 #: than the first time. A client that is lost so late in its task has the second time to return.
-MAYBE_BUSY_S, RETURN_S = 10.0, 60.0
+MAYBE_BUSY_S = 10.0
+RETURN_S = 60.0
 
 
 def messages_for(
@@ -63,11 +64,11 @@ class Answer(NamedTuple):
         return self.value
 
 
-_News: TypeAlias = "TaskInvocation | Outcome | GroupCall | MemberChange"
+_News: TypeAlias = "Invocation | BatchCall | MemberChange | None"
 
 
 class _Call(NamedTuple):
-    task: TaskInvocation | Outcome
+    task: Invocation
     message: Message
     since_s: float
 
@@ -83,7 +84,10 @@ class Answers:
     """
 
     def __init__(self, role: Role, channel: str, *, key: str = "", waits: bool = False) -> None:
-        self._role, self._channel, self._key, self._waits = role, channel, key, waits
+        self._role = role
+        self._channel = channel
+        self._key = key
+        self._waits = waits
         self._calls: dict[RoleInstanceID, _Call] = {}
         #: the messages of clients that went offline, and must be called again
         self._lost: dict[RoleInstanceID, Message] = {}
@@ -110,6 +114,11 @@ class Answers:
         return {client: now - call.since_s for client, call in self._calls.items()}
 
     @property
+    def pending(self) -> Collection[RoleInstanceID]:
+        """A live view of the clients that have not answered yet. Unlike `missing`, it copies nothing."""
+        return self._calls.keys()
+
+    @property
     def absent(self) -> set[RoleInstanceID]:
         """The clients that were yielded as lost, and whose tasks may still be running."""
         return set(self._absent)
@@ -123,26 +132,21 @@ class Answers:
         back = {client: self._absent.pop(client) for client in messages if client in self._absent}
         self._calls |= back
         new = {client: message for client, message in messages.items() if client not in back}
-        tasks: Mapping[RoleInstanceID, TaskInvocation | Outcome]
-        for group, own in by_group(self._role, new).items():
-            if group is None:
-                on_result = Instant(self._put)
-                tasks = self._role.call_task_group(
-                    own, self._channel, message_map=own, on_result=on_result, key=self._key, wait=False
-                )
-            else:
-                tasks = GroupCall(self._role, group, partial(self._put, group)).begin(
-                    self._channel, own, self._key
-                )
-            self._calls |= {client: _Call(task, own[client], now) for client, task in tasks.items()}
+        tasks = backend_of(self._role).call(self._role, self._channel, new, self._key, self._enqueue)
+        self._calls |= {client: _Call(task, new[client], now) for client, task in tasks.items()}
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
-        """Record a change that was reported to a member handler. May be called from any thread."""
+        """Report that a client is lost, back or has left. Any thread may call this."""
         if change == "back" or not (self._waits or change == "joined"):
-            self._put(client, change)
+            self._enqueue(client, change)
 
-    def _put(self, client: RoleInstanceID, news: _News) -> None:
+    def _enqueue(self, client: RoleInstanceID, news: _News) -> None:
+        """Queue an ended task or a change of presence for `until`, with its time of arrival."""
         self._arrived.put((client, news, time.monotonic()))
+
+    def interrupt(self, client: RoleInstanceID) -> None:
+        """End the current or next `until` early, as there is news of a client. Any thread may call this."""
+        self._enqueue(client, None)
 
     def lose(self, client: RoleInstanceID) -> None:
         """Stop waiting for a client, and cancel its task. May be called from any thread."""
@@ -154,32 +158,36 @@ class Answers:
         `needed` has no effect. Released programs may pass it.
         """
         while self._calls:
-            wait_s = min([deadline.next_wait_s(), *self._due_in_s()])
+            wait_s = min([deadline.next_wait_s(), *self._timer_delays_s()])
             try:
                 with waiting():
                     client, news, at_s = self._arrived.get(timeout=wait_s)
             except queue.Empty:
-                now, exhausted = time.monotonic(), deadline.exhausted
+                now = time.monotonic()
+                exhausted = deadline.exhausted
                 for client, by_s in list(self._return_by_s.items()):
                     if by_s <= now or exhausted:
-                        yield self._give_up(client, now)
+                        yield self._mark_lost(client, now)
                 if exhausted or not self._calls:
                     return
                 names = ", ".join(str(client) for client in sorted(self._calls))
                 deadline.report(self._role.logger, "waiting for %s of %s", self._channel, names)
-                lost, self._lost = self._lost, {}
+                lost = self._lost
+                self._lost = {}
                 self.ask(lost)
                 continue
             check_cancelled()  # if the waiting task is cancelled, so are the tasks that it has called
+            if news is None:
+                return
             if isinstance(news, str):
-                yield from self._take_change(client, news, at_s)
-            elif isinstance(news, GroupCall):
-                self._take_reply(news, at_s)
+                yield from self._handle_presence(client, news, at_s)
+            elif isinstance(news, BatchCall):
+                self._unpack_batch(news, at_s)
             else:
-                yield from self._take_outcome(client, news, at_s)
+                yield from self._handle_ended_task(client, news, at_s)
             del news  # an answer may be large, and the next one far away
 
-    def _due_in_s(self) -> Iterator[float]:
+    def _timer_delays_s(self) -> Iterator[float]:
         """Yield the seconds until a lost client is given up, and until lost clients are called again."""
         if self._return_by_s:
             yield max(0.0, min(self._return_by_s.values()) - time.monotonic())
@@ -187,16 +195,19 @@ class Answers:
             yield poll_s(ASK_AGAIN_S) if self._lost.keys() <= self._known_away() else ASK_AGAIN_S
 
     def _known_away(self) -> set[RoleInstanceID]:
-        """Return the clients whose return will be reported to `record`."""
+        """Return the clients that are known to be offline, so that they need not be polled."""
         return set()
 
-    def _take_reply(self, call: GroupCall, at_s: float) -> None:
-        for outcome in call.read():
-            self._arrived.put((outcome.client, outcome, at_s))
-        if moved := call.take_moved():
+    def _unpack_batch(self, call: BatchCall, at_s: float) -> None:
+        """Queue the ended tasks of a batch call, and call its moved clients again."""
+        for client, task in call.read():
+            self._arrived.put((client, task, at_s))
+        moved = call.take_moved()
+        if moved:
             self.ask({client: self._calls[client].message for client in moved if client in self._calls})
 
-    def _take_change(self, client: RoleInstanceID, change: MemberChange, at_s: float) -> Iterator[Answer]:
+    def _handle_presence(self, client: RoleInstanceID, change: MemberChange, at_s: float) -> Iterator[Answer]:
+        """Apply a change of a client's presence at the time `at_s`. Yield an answer if the client is lost."""
         call = self._calls.get(client)
         if call is not None and call.since_s <= at_s:  # otherwise, it concerns an earlier call
             if change == "back":
@@ -207,20 +218,23 @@ class Answers:
                 self._return_by_s[client] = at_s + RETURN_S
                 self._role.logger.info("%s is offline or busy; waiting up to %.0f s for it", client, RETURN_S)
             else:
-                yield self._give_up(client, at_s)
+                yield self._mark_lost(client, at_s)
         if change == "left" and client in self._absent:
             self._absent.pop(client).task.cancel()
 
-    def _give_up(self, client: RoleInstanceID, at_s: float) -> Answer:
+    def _mark_lost(self, client: RoleInstanceID, at_s: float) -> Answer:
+        """Stop waiting for a client, but leave its task open. Return an answer that says it is lost."""
         self._return_by_s.pop(client, None)
         call = self._absent[client] = self._calls.pop(client)
         error = HandlerError(f"{client} was lost")
         return Answer(client, call.message, None, error, True, at_s - call.since_s)
 
-    def _take_outcome(
-        self, client: RoleInstanceID, task: TaskInvocation | Outcome, at_s: float
-    ) -> Iterator[Answer]:
-        calls = self._absent if client in self._absent else self._calls
+    def _handle_ended_task(self, client: RoleInstanceID, task: Invocation, at_s: float) -> Iterator[Answer]:
+        """Yield the answer of a task that has ended, unless it is outdated or has to be called again."""
+        if client in self._absent:
+            calls = self._absent
+        else:
+            calls = self._calls
         call = calls.get(client)
         if call is None or call.task is not task:  # the end of an earlier call of the same client
             return
@@ -239,6 +253,12 @@ class Answers:
         if calls is self._calls or not lost:  # a loss is yielded once
             value = task.result() if error is None else None
             yield Answer(client, call.message, value, error, lost, at_s - call.since_s)
+
+    def cancel_client(self, client: RoleInstanceID) -> None:
+        """Cancel the task of one `pending` client, which then yields no answer."""
+        self._calls.pop(client).task.cancel()
+        self._lost.pop(client, None)
+        self._return_by_s.pop(client, None)
 
     def cancel_absent(self) -> None:
         """Cancel the calls of the `absent` clients."""

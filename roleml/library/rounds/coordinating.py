@@ -22,13 +22,16 @@ from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.baselines import Baselines
 from roleml.library.rounds.evaluation import Evaluation
 from roleml.library.rounds.metrics import CLIENTS, DETAILS, plain_name
+from roleml.library.rounds.participation import Participation
 from roleml.library.rounds.presence import CLIENT
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.runner import LONG_WAIT_S, RoundRunner
 from roleml.library.rounds.stopping import Best, Goal, Progress
 from roleml.library.rounds.stored_scores import Measurement, StoredScores
 from roleml.library.rounds.unmoved import UnmovedWeights
 from roleml.shared.added import Added
 from roleml.shared.errors import option_error
+from roleml.shared.waiting import is_clock_virtual
 
 
 class BaseCoordinator(Role):
@@ -61,9 +64,12 @@ class BaseCoordinator(Role):
         test_at_clients: bool,
         wait_for_lost: bool | None,
         baselines: Mapping[str, Any] | None,
+        participation: Participation | None = None,
     ) -> None:
         super().__init__()
-        self.algorithm, self.updates, metric = aggregation.algorithm, aggregation.updates, goal.metric or ""
+        self.algorithm = aggregation.algorithm
+        self.updates = aggregation.updates
+        metric = goal.metric or ""
         if metric.startswith(CLIENTS) and not evaluate_every:
             raise option_error("metric", f"is {metric}, which the clients measure: add 'evaluate_every'")
         if self.updates.secure and metric.endswith(DETAILS):
@@ -73,13 +79,21 @@ class BaseCoordinator(Role):
         for name, value in (("evaluate_every", evaluate_every), ("test_at_clients", test_at_clients)):
             if value and self.updates.private:
                 raise option_error(name, "would reveal more of a client than the noise hides; remove it")
-        self.rounds, self.goal, self.wait_for_lost = rounds, goal, wait_for_lost
+        self.rounds = rounds
+        self.goal = goal
+        self.wait_for_lost = wait_for_lost
         self.evaluate_every = evaluate_every
         if test_at_clients:
             BaseCoordinator.test_at_clients.put(self, True)
-        self._clients, self._merging = aggregation.pool, aggregation
+        self._clients = aggregation.pool
+        self._merging = aggregation
+        self._round_runner = RoundRunner(aggregation, participation)
+        self.__shortest_round_s: float | None = None
         self._round_tests = Evaluation(aggregation, scores)
-        self.__baselines = None if baselines is None else Baselines(aggregation, scores, **baselines)
+        if baselines is None:
+            self.__baselines = None
+        else:
+            self.__baselines = Baselines(aggregation, scores, **baselines)
 
         #: the progress of the current run, or of the run that was active at the last checkpoint
         self._progress: Progress | None = None
@@ -109,7 +123,8 @@ class BaseCoordinator(Role):
         if "algorithm" in state_dict:  # format 1 has neither algorithms nor steps for updates
             self.algorithm.load_state_dict(state_dict["algorithm"])
             self.updates.load_state_dict(state_dict["updates"])
-        self.__finished, self.__arguments = state_dict.get("finished"), state_dict.get("arguments")
+        self.__finished = state_dict.get("finished")
+        self.__arguments = state_dict.get("arguments")
         self.__stored_scores.load_state_dict(state_dict)
         if state_dict["progress"] is not None:
             self._progress = self._interrupted = Progress.of_state(state_dict["progress"])
@@ -128,15 +143,25 @@ class BaseCoordinator(Role):
 
     @property
     def _waits(self) -> bool:
-        return self.keeps_checkpoints if self.wait_for_lost is None else self.wait_for_lost
+        """True if rounds wait for offline clients: `wait_for_lost`, or by default with checkpoints."""
+        if self.wait_for_lost is None:
+            return self.keeps_checkpoints
+        return self.wait_for_lost
+
+    def _round_key(self, number: int) -> str:
+        """Return the key with which a restart replays the answers of a round, or "" without checkpoints."""
+        if not self.keeps_checkpoints or self._progress is None:
+            return ""
+        return f"{self._progress.run}/{number}"
 
     def _leave_best_so_far(self) -> dict[str, Any] | None:
-        """See `leave_best_so_far`."""
+        """Load the best model of a cancelled run, and return its metrics: see `leave_best_so_far`."""
         return (self._progress or self.__last).leave_best(self.model(), private=self.updates.private)
 
     # the task `run` of a subclass calls these three
 
     def _rounds_to_run(self, asked: int | None) -> int:
+        """Return the number of rounds that the caller has `asked` for, or else the option `rounds`."""
         rounds = self.rounds if asked is None else asked
         self.require(rounds is not None, "a run needs 'num_rounds', or the coordinator the option 'rounds'")
         assert rounds is not None
@@ -144,10 +169,11 @@ class BaseCoordinator(Role):
 
     @contextmanager
     def _exclusive_run(self, arguments: list[Any], rounds: int) -> Iterator[None]:
-        """Prepare to continue the run with these arguments, if it was interrupted or had fewer rounds."""
+        """Allow only one run at a time. Resume an earlier one if it had the same `arguments`."""
         self.require(self._running.acquire(blocking=False), "another run is in progress; wait until it ends")
         try:
-            finished, self.__finished = self.__finished, None
+            finished = self.__finished
+            self.__finished = None
             if self.__arguments not in (None, arguments):
                 self._interrupted = None
             elif finished is not None and rounds > finished["rounds"]:
@@ -158,24 +184,32 @@ class BaseCoordinator(Role):
             yield
         finally:
             self._cancel_open_calls()
-            self.__last, self._progress = self._progress or Progress(), None
+            self.__last = self._progress or Progress()
+            self._progress = None
             self._running.release()
 
     def _run_rounds(self, rounds: int, train: Callable[[Progress], Round | str]) -> dict[str, Any] | None:
-        """Run the rounds. `train` returns the next round, or the reason why the run ends."""
-        progress, reason = self.__begin_run(rounds), None
-        unmoved = None if progress.rounds_done else UnmovedWeights(self.model(), self._merging, self.logger)
+        """Train, test and save each round, and return the result. `train` gives a round, or why to stop."""
+        progress = self.__begin_run(rounds)
+        reason = None
+        if progress.rounds_done:
+            unmoved = None
+        else:
+            unmoved = UnmovedWeights(self.model(), self._merging, self.logger)
         while progress.rounds_done < rounds and (reason := self.goal.reached(progress)) is None:
-            if isinstance(this := train(progress), str):
+            this = train(progress)
+            if isinstance(this, str):
                 reason = this
                 self.require(progress.rounds_done, f"{self.id} cannot begin a run: {reason}")
                 break
+            self._round_runner.warn_of_long_wait(this)
+            self.__shortest_round_s = min(this.seconds, self.__shortest_round_s or this.seconds)
             self._round_tests.read_answers(this, progress)
             self.__renew_stored_scores(progress)
             self._test(this)
             if unmoved is not None:
                 unmoved.check(self.model(), this)
-            self.__count(this, progress)
+            self.__add_to_progress(this, progress)
             self._tell(this)
             self.save_checkpoint()
         return self.__end_run(progress, rounds, reason)
@@ -187,11 +221,17 @@ class BaseCoordinator(Role):
 
     def _cancel_open_calls(self) -> None:
         """Cancel the tasks that have outlasted their round."""
+        self._round_runner.calls.cancel()
 
     def _test(self, this: Round) -> None:
         """Test the model on the server's data, and every `evaluate_every` rounds also at the clients."""
         validation = validation_data(self)
-        part, dataset = (None, self.dataset) if validation is None else ("validation", validation)
+        if validation is None:
+            part = None
+            dataset = self.dataset
+        else:
+            part = "validation"
+            dataset = validation
         if dataset.implemented:
             this.result = self._test_on(dataset(), part) | this.cohort.metrics
             self.logger.info("round %d test result is: %s", this.shown, this.result)
@@ -202,10 +242,30 @@ class BaseCoordinator(Role):
             this.evaluation = self._evaluate()
 
     def _test_on(self, dataset: Any, part: str | None) -> dict[str, Any]:
+        """Test the model on a dataset of the server. The metrics' names tell the `part`, as in `val_loss`."""
         return self._round_tests.at_server(self.model(), dataset, part)
 
     def _evaluate(self, part: str | None = None) -> dict[str, Any]:
-        return self._round_tests.at_clients(self.model(), part, goal=self.goal, own=self._scored_models())
+        """Let the online clients test the model, except for stragglers that still train. Return metrics."""
+        return self._round_tests.at_clients(
+            self.model(),
+            part,
+            goal=self.goal,
+            without=self._round_runner.calls.missing,
+            timeout_s=self._test_timeout_s(),
+            own=self._scored_models(),
+        )
+
+    def _test_timeout_s(self) -> float | None:
+        """Return how long to wait for the clients' tests: until the rounds' deadline, if there is one.
+
+        On real machines, presence ends the wait for an absent client. A simulated outage may be invisible,
+        but on the virtual clock a test takes only the time to send the model, which is less than a round.
+        """
+        deadline_s = self._round_runner.deadline.seconds
+        if deadline_s is None and is_clock_virtual():
+            return max(LONG_WAIT_S, self.__shortest_round_s or 0.0)
+        return deadline_s
 
     def _scored_models(self) -> Mapping[RoleInstanceID, Any] | None:
         """Return the parameters that each client tests, if they are not those of `model`."""
@@ -223,6 +283,7 @@ class BaseCoordinator(Role):
             model.set_params(current)
 
     def _tell(self, this: Round) -> None:
+        """Emit the event `round-completed`, and log the round's metrics."""
         self.round_completed.emit(args=this.to_args())
         self.metrics.log(this.number + 1, **this.to_metrics())
 
@@ -239,7 +300,9 @@ class BaseCoordinator(Role):
         return tested
 
     def __begin_run(self, rounds: int) -> Progress:
-        progress, self._interrupted = self._interrupted, None
+        """Return the progress of the interrupted run, or of a new one, and log that rounds begin."""
+        progress = self._interrupted
+        self._interrupted = None
         if progress is None:
             progress = self._progress = Progress()
             self.__stored_scores.forget()
@@ -258,14 +321,24 @@ class BaseCoordinator(Role):
     def __measure_stored(self, best: Best) -> Measurement | None:
         """Test the model of an earlier round where it was tested then. Return None if no client answers."""
         validation = validation_data(self)
-        part, dataset = (None, self.dataset) if validation is None else ("validation", validation)
+        if validation is None:
+            part = None
+            dataset = self.dataset
+        else:
+            part = "validation"
+            dataset = validation
         with self._with_model_of(best):
             with rng_state.preserved():  # the following rounds draw the numbers of an undisturbed run
-                metrics = self._test_on(dataset(), part) if dataset.implemented else {}
+                if dataset.implemented:
+                    metrics = self._test_on(dataset(), part)
+                else:
+                    metrics = {}
             if not self.__can_clients_repeat_test():
                 return metrics, {}
             at_clients = self._evaluate()
-        return (metrics | at_clients, self._round_tests.tests) if at_clients else None
+        if at_clients:
+            return (metrics | at_clients, self._round_tests.tests)
+        return None
 
     def __can_clients_repeat_test(self) -> bool:
         """Tell whether the clients measure the metric, and can test the model of an earlier round.
@@ -281,9 +354,12 @@ class BaseCoordinator(Role):
         is_scaled_loss = plain_name(metric) == "loss" and getattr(self.model(), "scales_target", False)
         return bool(is_scaled_loss) and self.__stored_scores.may_have_standardised_loss
 
-    def __count(self, this: Round, progress: Progress) -> None:
+    def __add_to_progress(self, this: Round, progress: Progress) -> None:
         """Add a round to the progress, and keep its model if it is the best so far."""
-        result = this.measured if self.algorithm.partial is True else this.result
+        if self.algorithm.partial is True:
+            result: dict[str, Any] | None = this.measured
+        else:
+            result = this.result
         progress.rounds_done = this.number  # a hierarchy with several steps reports only some rounds
         progress.add(this.seconds, this.nbytes + this.unseen_nbytes, result)
         this.totals = progress.totals()
@@ -303,8 +379,12 @@ class BaseCoordinator(Role):
             result = progress.best_result(private=self.updates.private)
         elif (metric := self.goal.metric) is not None:
             self.logger.warning("%s had no value in any round, so the result is the last model", metric)
-        if tested := self._test_chosen(progress):
-            step = progress.rounds_done if progress.best is None else progress.best.round + 1
+        tested = self._test_chosen(progress)
+        if tested:
+            if progress.best is None:
+                step = progress.rounds_done
+            else:
+                step = progress.best.round + 1
             self.metrics.log(progress.rounds_done, **tested, chosen_step=step)
             result = {**(result or {}), **tested, "round": step - 1}
         if self.__baselines is not None:

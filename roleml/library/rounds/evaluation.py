@@ -23,13 +23,17 @@ from roleml.library.rounds.stopping import Goal, Progress, Tests
 from roleml.library.rounds.uncertainty import interval_of_accuracy, intervals_of
 from roleml.library.secure.means import means_of
 from roleml.library.secure.messages import TooFewClientsError
+from roleml.shared.deadline import Deadline
 
 
 class Measuring:
-    """The metrics of a model, with further `scores`: see `Tally`."""
+    """The evaluation of a model, on local data or from clients' answers. `Tally` computes the `scores`."""
 
     def __init__(self, scores: Collection[str]) -> None:
-        self.scores = [scores] if isinstance(scores, str) else list(scores)
+        if isinstance(scores, str):
+            self.scores = [scores]
+        else:
+            self.scores = list(scores)
         check_scores(self.scores)
         #: True once a client has measured a model on its part for validation
         self.clients_validate = False
@@ -68,14 +72,17 @@ class Measuring:
 
         def take(answer: Answer, part: str | None) -> None:
             size, metrics = checked_test(answer.value)
-            tally = answer.value.get("tally") if self.scores and size else None
+            if self.scores and size:
+                tally = answer.value.get("tally")
+            else:
+                tally = None
             if self.scores and size:
                 tallies.setdefault(part, Tally(self.scores)).add(tally)
             tests.setdefault(part, {})[str(answer.client)] = size, of_part(part, metrics), tally
             if answer.value.get("has_groups"):
                 clients_with_groups.append(answer.client)
 
-        self._read(answers, take, logger)
+        self._dispatch_tests(answers, take, logger)
         self.tests = tests
         found = summary([test[:2] for each in tests.values() for test in each.values()], goal.mode_of)
         samples = sum(size for size, own, _ in tests.get("test", {}).values() if "test_accuracy" in own)
@@ -86,14 +93,15 @@ class Measuring:
         return found
 
     def of_sum(self, answers: Iterable[Answer], sums: SecureSums, logger: logging.Logger) -> dict[str, Any]:
-        """Work like `of_clients`, for answers of `evaluate-for-sum`. A sum does not tell the spread."""
+        """Return the clients' mean metrics from a secure sum over their answers to `evaluate-for-sum`."""
         receipts: dict[str | None, dict[Any, Any]] = {}
 
         def take(answer: Answer, part: str | None) -> None:
-            if (receipt := named(answer.value).get("receipt")) is not None:
+            receipt = named(answer.value).get("receipt")
+            if receipt is not None:
                 receipts.setdefault(part, {})[answer.client] = checked_receipt(receipt)
 
-        self._read(answers, take, logger)
+        self._dispatch_tests(answers, take, logger)
         found: dict[str, Any] = {}
         self.tests = tests = dict[str | None, dict[str, None]]()
         for part, held in receipts.items():
@@ -111,14 +119,12 @@ class Measuring:
             found |= of_part(part, {CLIENTS + name: value for name, value in values.items()})
         return found
 
-    def _read(
+    def _dispatch_tests(
         self, answers: Iterable[Answer], take: Callable[[Answer, str | None], None], logger: logging.Logger
     ) -> None:
-        """Pass on each answer with the part of the data that it is about. Log those that fail."""
-        arrived, errors = (
-            sorted((each for each in answers if not each.lost), key=lambda each: each.client),
-            [],
-        )
+        """Call `take` with each test answer and its data split. Log failures; raise if all failed."""
+        arrived = sorted((each for each in answers if not each.lost), key=lambda each: each.client)
+        errors = []
         for answer in arrived:
             try:
                 part = str(named(answer.result()).get("part"))
@@ -131,7 +137,7 @@ class Measuring:
             raise RuntimeError(f"no client could test the model; the first error: {errors[0]}") from errors[0]
 
     def compare_schemas(self, answers: Mapping[Any, Mapping[str, Any]], logger: logging.Logger) -> None:
-        """Warn if the same number means different things to two clients, which makes all metrics wrong."""
+        """Warn if the training answers of two clients report different classes, columns or scales."""
         for client, answer in answers.items():
             if isinstance(answer.get("schema"), str) and len(self._schemas) < 2:
                 self._schemas.setdefault(answer["schema"], client)
@@ -149,7 +155,8 @@ class Evaluation(Measuring):
 
     def __init__(self, aggregation: Aggregation, scores: Collection[str] = ()) -> None:
         super().__init__(scores)
-        self._aggregation, self._role = aggregation, aggregation.role
+        self._aggregation = aggregation
+        self._role = aggregation.role
 
     def read_answers(self, this: Round, progress: Progress) -> None:
         """Check the schemas that the clients of a round have reported, and count their spent privacy."""
@@ -158,11 +165,12 @@ class Evaluation(Measuring):
             this.cohort.metrics.setdefault("epsilon", progress.epsilon)
 
     def at_server(self, model: Any, dataset: Any, part: str | None = None) -> dict[str, Any]:
-        """Test a model like `here`. There are no metrics if the clients keep a part of the model."""
+        """Test a model on the server's `dataset`. Return no metrics if the clients keep a part of it."""
         if self._aggregation.algorithm.partial is True:
             return {}
         metrics = self.here(model, dataset, part)
-        if (name := failed_loss(metrics)) is not None:
+        name = failed_loss(metrics)
+        if name is not None:
             warn_once(
                 self._role.logger, f"the model of {self._role.id} has diverged: its {name} is not finite"
             )
@@ -177,11 +185,13 @@ class Evaluation(Measuring):
         without: Collection[RoleInstanceID] = (),
         timeout_s: float | None = None,
         own: Mapping[RoleInstanceID, Any] | None = None,
+        meanwhile: Callable[[], object] | None = None,
     ) -> dict[str, Any]:
         """Let the online clients test a model. Return the means and the spread of their metrics.
 
         They use their data for validation if they have any, unless `part` is `test`. With `own`, each client
-        that has parameters there tests these instead.
+        that has parameters there tests these instead. The function `meanwhile` runs in place of a wait: only
+        the tests that have arrived when it returns count.
 
         Raises:
             ValueError: the updates have noise, which would not hide the tests.
@@ -189,7 +199,9 @@ class Evaluation(Measuring):
         """
         if self._aggregation.updates.private:
             raise ValueError("a test would reveal more of a client than the noise hides; use 'at_server'")
-        pool, sums, logger = self._aggregation.pool, self._aggregation.sums, self._role.logger
+        pool = self._aggregation.pool
+        sums = self._aggregation.sums
+        logger = self._role.logger
         message = Message(self.request(part), {"update": self._aggregation.sent(model.get_params())})
         messages = {client: message for client in pool.online() if client not in without}
         if own is not None:
@@ -198,4 +210,9 @@ class Evaluation(Measuring):
             }
         if sums:
             return self.of_sum(pool.ask("evaluate-for-sum", messages, timeout_s=timeout_s), sums, logger)
+        if meanwhile is not None:
+            with pool.calls("evaluate") as calls:
+                calls.ask(messages)
+                meanwhile()
+                return self.of_clients(calls.until(Deadline(0)), goal or Goal(), logger)
         return self.of_clients(pool.ask("evaluate", messages, timeout_s=timeout_s), goal or Goal(), logger)

@@ -99,7 +99,10 @@ class LocalTrainer:
             updates: steps that a server must ask for: see `Sender`.
             client: the client's name, if the role stands for several. Random numbers depend on it.
         """
-        self._role = role if client is None else cast("Role", _StandIn(role, client))
+        if client is None:
+            self._role = role
+        else:
+            self._role = cast("Role", _StandIn(role, client))
         self.algorithms = {**ALGORITHMS, **{name_of(each): each for each in map(as_class, algorithms)}}
         """The algorithms that a server may select, by name."""
         self.updates = Sender(self._role, updates)
@@ -121,19 +124,23 @@ class LocalTrainer:
         self.accept(request)  # a protected client does not tell that it has no samples
         if count_samples(data) == 0 and not self.private:
             return nothing
-        answer = self._trained(model, data, request)
-        return nothing if self.passes.samples == 0 and not self.private else answer
+        answer = self._train_and_pack(model, data, request)
+        if self.passes.samples == 0 and not self.private:
+            return nothing
+        return answer
 
     def update(self, model: Any, data: Any, request: Request) -> Any:
         """Train like `answer`, also without samples, and return only the update."""
         self.accept(request)
-        answer = self._trained(model, data, request)
+        answer = self._train_and_pack(model, data, request)
         if CHANGED_FROZEN in answer:
             raise changed_frozen_error(answer[CHANGED_FROZEN], "a caller of the task 'train'")
         return answer["update"]
 
-    def _trained(self, model: Any, data: Any, request: Request) -> dict[str, Any]:
-        algorithm, sent = self.use(request.algorithm), request.update
+    def _train_and_pack(self, model: Any, data: Any, request: Request) -> dict[str, Any]:
+        """Load the request's parameters, train with its algorithm, and return the answer for the server."""
+        algorithm = self.use(request.algorithm)
+        sent = request.update
         algorithm.require_hooks(type(model))
         self.memory().updates = self.updates.pipeline
         # the steps compare with the server's model, and a model may change the arrays that it gets
@@ -167,16 +174,19 @@ class LocalTrainer:
         trained, state = returned
         if not ends_early:
             self.finish(model)
-        self._require_hidden(state, algorithm.spec["type"])
+        self._refuse_revealing_state(state, algorithm.spec["type"])
         changed_frozen = {}
         if isinstance(sent, Mapping) and isinstance(trained, Mapping):
             if frozen is not None:
                 changed_frozen = {name: trained[name] for name in sorted(frozen.record.unreported)}
-            trained = _completed(trained, sent, model, algorithm)
+            trained = _fill_missing_entries(trained, sent, model, algorithm)
         if self.updates.summed:
-            samples = 1 if self.private else self.data_size(data, request.caller)
+            if self.private:
+                samples = 1
+            else:
+                samples = self.data_size(data, request.caller)
             receipt = self.hold(request, trained, samples, local.metrics)
-            return {"update": receipt, "data_size": 1, **({} if self.private else _schema(data))}
+            return {"update": receipt, "data_size": 1, **({} if self.private else _schema_digest(data))}
         answer = {"update": self.updates.pack(trained, sent)}
         if changed_frozen:
             answer[CHANGED_FROZEN] = Entries.of(model).sent(changed_frozen)
@@ -189,9 +199,11 @@ class LocalTrainer:
         answer |= {
             "data_size": self.data_size(data, request.caller),
             "metrics": local.metrics,
-            **_schema(data),
+            **_schema_digest(data),
         }
-        return answer if state is None else {**answer, "state": state}
+        if state is None:
+            return answer
+        return {**answer, "state": state}
 
     def _require_mergeable(self, frozen: FrozenRecord, algorithm: Algorithm) -> None:
         """Raise ValueError if frozen weights have changed, and the server's model would not follow them."""
@@ -205,8 +217,8 @@ class LocalTrainer:
         if mu_of(algorithm) is None:
             raise changed_frozen_error(frozen.unreported, f"the algorithm {algorithm.spec['type']!r}")
 
-    def _require_hidden(self, state: Any, name: str) -> None:
-        """Refuse to send a state of an algorithm that would reveal what the steps hide."""
+    def _refuse_revealing_state(self, state: Any, name: str) -> None:
+        """Raise CallerError if the algorithm `name` would send a `state` despite noise or a secure sum."""
         if state is not None:
             text = f"{self._role.id} sends only updates with noise, and the algorithm {name!r} needs more"
             self._role.require(not self.private, f"{text}; use 'fedavg'")
@@ -235,14 +247,15 @@ class LocalTrainer:
         return metrics
 
     def completed(self, result: Mapping[str, Any], prefix: str, seconds: float) -> dict[str, Any]:
-        """Report the current epoch, and return its metrics with a prefix before their names."""
+        """Report the `result` of the epoch that has just ended. Return it with `prefix` before each name."""
         metrics = {f"{prefix}{name}": value for name, value in result.items()}
         self.report({} if self.private or self.updates.summed else metrics, seconds)
         return metrics
 
     def use(self, spec: Mapping[str, Any] | None) -> Algorithm:
-        """Return the algorithm for a round. It is the one of the last round, unless `spec` is different."""
-        spec, memory = spec or Algorithm.spec, self.memory()
+        """Switch to the algorithm that `spec` names, and return it. An unchanged one keeps its state."""
+        spec = spec or Algorithm.spec
+        memory = self.memory()
         if spec != memory.algorithm.spec:
             self._role.require(
                 spec["type"] in self.algorithms,
@@ -255,7 +268,9 @@ class LocalTrainer:
     def count(self, data: Any) -> int | None:
         """Return the number of samples, or None while it is unknown."""
         size = count_samples(data)
-        return self.passes.samples if size is None else size
+        if size is None:
+            return self.passes.samples
+        return size
 
     def state_dict(self) -> dict[str, Any]:
         """Return the client's state for a checkpoint, without the model."""
@@ -268,9 +283,11 @@ class LocalTrainer:
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         self.epoch = state_dict["current_epoch"]
-        if algorithm := state_dict.get("algorithm"):  # format 1 has neither algorithms nor steps for updates
+        algorithm = state_dict.get("algorithm")
+        if algorithm:  # format 1 has neither algorithms nor steps for updates
             self.use(algorithm["spec"]).load_state_dict(algorithm["state"])
-        if updates := state_dict.get("updates"):
+        updates = state_dict.get("updates")
+        if updates:
             self.updates.load_state_dict(updates)
             self.memory().updates = self.updates.pipeline
 
@@ -282,7 +299,7 @@ class LocalTrainer:
         return self.updates.private
 
     def memory(self) -> Memory:
-        """Return the large part of the client's state."""
+        """Return the object with the algorithm's state and the residuals of compression."""
         return self._memory
 
     @cached_property
@@ -290,7 +307,7 @@ class LocalTrainer:
         return Memory()
 
     def accept(self, request: Request) -> None:
-        """Use the steps of a request, or raise CallerError."""
+        """Set up the update steps that a request names. Raises CallerError if this client refuses them."""
         self.updates.prepare(request.caller, request.updates)
 
     def load(self, model: Any, params: Any, caller: RoleInstanceID) -> None:
@@ -305,7 +322,7 @@ class LocalTrainer:
         )
 
     def report(self, metrics: dict[str, Any], seconds: float) -> None:
-        """Tell of a completed epoch. A protected client has no metrics."""
+        """Log the metrics and the duration of an epoch. With noise or secure sums, `metrics` is empty."""
         self.log({**metrics, "seconds": seconds})
 
     def log(self, values: Mapping[str, Any]) -> None:
@@ -316,7 +333,8 @@ class LocalTrainer:
 
     def data_size(self, data: Any, caller: RoleInstanceID) -> int:
         """Return the number of samples for a server, or 1 if it is unknown."""
-        if (size := self.count(data)) is not None:
+        size = self.count(data)
+        if size is not None:
             return size
         if not self._warned_of_size:
             self._warned_of_size = True
@@ -336,7 +354,9 @@ class _StandIn:
     """A role under the name of a client that it stands for."""
 
     def __init__(self, role: Role, client: RoleInstanceID) -> None:
-        self._role, self.id, self.name = role, client, client.instance_name
+        self._role = role
+        self.id = client
+        self.name = client.instance_name
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._role, name)
@@ -346,7 +366,8 @@ def plan_of(planner: TrainingPlanner, num_epochs: int, options: Any) -> Iterator
     """Yield the hyperparameters of each epoch. Raises RuntimeError if the planner has too few."""
     plan = iter(planner.make_plan(num_epochs, **options))
     for done in range(num_epochs):
-        if (hyperparams := next(plan, None)) is None:
+        hyperparams = next(plan, None)
+        if hyperparams is None:
             raise RuntimeError(
                 f"the plan of {type(planner).__qualname__} ended after {done} of {num_epochs} epochs"
             )
@@ -355,8 +376,13 @@ def plan_of(planner: TrainingPlanner, num_epochs: int, options: Any) -> Iterator
 
 def names_of(model: Any) -> frozenset[Any]:
     """Return the names of a model's parameters, if they have names."""
-    own = model.params_in_place() if hasattr(type(model), "params_in_place") else model.get_params()
-    return frozenset(own) if isinstance(own, Mapping) else frozenset()
+    if hasattr(type(model), "params_in_place"):
+        own = model.params_in_place()
+    else:
+        own = model.get_params()
+    if isinstance(own, Mapping):
+        return frozenset(own)
+    return frozenset()
 
 
 def load_params(model: Any, params: Any, names: frozenset[Any]) -> None:
@@ -370,7 +396,7 @@ def load_params(model: Any, params: Any, names: frozenset[Any]) -> None:
         model.set_params({**Entries.of(model).sent(own), **params})
 
 
-def _completed(
+def _fill_missing_entries(
     trained: Mapping[str, Any], sent: Mapping[str, Any], model: Any, algorithm: Algorithm
 ) -> dict[str, Any]:
     """Return an algorithm's update with all names that the server has sent.
@@ -383,13 +409,15 @@ def _completed(
     return {name: trained[name] for name in sent}
 
 
-def _schema(data: Any) -> dict[str, str]:
+def _schema_digest(data: Any) -> dict[str, str]:
     """Return the digest of the data's classes and columns, which all clients must have in common."""
-    return {"schema": data.dataset.schema.digest} if isinstance(data, Batches) else {}
+    if isinstance(data, Batches):
+        return {"schema": data.dataset.schema.digest}
+    return {}
 
 
 def _fixed_statistics(model: Any) -> AbstractContextManager[Any]:
-    """Let a protected client train with the statistics of the server, since its own would reveal data."""
+    """Return a context that freezes batch-norm statistics, which would reveal a private client's data."""
     if hasattr(model, "fixed_statistics"):
         return cast("AbstractContextManager[Any]", model.fixed_statistics())
     if "torch" not in sys.modules:

@@ -30,8 +30,10 @@ class MaskedSum(PartialSum):
     def __init__(self, step: ServerStep, this: Round, aggregator: Aggregator, sums: SecureSums) -> None:
         super().__init__(step, this, aggregator)
         assert self._updates.secure is not None
-        self._secure, self._sums = self._updates.secure, sums
-        self._attempts, self._is_complete = 0, False
+        self._secure = self._updates.secure
+        self._sums = sums
+        self._attempts = 0
+        self._is_complete = False
 
     def begin(self) -> None:
         super().begin()
@@ -43,6 +45,7 @@ class MaskedSum(PartialSum):
         return super().add(answer, late_weight=late_weight)
 
     def _take(self, answer: Answer, late_weight: float | None) -> dict[str, Any] | None:
+        """Check a client's receipt for its masked update. Return the answer, or None without samples."""
         self.round.lost.discard(answer.client)
         given = named(answer.result())
         if given.get("update") is None and given.get("data_size") == 0:
@@ -57,9 +60,12 @@ class MaskedSum(PartialSum):
         return super().next_model(known)
 
     def complete(self) -> bool:
+        """Run the secure aggregation over the receipts. Return False if dropouts call for further answers."""
         if self._is_complete:
             return True
         this = self.round
+        if self._drop_offline_clients() and self.count < max(this.cohort.at_least, self._secure.threshold):
+            return False  # the other receipts stay valid, since no secret has been shared yet
         answers = {client: dict(answer) for client, answer in this.answers.items()}
         receipts = {client: answer.pop("update") for client, answer in answers.items()}
         if not receipts:
@@ -70,42 +76,61 @@ class MaskedSum(PartialSum):
         try:
             total = self._sums.add_up(receipts, at_least=min(this.cohort.at_least, len(receipts)))
         except TooFewClientsError as error:
-            self._record(error, this)
+            self._record_dropouts(error, this)
             self._updates.abandoned(replace(this.cohort, clients=sorted(receipts)))
             left_early = len(receipts) < self._secure.threshold and (this.lost or this.failed)
+            if error.lost and self._sums.deadline_s is not None:
+                self._attempts -= 1  # a run with a deadline expects dropouts
             if self._attempts == ATTEMPTS or not (error.lost or error.failed or left_early):
                 raise
-            if (reason := self._updates.end(this.cohort)) is not None:
+            reason = self._updates.end(this.cohort)
+            if reason is not None:
                 raise TooFewClientsError(f"{error}; the round cannot begin again, as {reason}") from error
             self._role.logger.warning("round %d begins again, with new secrets: %s", this.shown, error)
             return False
-        self._record(total, this)
+        self._record_dropouts(total, this)
         this.update_nbytes += total.received_nbytes
         if total.values["weight"] > 0:
-            means = self._merge(total, this)
+            means = self._merge_unmasked(total, this)
             this.answers.update({client: answers[client] | means for client in total.clients})
         else:
             for client in total.clients:
                 self._step.leave_out(client, this)
-        self.count, self._is_complete = len(this.answers), True
+        self.count = len(this.answers)
+        self._is_complete = True
         return True
 
-    def _record(self, outcome: Total | TooFewClientsError, this: Round) -> None:
+    def _drop_offline_clients(self) -> bool:
+        """Count the clients that have gone offline since their receipts as lost. Return True if any has.
+
+        The protocol needs two thirds of the clients that begin it, so it must not begin with these.
+        """
+        offline = self._sums.offline_among(self.round.answers)
+        for client in offline:
+            del self.round.answers[client]
+            self.round.lost.add(client)
+            self.count -= 1
+        return bool(offline)
+
+    def _record_dropouts(self, outcome: Total | TooFewClientsError, this: Round) -> None:
+        """Add the bytes and the lost and failed clients of a secure sum, or of its attempt, to the round."""
         this.nbytes += outcome.nbytes
         this.lost.update(outcome.lost)
         for client, reason in outcome.failed.items():
             self._fail(client, reason)
 
-    def _merge(self, total: Total, this: Round) -> dict[str, Any]:
-        """Give the mean to the aggregator. Return the means that stand for each client's own numbers."""
+    def _merge_unmasked(self, total: Total, this: Round) -> dict[str, Any]:
+        """Give the unmasked mean to the aggregator. Return the clients' mean size, weight and metrics."""
         merged, others = self._entries.split(
             self._secure.mean(total.values, self._updates.layout_of(this.sent))
         )
         self._aggregator.add_mean(total.clients, merged)
         this.votes.add(others)
         this.forms = integers_in(merged, None)
-        count, weight = len(total.clients), float(total.values["weight"])
-        if warning := self._secure.coarseness(total.values, count):
+        count = len(total.clients)
+        weight = float(total.values["weight"])
+        warning = self._secure.coarseness(total.values, count)
+        if warning:
             warn_once(self._role.logger, warning)
         samples = float(total.values.get(SAMPLES, count))
         metrics = {name: mean for name, (mean, _) in means_of(total.values).items()}

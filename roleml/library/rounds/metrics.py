@@ -16,7 +16,8 @@ MODES: tuple[Mode, ...] = ("min", "max")
 #: the prefix of the names of metrics that the clients measured
 CLIENTS = "clients."
 #: without a server, the prefixes for the clients' own models and for their mean, as in `test_own_loss`
-OWN, MEAN_MODEL = "own_", "mean_model_"
+OWN = "own_"
+MEAN_MODEL = "mean_model_"
 #: the root of the mean squared difference between their weights and those of the mean
 DISTANCE = "distance"
 #: the suffixes of names for the distribution over the clients
@@ -47,8 +48,8 @@ _REVERSED = frozenset(("neg", "negative", "minus", "inverse"))
 
 
 def mode_of(metric: str) -> Mode | None:
-    """Return the direction of a metric by its name, or None if it is unknown."""
-    words = _words(metric.removeprefix(CLIENTS))
+    """Return "min" or "max" for a metric's name, as low or high values are better. None if unknown."""
+    words = _split_words(metric.removeprefix(CLIENTS))
     while len(words) > 1 and (words[-1] in _ADDITIONS or words[-1].isdigit()):
         words.pop()
     if not _REVERSED.isdisjoint(words):
@@ -67,18 +68,21 @@ def of_part(part: str | None, metrics: Mapping[str, Any]) -> dict[str, Any]:
     if part is None:
         return dict(metrics)
     return {
-        CLIENTS * name.startswith(CLIENTS) + PREFIXES[part] + _without_part(name): value
+        CLIENTS * name.startswith(CLIENTS) + PREFIXES[part] + _strip_prefixes(name): value
         for name, value in metrics.items()
     }
 
 
 def plain_name(metric: str) -> str:
     """Return the name of a metric as a model reports it: `loss` for `clients.val_loss.worst`."""
-    name = _without_part(metric)
-    return name.rpartition(".")[0] if name.endswith(DETAILS) else name
+    name = _strip_prefixes(metric)
+    if name.endswith(DETAILS):
+        return name.rpartition(".")[0]
+    return name
 
 
-def _without_part(metric: str) -> str:
+def _strip_prefixes(metric: str) -> str:
+    """Remove `clients.`, and `val_` or `test_`, from the start of a metric's name."""
     return metric.removeprefix(CLIENTS).removeprefix(PREFIXES.get(part_of(metric) or "", ""))
 
 
@@ -121,7 +125,8 @@ def checked_test(answer: Any) -> tuple[float, dict[str, float]]:
         raise ValueError("the answer has no 'metrics'")  # noqa: TRY004  # a client's value, not an argument
     numbers = {str(name): as_number(value) for name, value in answer["metrics"].items()}
     metrics = {name: float(value) for name, value in numbers.items() if isinstance(value, int | float)}
-    if (name := failed_loss(metrics)) is not None:
+    name = failed_loss(metrics)
+    if name is not None:
         raise ValueError(f"the metric {name!r} is {metrics[name]}")
     return sample_count(answer), metrics
 
@@ -129,7 +134,7 @@ def checked_test(answer: Any) -> tuple[float, dict[str, float]]:
 def failed_loss(metrics: Mapping[str, Any]) -> str | None:
     """Return the name of a loss that is not finite, if there is one."""
     for name, value in metrics.items():
-        if "loss" in _words(str(name)) and isinstance(value, float) and not math.isfinite(value):
+        if "loss" in _split_words(str(name)) and isinstance(value, float) and not math.isfinite(value):
             return name
     return None
 
@@ -151,7 +156,8 @@ def summary(
         given = [
             (size, metrics[name]) for size, metrics in tests if not math.isnan(metrics.get(name, math.nan))
         ]
-        prefix, mode = f"{CLIENTS}{name}", mode_of(name)
+        prefix = f"{CLIENTS}{name}"
+        mode = mode_of(name)
         if not given:
             found |= {prefix: math.nan, f"{prefix}.count": 0}
             continue
@@ -162,12 +168,18 @@ def summary(
         found |= {prefix: float(mean), f"{prefix}.q1": float(q1), f"{prefix}.median": float(middle)}
         found |= {f"{prefix}.q3": float(q3), f"{prefix}.count": len(values)}
         if mode is not None:
-            found[f"{prefix}.worst"] = max(values) if mode == "min" else min(values)
+            if mode == "min":
+                found[f"{prefix}.worst"] = max(values)
+            else:
+                found[f"{prefix}.worst"] = min(values)
             if part_of(name) == "test":
-                found[f"{prefix}.best"] = min(values) if mode == "min" else max(values)
+                if mode == "min":
+                    found[f"{prefix}.best"] = min(values)
+                else:
+                    found[f"{prefix}.best"] = max(values)
     return found
 
 
-def _words(name: str) -> list[str]:
+def _split_words(name: str) -> list[str]:
     """Split a name such as `valLoss`, `val_loss` or `val/loss` into words, in lower case."""
     return re.findall(r"[^\W_]+", re.sub(r"(?<=[a-z])(?=[A-Z][a-z])", " ", name).lower())

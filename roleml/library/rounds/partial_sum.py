@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections import Counter
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 from typing import Any
@@ -19,18 +18,14 @@ from roleml.library.models.frozen import changed_frozen_error, first_frozen_valu
 from roleml.library.models.parameters import apply_change, has_nan, is_unchanged, size_of, validate_update
 from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.answers import Answer, messages_for
+from roleml.library.rounds.backend import Summed, backend_of
 from roleml.library.rounds.changed_frozen import CHANGED_FROZEN, mean_of_changed
-from roleml.library.rounds.group_sums import Summable, Summed
-from roleml.library.rounds.groups import Placement
 from roleml.library.rounds.metrics import as_number, failed_loss, sample_count
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.server_step import ServerStep
+from roleml.library.rounds.server_step import ServerStep, applied_options
 from roleml.library.updates.pipeline import size_of_update
 from roleml.shared.errors import option_error
 from roleml.shared.units import some_of
-
-#: the size of one number in an exact sum
-_EXACT_BYTES = 16
 
 
 class PartialSum:
@@ -46,9 +41,12 @@ class PartialSum:
     def __init__(self, step: ServerStep, this: Round, aggregator: Aggregator) -> None:
         self.round = this
         """The record of the round: who is in the sum, who is not and why, and the bytes."""
-        self._step, self._aggregator = step, aggregator
-        self._role, self._entries = step.role, step.entries
-        self._algorithm, self._updates = step.algorithm, step.updates
+        self._step = step
+        self._aggregator = aggregator
+        self._role = step.role
+        self._entries = step.entries
+        self._algorithm = step.algorithm
+        self._updates = step.updates
         self.count = 0
         """The number of updates in the sum."""
         #: the late answers that `round.late_answers` lacks, since it has another one of the same client
@@ -71,45 +69,46 @@ class PartialSum:
 
         If `clients` is a mapping, it has further options for each client.
         """
-        this, own = self.round, clients if isinstance(clients, Mapping) else dict.fromkeys(clients, options)
+        this = self.round
+        if isinstance(clients, Mapping):
+            own = clients
+        else:
+            own = dict.fromkeys(clients, options)
         if not own:
             return {}
         state = self._algorithm.state()
-        payloads = {"update": this.sent} if state is None else {"update": this.sent, "state": state}
+        if state is None:
+            payloads = {"update": this.sent}
+        else:
+            payloads = {"update": this.sent, "state": state}
         common = dict(self._algorithm.options())
         if self._updates:
+            applied_options(self._role).add("updates")
             common["updates"] = self._updates.request(self._entries.untrained(this.sent))
         this.asked.update(own)
         this.nbytes += len(own) * size_of(payloads)
         return messages_for({client: {**options, **own[client], **common} for client in own}, payloads)
 
     def summable(self, requests: Mapping[RoleInstanceID, Message]) -> Mapping[RoleInstanceID, Message]:
-        """Return `requests` to which the workers of a simulation answer with sums, where those are smaller.
+        """Mark training requests so that the pool's backend may add their updates up, which saves bytes.
 
         The caller must `add` each of their answers, and cannot read its update.
         """
-        placement, sent = Placement.of(self._role), self.round.sent
+        sent = self.round.sent
         needs_single = self._updates or self._step.late_answers or not isinstance(sent, Mapping)
-        if not placement.away or needs_single or declared(self._algorithm, "checks_answers"):
+        if needs_single or declared(self._algorithm, "checks_answers"):
             return requests
-        merged = self._entries.split(sent)[0]
-        if not merged or not all(map(is_numeric, merged.values())):
+        arrays = self._entries.split(sent)[0]
+        if not arrays or not all(map(is_numeric, arrays.values())):
             return requests
-        exact = _EXACT_BYTES * sum(math.prod(getattr(each, "shape", ())) for each in merged.values())
-        sizes, nbytes = Counter(placement.get(client[0]) for client in requests), size_of(merged)
-        groups = {group for group in placement.away if sizes[group] * nbytes >= exact}
-        terms = self._aggregator.terms_of_sums(all(map(is_tensor, merged.values()))) if groups else None
-        if terms is None:
-            return requests
-        terms = {**terms, "kinds": self._entries.kinds}
-        different = {id(each.payloads): each.payloads for each in requests.values()}
-        marked = {identity: Summable(payloads, terms) for identity, payloads in different.items()}
-        return {
-            client: Message(each.args, marked[id(each.payloads)])
-            if placement.get(client[0]) in groups
-            else each
-            for client, each in requests.items()
-        }
+
+        def get_terms() -> dict[str, Any] | None:
+            terms = self._aggregator.terms_of_sums(all(map(is_tensor, arrays.values())))
+            if terms is None:
+                return None
+            return {**terms, "kinds": self._entries.kinds}
+
+        return backend_of(self._role).allow_sums(requests, arrays, get_terms)
 
     def add(self, answer: Answer, *, late_weight: float | None = None) -> bool:
         """Check an answer and add it, or else record and log why not. Return True if it was added.
@@ -122,7 +121,8 @@ class PartialSum:
                 `late_weight`; or that weight is invalid, or the aggregation has no `late_answers`.
             RuntimeError: the sum has become a model.
         """
-        this, client = self.round, answer.client
+        this = self.round
+        client = answer.client
         self._require_open()
         if late_weight is None and client in this.answers:
             raise ValueError(
@@ -153,9 +153,39 @@ class PartialSum:
         self._step.empty.discard(client)
         if late_weight is not None and client in this.late_answers:
             self._repeated.append(this.late_answers[client])
-        (this.answers if late_weight is None else this.late_answers)[client] = rest
+        if late_weight is None:
+            this.answers[client] = rest
+        else:
+            this.late_answers[client] = rest
+        if self._step.late_answers:
+            this.update_counts[client] += 1
         self.count += 1
         return True
+
+    def add_model(self, owner: RoleInstanceID, params: Any, weight: float) -> None:
+        """Add plain parameters with a weight. If they do not fit the sum's model, log that instead."""
+        self._require_open()
+        sent = self.round.sent
+        unchecked = self._entries.without_form(sent)
+        try:
+            params = self._separate_changed_frozen(params, {})
+            params = validate_update(self._entries.sent(params), sent, unchecked=unchecked)
+        except ValueError as error:
+            self._fail(owner, error)
+            return
+        arrays, others = self._split_for_merger(params, sent, None)
+        used_weight = self._aggregator.add(owner, arrays, weight)
+        if used_weight:
+            self.round.votes.add(others)
+            self.round.forms = integers_in(arrays, self.round.forms)
+            self.round.answers[owner] = {"data_size": weight, "weight": used_weight}
+            self.count += 1
+
+    def discard_updates(self) -> None:
+        """Give up a sum that has too few updates, so that `next_model` leaves the model as it is."""
+        self.round.answers.clear()
+        self.round.update_counts.clear()
+        self.count = 0
 
     def add_sum(self, other: PartialSum | Mapping[str, Any]) -> None:
         """Add another sum for the same model, or its `to_message()`. The other sum keeps its updates.
@@ -164,13 +194,15 @@ class PartialSum:
             ValueError: the sums are for different models or have a client in common; or see `to_message`.
         """
         self._require_open()
-        this, mean = self.round, self._mean()
+        this = self.round
+        mean = self._require_plain_mean()
         given: Any = other.to_message() if isinstance(other, PartialSum) else other
         if not isinstance(given, Mapping) or "terms" not in given:
             raise ValueError("this is not a sum; pass a PartialSum, or the result of its 'to_message'")
-        if given["terms"] != self._terms:
+        if given["terms"] != self._fingerprint:
             raise ValueError("the sums have different models, algorithms, steps or weights; begin both alike")
-        if twice := this.answers.keys() & given["answers"].keys():
+        twice = this.answers.keys() & given["answers"].keys()
+        if twice:
             raise ValueError(f"{min(twice)} is in both sums; give each client to one of them")
         if given["late_answers"] and not self._step.late_answers:
             raise ValueError("the other sum has late answers; make this Aggregation with 'late_answers=True'")
@@ -202,12 +234,13 @@ class PartialSum:
             ValueError: the merger or a step needs all updates in one place.
             RuntimeError: the sum has noise, and has become a model.
         """
-        this, mean = self.round, self._mean()
+        this = self.round
+        mean = self._require_plain_mean()
         if self._updates.private:
             self._require_open()
             self._is_passed_on = True
         return {
-            "terms": self._terms,
+            "terms": self._fingerprint,
             "sum": mean.sum.parts(),
             "weights": list(mean.weights),
             "repeated": list(self._repeated),
@@ -219,15 +252,16 @@ class PartialSum:
     @property
     def samples(self) -> float:
         """The number of samples of the clients in the sum."""
-        return math.fsum(answer["data_size"] for answer in self._answers())
+        return math.fsum(answer["data_size"] for answer in self._merged_answers())
 
     @property
     def metrics(self) -> dict[str, float]:
         """The metrics of the clients' training, as means over their samples."""
         terms: dict[str, list[tuple[float, float]]] = {}
-        for answer in self._answers():
+        for answer in self._merged_answers():
             for name, value in named(answer.get("metrics")).items():
-                if isinstance(value := as_number(value), int | float) and math.isfinite(value):
+                value = as_number(value)
+                if isinstance(value, int | float) and math.isfinite(value):
                     terms.setdefault(name, []).append((answer["data_size"] or 1.0, value))
         return {
             name: math.fsum(size * value for size, value in each) / math.fsum(size for size, _ in each)
@@ -235,7 +269,7 @@ class PartialSum:
         }
 
     def complete(self) -> bool:
-        """End a round that has enough answers. Return False if it has to begin again."""
+        """Finish a secure sum, and return False if it needs further answers. A plain sum returns True."""
         return True
 
     def next_model(self, known: int | None = None) -> Any:
@@ -259,11 +293,13 @@ class PartialSum:
             known = max(self.round.cohort.known - len(self._step.empty), len(self.round.answers))
         changed_frozen = self._merge_changed_frozen()
         params = self._step.next_model(self.round, known, self._aggregator)
-        return {**params, **changed_frozen} if changed_frozen else params
+        if changed_frozen:
+            return {**params, **changed_frozen}
+        return params
 
     def _merge_changed_frozen(self) -> dict[str, Any]:
         """Return the mean of the frozen weights that clients have begun to change, and free their values."""
-        answers = self._answers()
+        answers = self._merged_answers()
         if not any(CHANGED_FROZEN in answer for answer in answers):
             return {}
         first_values = first_frozen_values(self._step.described_model)
@@ -281,10 +317,12 @@ class PartialSum:
             )
         return mean
 
-    def _answers(self) -> list[Mapping[str, Any]]:
+    def _merged_answers(self) -> list[Mapping[str, Any]]:
+        """Return the answers in this sum, including late ones, without their updates."""
         return [*self.round.answers.values(), *self.round.late_answers.values(), *self._repeated]
 
     def _require_open(self) -> None:
+        """Raise RuntimeError if `next_model` has been called."""
         if self._is_closed:
             raise RuntimeError("this sum has become a model already; begin a new one for the next round")
 
@@ -294,13 +332,14 @@ class PartialSum:
             return False
         if answer.client in self.round.asked and not self._updates.private:  # noise needs certainty
             return False
-        before, sent = answer.message.payloads.get("update"), self.round.sent
+        before = answer.message.payloads.get("update")
+        sent = self.round.sent
         if before is not sent and isinstance(before, Mapping) and isinstance(sent, Mapping):
             before = {name: before.get(name) for name in sent}  # without second names of tied weights
         return before is not None and before is not sent and digest_of(before) != digest_of(sent)
 
-    def _mean(self) -> LocalAggregator:
-        """Return the aggregator, if another sum can be added to it."""
+    def _require_plain_mean(self) -> LocalAggregator:
+        """Return the local aggregator. Raises ValueError if the merger or a step forbids adding two sums."""
         mean = self._aggregator
         if not isinstance(mean, LocalAggregator) or mean.merger is not None:
             raise ValueError("only sums for a mean can be added; add the single answers to one sum")
@@ -309,33 +348,49 @@ class PartialSum:
         return mean
 
     @cached_property
-    def _terms(self) -> list[Any]:
-        """All that two sums must have in common."""
+    def _fingerprint(self) -> list[Any]:
+        """The model's checksum, the algorithm, the steps and the weighting, which added sums must share."""
         steps = list(map(str, self._updates.specs))
-        return [digest_of(self.round.sent), repr(self._algorithm.spec), steps, self._mean().weighted]
+        return [
+            digest_of(self.round.sent),
+            repr(self._algorithm.spec),
+            steps,
+            self._require_plain_mean().weighted,
+        ]
 
     def _take(self, answer: Answer, late_weight: float | None) -> dict[str, Any] | None:
         """Merge an update. Return the rest of the answer, or None if the client has no samples."""
         this = self.round
         if isinstance(answer.value, Mapping) and isinstance(answer.value.get("update"), Summed):
             return self._take_summed(answer.client, dict(answer.value))
-        update, rest = self._checked(answer)
+        update, rest = self._unpack_answer(answer)
         if update is not None:
             if late_weight is not None and CHANGED_FROZEN in rest:
                 first_values = first_frozen_values(self._step.described_model)
                 first = {name: first_values[name] for name in rest[CHANGED_FROZEN]}
                 rest[CHANGED_FROZEN] = apply_change(first, first, rest[CHANGED_FROZEN], late_weight)
-            merged, others = (update, {}) if self._is_own(rest) else self._split(update, answer, late_weight)
-            weight = 1.0 if self._updates.private else rest["data_size"]
+            merged = update
+            others: dict[str, Any] = {}
+            if not self._has_custom_form(rest):
+                merged, others = self._split_for_merger(
+                    update, answer.message.payloads["update"], late_weight
+                )
+            if self._updates.private:
+                weight = 1.0
+            else:
+                weight = rest["data_size"]
             rest["weight"] = self._aggregator.add(answer.client, merged, weight)
             if rest["weight"] and late_weight is None:
                 this.votes.add(others)
                 this.forms = integers_in(merged, this.forms)
-        return rest if update is not None and rest["weight"] else None
+        if update is not None and rest["weight"]:
+            return rest
+        return None
 
     def _take_summed(self, client: RoleInstanceID, rest: dict[str, Any]) -> dict[str, Any]:
-        """Record an answer that a group trainer has checked. With the first one, merge the group's sum."""
-        this, summed = self.round, rest.pop("update")
+        """Record an answer whose update the backend has summed. The first such answer brings that sum."""
+        this = self.round
+        summed = rest.pop("update")
         if summed.pending:
             self._aggregator.add_sum(summed.weights, summed.pending[0]["parts"])
             total = summed.pending.pop()
@@ -350,23 +405,31 @@ class PartialSum:
         return {**rest, "weight": summed.weights[client]}
 
     def _fail(self, client: RoleInstanceID, reason: str | Exception) -> None:
-        """Log a failure. Of the clients that raise the same error in a round, two get a warning."""
-        this, log, cause = self.round, self._role.logger, str(reason).replace(str(client), "")
-        before = this.causes[cause] if isinstance(reason, HandlerError) else 0
-        this.failed[client], this.causes[cause] = str(reason), before + 1
+        """Record and log that a client has failed. Only the first two with the same error get a warning."""
+        this = self.round
+        log = self._role.logger
+        cause = str(reason).replace(str(client), "")
+        if isinstance(reason, HandlerError):
+            before = this.causes[cause]
+        else:
+            before = 0
+        this.failed[client] = str(reason)
+        this.causes[cause] = before + 1
         if before == 1:
             text = "round %d continues without %s, and without any other client that has the same error"
             log.warning(text, this.shown, client)
         # the log gets an error itself, and adds its frames
         (log.info if before else log.warning)("round %d continues without %s: %s", this.shown, client, reason)
 
-    def _is_own(self, answer: Mapping[str, Any]) -> bool:
+    def _has_custom_form(self, answer: Mapping[str, Any]) -> bool:
         """Tell whether an answer is not a model, but something that a merger of one's own understands."""
         plain = not (self._updates or self._step.late_answers)
         return plain and answer.get("own_form") is True and self._aggregator.merges_any_form()
 
-    def _split(self, update: Any, answer: Answer, late_weight: float | None) -> tuple[Any, dict[str, Any]]:
-        """Return the entries of an update that the merger gets, and the others."""
+    def _split_for_merger(
+        self, update: Any, before: Any, late_weight: float | None
+    ) -> tuple[Any, dict[str, Any]]:
+        """Split an update into averaged and other entries. A late one becomes its change since `before`."""
         sent = self.round.sent
         whole = {name: update[name] for name in self._entries.without_form(sent)}
         if whole:
@@ -374,12 +437,11 @@ class PartialSum:
                 {name: each[name] for name in each if name not in whole} for each in (sent, update)
             )
         if late_weight is not None:
-            before = answer.message.payloads["update"]
             update = apply_change(sent, before, update, late_weight, self._entries.untrained(sent))
         merged, others = self._entries.split(update)
         return merged, others | whole
 
-    def _checked(self, given: Answer) -> tuple[Any, dict[str, Any]]:
+    def _unpack_answer(self, given: Answer) -> tuple[Any, dict[str, Any]]:
         """Return the parameters in a client's answer, and the rest. Count their bytes, even if invalid.
 
         The parameters are None if the client has no samples.
@@ -387,7 +449,8 @@ class PartialSum:
         Raises:
             ValueError: the parameters do not fit the server's model, or the rest is invalid.
         """
-        this, answer = self.round, given.result()
+        this = self.round
+        answer = given.result()
         if not isinstance(answer, Mapping) or "update" not in answer:
             raise ValueError("the answer has no 'update'")
         rest = {name: value for name, value in answer.items() if name != "update"}
@@ -400,7 +463,7 @@ class PartialSum:
         this.update_nbytes += nbytes
         self._algorithm.check(rest, this.params)
         update = self._updates.unpack(update, given.message.payloads["update"], self._role, given.client)
-        if self._is_own(rest):
+        if self._has_custom_form(rest):
             return update, rest
         # a trainer's own `train` may return only a part of the model
         if rest.get("own_form") is True and isinstance(update, Mapping) and update.keys() & named(this.sent):
@@ -432,7 +495,8 @@ class PartialSum:
         if changed and self._step.described_model is None:
             raise changed_frozen_error(changed, "an aggregator without a model, as in a hierarchy,")
         first_values = self._entries.sent(first_frozen_values(self._step.described_model))
-        if unknown := sorted(map(str, changed.keys() - first_values.keys() - sent.keys())):
+        unknown = sorted(map(str, changed.keys() - first_values.keys() - sent.keys()))
+        if unknown:
             raise ValueError(f"the answer has {some_of(unknown)}, which the server's model has not frozen")
         unchanged = {name: value for name, value in first_values.items() if name in sent}
         values = {**unchanged, **changed, **update}

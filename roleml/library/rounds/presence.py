@@ -30,7 +30,8 @@ class Clients:
     """The members of a relationship of a role's actor. `ClientPool` also asks them."""
 
     def __init__(self, role: Role, relationship: str = CLIENT) -> None:
-        self._role, self._relationship = role, relationship
+        self._role = role
+        self._relationship = relationship
         self._lock = threading.Condition()
         self._away: set[RoleInstanceID] = set()
         self._joined_s = -math.inf
@@ -49,8 +50,12 @@ class Clients:
         with self._lock:
             return set(self._away)
 
+    def is_away(self, client: RoleInstanceID) -> bool:
+        """Return True if the client's actor is offline, or not started yet."""
+        return client in self._away
+
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
-        """Record a change that was reported to a member handler."""
+        """Mark a client as online or offline, given the change that a member handler has got."""
         with self._lock:
             if change in ("lost", "left"):
                 self._away.add(client)
@@ -65,17 +70,18 @@ class Clients:
             self._lock.notify_all()
 
     def wait(self, arrivals: int, timeout_s: float = LOOK_EVERY_S) -> None:
-        """Wait until there are more than this number of arrivals, but at most `timeout_s`.
+        """Wait until the counter `self.arrivals` exceeds `arrivals`, but at most `timeout_s`.
 
         The wait also ends if a client leaves the relationship.
 
         Raises:
             TaskCancelledError: the waiting task was cancelled.
         """
-        departures, task = self._departures, current_cancellation.get()
+        departures = self._departures
+        task = current_cancellation.get()
         if task is not None and task is not self._waiter:
             self._waiter = task
-            task.when_cancelled(self._wake)
+            task.when_cancelled(self._wake_waiters)
         with waiting(), self._lock:
             self._lock.wait_for(
                 lambda: (
@@ -85,25 +91,45 @@ class Clients:
             )
         check_cancelled()
 
-    def _wake(self) -> None:
+    def wait_for_return(self, arrivals: int) -> None:
+        """Wait for an arrival beyond this number, or only briefly if no client is known to be offline."""
+        if self.away().isdisjoint(self.all()):
+            self.wait(arrivals)
+        else:
+            self.wait(arrivals, poll_s(LOOK_EVERY_S))
+
+    def _wake_waiters(self) -> None:
+        """Let all threads in `wait` check their condition again."""
         with self._lock:
             self._lock.notify_all()
 
     def wait_for(self, number: int | None = None, logger: logging.Logger | None = None) -> None:
         """Wait until this many clients are online; by default all, except those that start too late."""
-        deadline, began_s = Deadline(), time.monotonic()
+        deadline = Deadline()
+        began_s = time.monotonic()
         while True:
-            arrivals, clients, away = self.arrivals, self.all(), self.away()
+            arrivals = self.arrivals
+            clients = self.all()
+            away = self.away()
             unknown = self._role.base.unconfirmed(self._role.name, self._relationship) - away
             there = len(clients - away - unknown)
             wanted = len(clients) if number is None else number
-            since_s = max(self._joined_s, began_s) if unknown else self._joined_s
-            left_s = since_s + START_S - time.monotonic() if number is None else math.inf
+            if unknown:
+                since_s = max(self._joined_s, began_s)
+            else:
+                since_s = self._joined_s
+            if number is None:
+                left_s = since_s + START_S - time.monotonic()
+            else:
+                left_s = math.inf
             if there >= wanted or left_s <= 0:
                 return
             deadline.report(
                 logger or self._role.logger, "waiting for clients: %d of %d are online", there, wanted
             )
-            look_s = max(UNKNOWN_EVERY_S, deadline.waited_s / 4) if unknown else math.inf
+            if unknown:
+                look_s = max(UNKNOWN_EVERY_S, deadline.waited_s / 4)
+            else:
+                look_s = math.inf
             # each client that is missing has to arrive
             self.wait(arrivals + wanted - there - 1, min(left_s, look_s, poll_s(LOOK_EVERY_S)))

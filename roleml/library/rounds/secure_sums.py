@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -13,6 +13,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message
+from roleml.library.rounds.answers import Answer, Answers
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.secure.messages import (
     KEY_BYTES,
@@ -71,8 +72,16 @@ class SecureSums:
             timeout_s: a phase continues without the missing clients if no answer has arrived for this long.
             pool: the role's clients. Without it, the role reports their changes to `record`.
         """
-        self._role, self.threshold, self.timeout_s = role, threshold, timeout_s
+        self._role = role
+        self.threshold = threshold
+        self.timeout_s = timeout_s
         self._pool = pool or ClientPool(role)
+        self.deadline_s: float | None = None
+        """The deadline of the rounds, if any. It also ends each phase, whose stragglers count as lost."""
+
+    def offline_among(self, clients: Collection[RoleInstanceID]) -> list[RoleInstanceID]:
+        """Return those of the clients that are known to be offline."""
+        return [client for client in clients if self._pool.is_away(client)]
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Record a change that was reported to a member handler, so that no sum waits for a lost client."""
@@ -85,11 +94,11 @@ class SecureSums:
         message: Message,
         like: Mapping[str, Any] | None = None,
     ) -> Total:
-        """Call a task of the clients that returns a receipt, and then `add_up`."""
+        """Call a task that makes each client hold some arrays, and return their secure sum: see `add_up`."""
         total = Total()
         answers: dict[str, Any] = {}
         self._exchange(channel, dict.fromkeys(clients, message), answers.__setitem__, total)
-        return self._add_up(answers, like, total)
+        return self._sum_valid_receipts(answers, like, total)
 
     def add_up(
         self,
@@ -106,47 +115,56 @@ class SecureSums:
             TooFewClientsError: too many clients have left. For another sum, they must hold new values.
             ForgeryError: a key, share or signature of the client that it names is not genuine.
         """
-        nbytes = _size(list(receipts.values()))
+        nbytes = _message_bytes(list(receipts.values()))
         answers = {str(client): receipt for client, receipt in receipts.items()}
-        return self._add_up(answers, like, Total(nbytes=nbytes, received_nbytes=nbytes), at_least)
+        return self._sum_valid_receipts(answers, like, Total(nbytes=nbytes, received_nbytes=nbytes), at_least)
 
-    def _add_up(
+    def _sum_valid_receipts(
         self, answers: Mapping[str, Any], like: Mapping[str, Any] | None, total: Total, at_least: int = 0
     ) -> Total:
-        receipts, wanted = {}, fields_of(like or {})
+        """Check the clients' receipts, run the protocol with the valid ones, and return `total`."""
+        receipts = {}
+        wanted = fields_of(like or {})
         for name, answer in answers.items():
             try:
                 receipts[name] = checked_receipt(answer, wanted)
             except ValueError as error:
                 total.failed[RoleInstanceID.of(name)] = str(error)
         try:
-            self._run(receipts, max(self.threshold, at_least), total)
+            self._run_protocol(receipts, max(self.threshold, at_least), total)
         except TooFewClientsError as error:
-            error.lost, error.failed, error.nbytes = total.lost, total.failed, total.nbytes
+            error.lost = total.lost
+            error.failed = total.failed
+            error.nbytes = total.nbytes
             raise
         for client in total.clients:
             total.lost.discard(client)
             total.failed.pop(client, None)
         return total
 
-    def _run(self, receipts: Mapping[str, Receipt], threshold: int, total: Total) -> None:
+    def _run_protocol(self, receipts: Mapping[str, Receipt], threshold: int, total: Total) -> None:
+        """Run all phases of the secure aggregation, and put the sum and its clients into `total`."""
         require_cryptography()
         from roleml.library.secure.server import ServerSide
 
-        server, warn = ServerSide(receipts, threshold), partial(warn_once, self._role.logger)
+        server = ServerSide(receipts, threshold)
+        warn = partial(warn_once, self._role.logger)
         if not server.signed:
             warn(UNSIGNED)
-        if rare := {each for receipt in receipts.values() for each in receipt.fields} - {*server.plan.fields}:
+        rare = {each for receipt in receipts.values() for each in receipt.fields} - {*server.plan.fields}
+        if rare:
             names = ", ".join(sorted({repr(each.name) for each in rare}))
             warn(f"the secure sum leaves out {names}, which not all clients have in the same shape")
         for phase in server.phases():
-            messages, message = {}, Message({}, {})
+            messages = {}
+            message = Message({}, {})
             for name, request in phase.requests.items():
                 if request is not message.payloads:  # clients with the same message share an upload
                     message = Message({"phase": phase.name}, request)
                 messages[RoleInstanceID.of(name)] = message
             self._exchange(CHANNEL, messages, phase.take, total)
-        total.values, total.clients = server.result(), sorted(map(RoleInstanceID.of, server.survivors))
+        total.values = server.result()
+        total.clients = sorted(map(RoleInstanceID.of, server.survivors))
 
     def _exchange(
         self,
@@ -155,17 +173,21 @@ class SecureSums:
         take: Callable[[str, Any], None],
         total: Total,
     ) -> None:
-        """Call the clients, and pass on their answers as they arrive. Record those that give none."""
-        last, nbytes = None, 0
+        """Call a task of the clients, and give each answer to `take`. `total` gets bytes and dropouts."""
+        last = None
+        nbytes = 0
         for message in messages.values():
-            last, nbytes = message, nbytes if message is last else _size(message.payloads)
+            if message is not last:
+                nbytes = _message_bytes(message.payloads)
+            last = message
             total.nbytes += nbytes
         with self._pool.calls(channel) as answers:
             answers.ask(messages)
-            while answer := next(answers.until(Deadline(self.timeout_s)), None):
+            for answer in self._answers_in_time(answers):
                 if isinstance(answer.value, Alarm):
                     raise ForgeryError(f"{answer.value.text} (noticed by {answer.client})")
-                total.nbytes += (nbytes := _size(answer.value))
+                nbytes = _message_bytes(answer.value)
+                total.nbytes += nbytes
                 total.received_nbytes += nbytes
                 try:
                     if answer.lost or answer.result() is None:
@@ -174,13 +196,28 @@ class SecureSums:
                         take(str(answer.client), answer.value)
                 except (ValueError, RoleInteractionError) as error:
                     total.failed[answer.client] = str(error)
+            if self.deadline_s is not None:
+                total.lost.update(answers.missing)
+                return
             for client in answers.missing:
                 total.failed[client] = f"it has not answered within {self.timeout_s:g} s ('timeout_s')"
+
+    def _answers_in_time(self, answers: Answers) -> Iterator[Answer]:
+        """Yield the answers of a phase, until the round's deadline or a silence of `timeout_s`."""
+        phase = Deadline()
+        while True:
+            wait = Deadline(self.timeout_s)
+            if self.deadline_s is not None:
+                wait.shorten(self.deadline_s - phase.waited_s)
+            answer = next(answers.until(wait), None)
+            if answer is None:
+                return
+            yield answer
 
 
 def checked_receipt(answer: Any, wanted: Collection[Field] = ()) -> Receipt:
     """Return a client's answer if it is a receipt for the wanted arrays. Otherwise, raise ValueError."""
-    if not (isinstance(answer, Receipt) and _is_complete(answer)):
+    if not (isinstance(answer, Receipt) and _is_well_formed(answer)):
         raise ValueError("its answer is not a receipt for a secure sum; see EpochTrainer and Summand.hold")
     for each in wanted:
         if each not in answer.fields:
@@ -189,7 +226,8 @@ def checked_receipt(answer: Any, wanted: Collection[Field] = ()) -> Receipt:
     return answer
 
 
-def _is_complete(receipt: Receipt) -> bool:
+def _is_well_formed(receipt: Receipt) -> bool:
+    """Return True if all fields of a client's receipt have the right types and lengths."""
     return (
         [type(each) for each in vars(receipt).values()] == [PublicKeys, tuple, int, int]
         and receipt.bits in BITS
@@ -200,11 +238,12 @@ def _is_complete(receipt: Receipt) -> bool:
     )
 
 
-def _size(value: Any) -> int:
+def _message_bytes(value: Any) -> int:
+    """Return the size of the strings, keys and arrays in a message of the protocol."""
     if isinstance(value, str | bytes):
         return len(value)
     if isinstance(value, Plan | Receipt):
-        return _size(vars(value))
+        return _message_bytes(vars(value))
     if isinstance(value, dict | list | tuple):
-        return sum(map(_size, value.items() if isinstance(value, dict) else value))
+        return sum(map(_message_bytes, value.items() if isinstance(value, dict) else value))
     return int(getattr(value, "nbytes", 0))

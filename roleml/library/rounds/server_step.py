@@ -20,16 +20,25 @@ from roleml.library.algorithms import Algorithm
 from roleml.library.models.arrays import named
 from roleml.library.models.entries import Entries, restore_integer_type
 from roleml.library.models.frozen import first_frozen_values
-from roleml.library.rounds.aggregator import Aggregator
+from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.round import Round
 from roleml.library.updates.pipeline import Pipeline
+
+
+def applied_options(role: Role) -> set[str]:
+    """Return the mutable set of the options, such as "merger", that any sum of this role has applied."""
+    applied: set[str] = vars(role).setdefault("_roleml_applied_options", set())
+    return applied
 
 
 class ServerStep:
     """The rules that all sums of a server share, and the step from a sum to the next model."""
 
     def __init__(self, role: Role, algorithm: Algorithm, updates: Pipeline, late_answers: bool) -> None:
-        self.role, self.algorithm, self.updates, self.late_answers = role, algorithm, updates, late_answers
+        self.role = role
+        self.algorithm = algorithm
+        self.updates = updates
+        self.late_answers = late_answers
         updates.merges = True
         self.entries = Entries()
         self.described_model: Any = None
@@ -40,7 +49,7 @@ class ServerStep:
         self._named: set[RoleInstanceID] = set()
 
     def describe(self, model: Any) -> None:
-        """Learn what the server's model consists of. Call this at the beginning of a run."""
+        """Record which entries of the server's model are trained, tied or statistics, before a run."""
         self.described_model = model
         self.entries = Entries.of(model)
         seen: set[int] = set()
@@ -54,7 +63,7 @@ class ServerStep:
         return self.algorithm.travelling(self.entries.sent(params))
 
     def leave_out(self, client: RoleInstanceID, this: Round) -> None:
-        """Record that a client has no samples."""
+        """Record in the round that a client has no samples, and warn of it once."""
         this.empty.add(client)
         self.empty.add(client)
         if client not in self._named:
@@ -63,6 +72,8 @@ class ServerStep:
 
     def next_model(self, this: Round, known: int, aggregator: Aggregator) -> Any:
         """Return the parameters of the server's model after a round. `known` is the number of all clients."""
+        if isinstance(aggregator, LocalAggregator) and aggregator.merger is not None:
+            applied_options(self.role).add("merger")
         answers = {**this.late_answers, **this.answers}
         if not answers and not self.updates.private:
             return this.params
@@ -76,7 +87,7 @@ class ServerStep:
         known: int,
         aggregator: Aggregator,
     ) -> Any:
-        """Return the next parameters, given the merged ones."""
+        """Apply the server's noise, algorithm and optimiser to the `merged` parameters. Return the model."""
         merged = self.entries.sent(merged)  # a second name would undo the changes below
         whole = (
             isinstance(merged, Mapping)
@@ -93,7 +104,7 @@ class ServerStep:
         merged = self.updates.merged(merged, this.sent, cohort)  # the server's noise
         if not whole:
             proposal = self.algorithm.next_model(this.params, merged, answers, known)
-            return self._stepped(this.params, proposal, aggregator)
+            return self._apply_optimizer(this.params, proposal, aggregator)
         # an algorithm need not know how to add flags
         numbers = {**self.entries.statistics(merged), **self.entries.trained(merged)}
         before = {name: this.params[name] for name in numbers}
@@ -105,14 +116,14 @@ class ServerStep:
             )
         trained = self.entries.trained(returned)
         proposal = {**merged, **trained}
-        return {**this.params, **self._stepped(this.params, proposal, aggregator)}
+        return {**this.params, **self._apply_optimizer(this.params, proposal, aggregator)}
 
-    def _stepped(self, model: Any, proposal: Any, aggregator: Aggregator) -> Any:
+    def _apply_optimizer(self, model: Any, proposal: Any, aggregator: Aggregator) -> Any:
         """Return the proposal after the step of the server's optimiser, for the trained entries."""
         if not aggregator.optimizes:
             return proposal
         if not named(model):  # a single array
-            return self._stepped([model], [proposal], aggregator)[0]
+            return self._apply_optimizer([model], [proposal], aggregator)[0]
         trained = self.entries.trained(named(proposal))
         self.role.require(
             trained.keys() <= named(model).keys(),
@@ -123,4 +134,6 @@ class ServerStep:
             **named(proposal),
             **aggregator.step({name: before[name] for name in trained}, trained),
         }
-        return after if isinstance(proposal, Mapping) else list(after.values())
+        if isinstance(proposal, Mapping):
+            return after
+        return list(after.values())

@@ -94,14 +94,20 @@ class Progress(Cost):
         """Return the metrics of the best round. All rounds have cost privacy, also those after that one."""
         assert self.best is not None
         last = self.result or {}
-        spent = {"epsilon": last["epsilon"]} if private and "epsilon" in last else {}
-        spent = {"epsilon": self.epsilon, **spent} if self.epsilon else spent
+        if private and "epsilon" in last:
+            spent = {"epsilon": last["epsilon"]}
+        else:
+            spent = {}
+        if self.epsilon:
+            spent = {"epsilon": self.epsilon, **spent}
         return {**self.best.metrics, **spent, "round": self.best.round}
 
     def leave_best(self, model: Any, *, private: bool) -> dict[str, Any] | None:
         """Give a model the parameters of the best round, if there is one. Return the metrics of the model."""
         if self.best is None:
-            return (self.result or {}) if self.rounds_done else None
+            if self.rounds_done:
+                return self.result or {}
+            return None
         model.set_params(self.best.params)
         return self.best_result(private=private)
 
@@ -182,7 +188,8 @@ class Goal:
         if self.metric is None:
             return
         key = self._key_in(measured)
-        value, number = as_number(measured.get(key)), progress.rounds_done - 1
+        value = as_number(measured.get(key))
+        number = progress.rounds_done - 1
         if not self.metric.startswith(CLIENTS) or any(name.startswith(CLIENTS) for name in measured):
             progress.last_test = number  # clients do not test in every round
         if not isinstance(value, int | float):
@@ -193,69 +200,96 @@ class Goal:
             hint = did_you_mean(self.metric, measured)
             from roleml.library.rounds.scores import SCORES  # needs NumPy, unlike `roleml runs`
 
-            if (name := plain_name(self.metric)) in SCORES:
+            name = plain_name(self.metric)
+            if name in SCORES:
                 hint += f"; to measure it, add 'scores: [{name}]'"
             raise ValueError(f"no role reports the metric {self.metric!r} of the coordinator's options{hint}")
         if progress.first_test is None:
             progress.first_test = number
         if not math.isnan(value):
             own = _tests_with(key, tests or {}) or None
-            clients = len(own) if own else _count(measured, key)
-            self._choose(progress, Best(number, value, dict(measured), params, own, clients), key)
+            clients = len(own) if own else _number_of_testers(measured, key)
+            self._update_best(progress, Best(number, value, dict(measured), params, own, clients), key)
 
     def clients_in(self, measured: Mapping[str, Any]) -> int:
         """Return the number of clients that have measured the metric, or 0 if the server has measured it."""
-        return _count(measured, self._key_in(measured))
+        return _number_of_testers(measured, self._key_in(measured))
 
     def with_scores(self, best: Best, measured: Mapping[str, Any], tests: Tests) -> Best:
         """Return a stored round with the metrics of a new test of its model. Its other metrics stay."""
         metrics = {**best.metrics, **measured}
         key = self._key_in(metrics)
         if key not in measured:
-            return replace(best, metrics=metrics, clients=best.clients or _count(metrics, key))
+            return replace(best, metrics=metrics, clients=best.clients or _number_of_testers(metrics, key))
         own = _tests_with(key, tests) or None
-        clients = len(own) if own else _count(metrics, key)
-        return _kept(Best(best.round, as_number(metrics[key]), metrics, best.params, own, clients), key)
+        clients = len(own) if own else _number_of_testers(metrics, key)
+        return _copy_for_storage(
+            Best(best.round, as_number(metrics[key]), metrics, best.params, own, clients), key
+        )
 
     def _key_in(self, measured: Mapping[str, Any]) -> str:
         """Return the name that the metric has in a test: `val_accuracy` for `accuracy`, if there is one."""
         metric = self.metric or ""
         (validated,) = of_part("validation", {metric: None})
-        return validated if validated in measured else metric
+        if validated in measured:
+            return validated
+        return metric
 
-    def _choose(self, progress: Progress, new: Best, key: str) -> None:
-        """Compare a round with the candidates: the best with all clients, and a later one with fewer."""
+    def _update_best(self, progress: Progress, new: Best, key: str) -> None:
+        """Update the best round and its runner-up in `progress`, given a `new` round and the metric `key`."""
         candidates = sorted(filter(None, [progress.best, progress.runner_up]), key=lambda each: each.round)
-        full, leader = (candidates[0], candidates[-1]) if candidates else (new, new)
+        if candidates:
+            full = candidates[0]
+            leader = candidates[-1]
+        else:
+            full = new
+            leader = new
         if new.covers(full):
             is_first = full is new or not full.covers(new)
             wins = is_first or self._is_better(new.value, full.value)
-            progress.full_tests, progress.partial_tests = 1 if is_first else progress.full_tests + 1, 0
-            full = leader = _kept(new, key) if wins else full
+            if is_first:
+                progress.full_tests = 1
+            else:
+                progress.full_tests = progress.full_tests + 1
+            progress.partial_tests = 0
+            full = leader = _copy_for_storage(new, key) if wins else full
         else:
             progress.partial_tests += 1
             wins = self._beats(new, leader, key)
-            leader = _kept(new, key) if wins else leader
-        progress.last_better = new.round if wins else progress.last_better
-        best, other = (leader, full) if progress.partial_tests > progress.full_tests else (full, leader)
-        progress.best, progress.runner_up = best, None if other is best else other
+            leader = _copy_for_storage(new, key) if wins else leader
+        if wins:
+            progress.last_better = new.round
+        if progress.partial_tests > progress.full_tests:
+            best = leader
+            other = full
+        else:
+            best = full
+            other = leader
+        progress.best = best
+        if other is best:
+            progress.runner_up = None
+        else:
+            progress.runner_up = other
 
     def _beats(self, new: Best, old: Best, key: str) -> bool:
-        """Compare two rounds on their common clients. If their numbers are unknown, the later round wins."""
+        """Return True if `new` scores better than `old` on their common clients, or if that is unknown."""
         if new.covers(old) and old.covers(new):
             return self._is_better(new.value, old.value)
-        ours, theirs = new.tests or {}, old.tests or {}
+        ours = new.tests or {}
+        theirs = old.tests or {}
         common = sorted(ours.keys() & theirs.keys())
-        value, than = (self._value([tests[client] for client in common], key) for tests in (ours, theirs))
+        value, than = (
+            self._pooled_metric([tests[client] for client in common], key) for tests in (ours, theirs)
+        )
         return self._is_better(value, than)
 
-    def _value(self, tests: Collection[Any], key: str) -> float:
-        """Return a metric of some clients' tests, or NaN if they do not tell it."""
+    def _pooled_metric(self, tests: Collection[Any], key: str) -> float:
+        """Return the metric `key` over some clients' tests together, or NaN if a secure sum hides them."""
         from roleml.library.rounds.scores import Tally
 
         if None in tests:
             return math.nan
-        if _is_score(key) and (tallies := [tally for _, _, tally in tests if tally is not None]):
+        if _needs_tally(key) and (tallies := [tally for _, _, tally in tests if tally is not None]):
             total = Tally([plain_name(key)])
             for tally in tallies:
                 total.add(tally)
@@ -267,9 +301,15 @@ class Goal:
         best = progress.best
         if best is not None and self.target is not None and not self._is_better(self.target, best.value):
             return f"{self.metric} is {best.value:g}, and the target {self.target:g}"
-        last_better = progress.first_test if best is None else max(best.round, progress.last_better or 0)
+        if best is None:
+            last_better = progress.first_test
+        else:
+            last_better = max(best.round, progress.last_better or 0)
         if last_better is not None and self.patience is not None:
-            last_test = progress.rounds_done - 1 if progress.last_test is None else progress.last_test
+            if progress.last_test is None:
+                last_test = progress.rounds_done - 1
+            else:
+                last_test = progress.last_test
             since = last_test - last_better
             if since >= self.patience:
                 return f"{self.metric} " + (
@@ -282,25 +322,28 @@ class Goal:
         return None
 
     def _is_better(self, value: float, than: float) -> bool:
+        """Return True if `value` is a better value of the goal's metric `than` the other, or that is NaN."""
         if math.isnan(than):
             return True
-        return value < than if self.mode_of(self.metric or "") == "min" else value > than
+        if self.mode_of(self.metric or "") == "min":
+            return value < than
+        return value > than
 
 
 def _tests_with(key: str, tests: Tests) -> dict[str, Any]:
-    """Return the tests that count in a metric. A client's value may be missing, or NaN."""
+    """Return the test of each client that has a value for the metric `key`; none for a server's metric."""
     if not key.startswith(CLIENTS):
         return {}
     (name,) = of_part(part_of(key), {plain_name(key): None})
     return {
         client: test
         for client, test in tests.get(part_of(key), {}).items()
-        if test is None or _is_score(key) or not math.isnan(test[1].get(name, math.nan))
+        if test is None or _needs_tally(key) or not math.isnan(test[1].get(name, math.nan))
     }
 
 
-def _count(measured: Mapping[str, Any], key: str) -> int:
-    """Return the number of clients that have measured a metric. A score has no number of its own."""
+def _number_of_testers(measured: Mapping[str, Any], key: str) -> int:
+    """Return the number of clients that have measured the metric `key`, or 0 for a server's metric."""
     if not key.startswith(CLIENTS):
         return 0
     counts = (
@@ -309,15 +352,16 @@ def _count(measured: Mapping[str, Any], key: str) -> int:
     return int(max(counts, default=0))
 
 
-def _is_score(key: str) -> bool:
+def _needs_tally(key: str) -> bool:
+    """Return True if a metric, such as F1, follows from pooled counts and not from a mean."""
     from roleml.library.rounds.scores import SCORES
 
     return plain_name(key) in SCORES and not key.endswith(DETAILS)
 
 
-def _kept(best: Best, key: str) -> Best:
+def _copy_for_storage(best: Best, key: str) -> Best:
     """Return a round with its own copy of the parameters, and without the tallies that it does not need."""
     tests = best.tests
-    if tests and not _is_score(key):
+    if tests and not _needs_tally(key):
         tests = {client: test and (*test[:2], None) for client, test in tests.items()}
     return replace(best, params=copy.deepcopy(best.params), tests=tests)

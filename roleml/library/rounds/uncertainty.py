@@ -45,28 +45,36 @@ def intervals_of(
         name: each for name, each in metrics.items() if isinstance(each, float) and math.isfinite(each)
     }
     is_grouped = has_groups(data)
-    predictions = _predictions(model, data) if is_grouped or numbers.keys() - {"accuracy"} else None
+    if is_grouped or numbers.keys() - {"accuracy"}:
+        predictions = _predictions(model, data)
+    else:
+        predictions = None
     if predictions is None:
-        return {} if is_grouped else interval_of_accuracy(metrics, count_samples(data) or 0)
+        if is_grouped:
+            return {}
+        return interval_of_accuracy(metrics, count_samples(data) or 0)
     samples = len(predictions[1])
-    groups = _groups_in_order(data) if is_grouped else np.arange(samples)
+    if is_grouped:
+        groups = _groups_in_order(data)
+    else:
+        groups = np.arange(samples)
     if groups is None or len(groups) != samples or groups.max() == 0:
         return {}
     counted = {name: numbers[name] for name in scores if name in numbers}
     found = {}
     with np.errstate(all="ignore"):
         if counted:
-            found = _of_scores(counted, *predictions, groups, getattr(model, "ignore_index", None))
-        for losses in _losses(*predictions):
+            found = _score_intervals(counted, *predictions, groups, getattr(model, "ignore_index", None))
+        for losses in _candidate_losses(*predictions):
             for name in numbers.keys() - {"accuracy"}:
                 if math.isclose(numbers[name], losses.mean(), rel_tol=_ROUNDING):
-                    found[name] = _of_losses(numbers[name], _group_means(losses, groups))
+                    found[name] = _loss_interval(numbers[name], _group_means(losses, groups))
     if not is_grouped:
-        return interval_of_accuracy(metrics, samples) | _named(dict(sorted(found.items())))
-    for hits in _hits(*predictions) if "accuracy" in numbers else ():
+        return interval_of_accuracy(metrics, samples) | _flatten_intervals(dict(sorted(found.items())))
+    for hits in _candidate_hits(*predictions) if "accuracy" in numbers else ():
         if math.isclose(numbers["accuracy"], hits.mean(), rel_tol=_ROUNDING):
-            found.setdefault("accuracy", _of_grouped_accuracy(numbers["accuracy"], hits, groups))
-    return _named(dict(sorted(found.items())))
+            found.setdefault("accuracy", _grouped_accuracy_interval(numbers["accuracy"], hits, groups))
+    return _flatten_intervals(dict(sorted(found.items())))
 
 
 def has_groups(data: Any) -> bool:
@@ -76,7 +84,9 @@ def has_groups(data: Any) -> bool:
 
 def _group_keys(data: Any) -> Array | None:
     """Return the key of each sample's group, for a `Share` or a loader of one. None without groups."""
-    share = data if isinstance(data, Share) else getattr(data, "dataset", None)
+    share = data
+    if not isinstance(data, Share):
+        share = getattr(data, "dataset", None)
     if not isinstance(share, Share) or share.data is None or share.data.source.groups is None:
         return None
     return np.asarray(share.data.source.groups[share.indices])
@@ -97,18 +107,23 @@ def interval_of_accuracy(
     """Return the ends of the interval of an accuracy, which needs only the number of samples."""
     share = metrics.get(name)
     is_share = isinstance(share, float) and 0 <= share <= 1
-    return _named({name: of_share(metrics[name], samples)}) if is_share and samples else {}
+    if is_share and samples:
+        return _flatten_intervals({name: of_share(metrics[name], samples)})
+    return {}
 
 
-def _named(intervals: Mapping[str, Interval]) -> dict[str, float]:
+def _flatten_intervals(intervals: Mapping[str, Interval]) -> dict[str, float]:
+    """Return the ends of each metric's interval under names such as `loss.ci_low`."""
     return {name + end: float(each[at]) for name, each in intervals.items() for at, end in enumerate(ENDS)}
 
 
 def _predictions(model: Any, data: Any) -> tuple[Array, Array] | None:
-    """Return the scores and the labels, with a row for each sample. None if they have no such form."""
+    """Run the model, and return its outputs and the labels with a row for each sample, if possible."""
     if not isinstance(model, Scoring):
         return None
-    scores, labels, size = [], [], 0
+    scores = []
+    labels = []
+    size = 0
     try:
         for x, y in data:
             if len(y):
@@ -122,10 +137,12 @@ def _predictions(model: Any, data: Any) -> tuple[Array, Array] | None:
         logger.info("the loss has no confidence interval, as the batches are not plain (x, y): %s", error)
         return None
     has_row_for_each = count_samples(data) in (None, len(found[1]))  # else time may be the first dimension
-    return found if len(found[1]) > 1 and has_row_for_each else None
+    if len(found[1]) > 1 and has_row_for_each:
+        return found
+    return None
 
 
-def _losses(scores: Array, labels: Array) -> Iterator[Array]:
+def _candidate_losses(scores: Array, labels: Array) -> Iterator[Array]:
     """Yield the values of each usual loss for each sample."""
     if scores.shape == labels.shape:
         errors = abs(scores - labels)
@@ -143,7 +160,7 @@ def _losses(scores: Array, labels: Array) -> Iterator[Array]:
         yield from (entropies.mean(axis=1), entropies.sum(axis=1))
 
 
-def _hits(scores: Array, labels: Array) -> Iterator[Array]:
+def _candidate_hits(scores: Array, labels: Array) -> Iterator[Array]:
     """Yield for each usual meaning of an accuracy how right the prediction of each sample is, from 0 to 1."""
     true, predicted = _class_indicators(scores, labels)
     yield (true == predicted).all(axis=1).astype(float)
@@ -178,39 +195,48 @@ def _design_effect(values: Array, groups: Array) -> float:
     return max(1.0, float(means.var(ddof=1) / len(means) / (values.var(ddof=1) / len(values))))
 
 
-def _of_grouped_accuracy(accuracy: float, hits: Array, groups: Array) -> Interval:
+def _grouped_accuracy_interval(accuracy: float, hits: Array, groups: Array) -> Interval:
     """Return Wilson's interval for the effective number of samples (Korn and Graubard, 1998)."""
     wider = student(int(groups.max())) / student(len(hits) - 1)
     return of_share(accuracy, len(hits) / _design_effect(hits, groups) / wider**2)
 
 
-def _of_losses(mean: float, losses: Array) -> Interval:
-    count, deviation = len(losses), losses.std(ddof=1)
-    skew = (((losses - losses.mean()) / deviation) ** 3).mean() if deviation else 0.0
+def _loss_interval(mean: float, losses: Array) -> Interval:
+    """Return the confidence interval of a mean loss, corrected for the skew of the single `losses`."""
+    count = len(losses)
+    deviation = losses.std(ddof=1)
+    if deviation:
+        skew = (((losses - losses.mean()) / deviation) ** 3).mean()
+    else:
+        skew = 0.0
     low, high = of_mean(mean, deviation / math.sqrt(count), count - 1, skew / math.sqrt(count))
     return max(low, 0.0), high
 
 
-def _of_scores(
+def _score_intervals(
     values: Mapping[str, float], scores: Array, labels: Array, groups: Array, ignored: int | None
 ) -> dict[str, Interval]:
-    """Return the intervals of the scores that a `Tally` counts."""
+    """Return confidence intervals for scores such as F1 (`values`), from the outputs and the labels."""
     folds = min(_FOLDS, int(groups.max()) + 1)
     errors = _jackknife_errors(list(values), scores, labels, groups, folds, ignored)
     found = {}
     for name, value in values.items():
         error = errors[name]
         if name in SHARES:
-            candidates = [_from_class_sizes(name, value, scores, labels, groups)]
+            candidates = [_interval_from_class_sizes(name, value, scores, labels, groups)]
             if error > 0:  # as many samples as would give a share this error
                 wider = student(folds - 1) / student(len(labels))
                 variance = max(value * (1 - value), 1 / len(labels))
                 candidates.append(of_share(value, variance / (error * wider) ** 2))
-            if intervals := [each for each in candidates if each is not None]:
+            intervals = [each for each in candidates if each is not None]
+            if intervals:
                 found[name] = min(low for low, _ in intervals), max(high for _, high in intervals)
         elif error > 0:  # a perfect score does not tell its error
             low, high = of_mean(value, error, folds - 1)
-            found[name] = (low, min(high, 1.0)) if name == "r2" else (max(low, 0.0), high)
+            if name == "r2":
+                found[name] = (low, min(high, 1.0))
+            else:
+                found[name] = (max(low, 0.0), high)
     return found
 
 
@@ -219,7 +245,8 @@ def _jackknife_errors(
 ) -> dict[str, float]:
     """Return standard errors from the scores without each of several random folds of whole groups."""
     fold = (np.random.default_rng(0).permutation(int(groups.max()) + 1) % folds)[groups]
-    labels = labels.ravel() if labels.shape[1] == 1 else labels
+    if labels.shape[1] == 1:
+        labels = labels.ravel()
     model = SimpleNamespace(scores=lambda given: given, ignore_index=ignored)
     rests = [
         Tally(names).count(model, [(scores[fold != each], labels[fold != each])]).scores()
@@ -230,7 +257,7 @@ def _jackknife_errors(
     }
 
 
-def _from_class_sizes(
+def _interval_from_class_sizes(
     name: str, value: float, scores: Array, labels: Array, groups: Array
 ) -> Interval | None:
     """Return the interval that the numbers of samples in the classes allow, or None if a class lacks any.
@@ -239,12 +266,17 @@ def _from_class_sizes(
     """
     true, predicted = _class_indicators(scores, labels)
     if scores.shape[1] == 2 and (labels.shape[1] == 1 or are_distributions(scores)):
-        true, predicted, scores = true[:, 1:], predicted[:, 1:], scores[:, 1:]  # only the second class counts
+        # only the second class counts
+        true = true[:, 1:]
+        predicted = predicted[:, 1:]
+        scores = scores[:, 1:]
     if name == "auc":
         is_ranked = true.any(axis=0) & ~true.all(axis=0)
         positives = _effective_size(true & is_ranked, scores, groups)
         negatives = _effective_size(~true & is_ranked, scores, groups)
-        return of_auc(value, positives, negatives) if positives else None
+        if positives:
+            return of_auc(value, positives, negatives)
+        return None
     hits = true == predicted
     if name == "f1":
         # F1 is a function of the share of hits among the samples that are in the class, or predicted in it
@@ -254,7 +286,9 @@ def _from_class_sizes(
         low, high = of_share(value / (2 - value), size)
         return 2 * low / (1 + low), 2 * high / (1 + high)
     size = _effective_size(predicted if name == "precision" else true, hits, groups)
-    return of_share(value, size) if size else None
+    if size:
+        return of_share(value, size)
+    return None
 
 
 def _effective_size(members: Array, values: Array, groups: Array) -> float:

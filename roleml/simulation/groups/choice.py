@@ -22,9 +22,9 @@ from roleml.experiments.configs import CONDUCTOR, DeployedConfigs
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import DEFAULT_CONDUCTOR
 from roleml.library.compat import declared
-from roleml.library.rounds.groups import Placement
 from roleml.names import with_released_names
 from roleml.shared.interfaces import Runnable
+from roleml.simulation.groups.backend import Placement
 from roleml.simulation.groups.division import divide
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE
 

@@ -128,7 +128,7 @@ def summing(log: Log, outcome: Any) -> tuple[Merging, Round]:
         return outcome
 
     merging, this = begun(log, secure=True)
-    merging.sums = SimpleNamespace(add_up=add_up)
+    merging.sums = SimpleNamespace(offline_among=lambda _: [], deadline_s=None, add_up=add_up)
     this.answers = {A: {"update": None}, B: {"update": None}}
     return merging, this
 
