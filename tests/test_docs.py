@@ -23,7 +23,7 @@ from roleml.core.builders.keys import ELEMENT_IMPLEMENTATION, json_schema
 from roleml.experiments.checks.files import check_file
 from roleml.experiments.device_profiles import PROFILES
 from roleml.experiments.short_form.options import TRAINING
-from roleml.hub.settings import DEVICE_FILE, HUB_FILE
+from roleml.hub.site_rules.settings import DEVICE_FILE, HUB_FILE
 from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.types import validate_run_spec_template
 from roleml.shared.yaml_files import load_yaml
@@ -285,7 +285,7 @@ def test_parts_of_configurations_in_the_manual_are_yaml(page: Path, tmp_path: Pa
             for name, element in content.items():
                 ELEMENT_IMPLEMENTATION.check(element, (name,), problems)
             problems.raise_if_any()
-        elif page.name in ("standing-devices.md", "site-rules.md"):
+        elif page.name in ("standing-devices.md", "site-rules.md", "site-network.md"):
             (HUB_FILE if "users" in content else DEVICE_FILE).check(content, (), problems)
             problems.raise_if_any()
         elif all(isinstance(value, dict) or value in list(PROFILES) for value in content.values()):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import threading
+import traceback
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,13 +17,14 @@ import yaml
 
 from roleml.core.role.types import Message
 from roleml.hosting.foreground import describe
-from roleml.hub import network, process, server
-from roleml.hub.enforcement import check_rules
-from roleml.hub.messages import HUB, Assignment
-from roleml.hub.packing import read_submission
-from roleml.hub.policy import refusal
-from roleml.hub.settings import DeviceSettings, read_settings
-from roleml.hub.supervisor import BROKER, SUBMISSION, Job
+from roleml.hub.at_user.packing import read_submission
+from roleml.hub.common.messages import HUB, Assignment
+from roleml.hub.common.submission import Submission
+from roleml.hub.execution import network, process, server
+from roleml.hub.execution.supervisor import BROKER, SUBMISSION, Job
+from roleml.hub.site_rules.enforcement import check_rules
+from roleml.hub.site_rules.policy import refusal_reason
+from roleml.hub.site_rules.settings import DeviceSettings, read_settings
 from roleml.library import floors
 from roleml.library.data import data
 from roleml.library.data.cache import Cache
@@ -137,14 +139,18 @@ class Sites:
 
     def run(self, study: Any, rules: Any, *, judges: bool = True, owner: str = "alice") -> Seen:
         """Make a run. Without `judges`, the devices start it unchecked, so that only their floors hold."""
-        (self.folder / "study.yaml").write_text(yaml.safe_dump(study, sort_keys=False))
         os.environ[floors.FLOORS], self._number = "", self._number + 1
-        submission = read_submission(self.folder / "study.yaml")
+        submission = study
+        if not isinstance(study, Submission):
+            (self.folder / "study.yaml").write_text(yaml.safe_dump(study, sort_keys=False))
+            submission = read_submission(self.folder / "study.yaml")
         hosts = dict(zip(submission.study.actors or self.names, self.names, strict=False))
         run = Assignment(self._number, owner, os.urandom(8).hex(), hosts)
         seen = self._seen = Seen(folder=self.folder / "results" / run.token)
         machines = {name: self.settings(name, rules) for name in hosts.values()}
-        seen.reasons += filter(None, (refusal(each, run, submission) for each in machines.values() if judges))
+        seen.reasons += filter(
+            None, (refusal_reason(each, run, submission) for each in machines.values() if judges)
+        )
         if seen.reasons:
             return seen
         self._patch.setattr(process, "check_rules", check_rules if judges else lambda *_: None)
@@ -172,9 +178,13 @@ class Sites:
         os.environ[BROKER] = f"embedded://{run.token}"
         started = threading.Event()
         reporter = SimpleNamespace(
-            actors=[], started=started, update=lambda **_: started.set(), on_progress=lambda _: None
+            actors=[],
+            started=started,
+            update=lambda **_: started.set(),
+            on_progress=lambda _: None,
+            report_failure=self._seen.sent.append,
         )
-        part = process._Process(folder, Job(run, settings, str(results)), reporter)
+        part = process.RunProcess(folder, Job(run, settings, str(results)), reporter)
         if settings.name != HUB:
             part._end_after = part._wait_for = lambda _: None  # no timer, and the server starts last
             part.keep_rules()
@@ -188,7 +198,7 @@ class Sites:
             try:
                 part.take_part()
             except Exception as error:  # as in `process.main`
-                self._seen.reasons.append(part.censor.error(describe(error)))
+                self._seen.reasons.append(part.censor.error(describe(error), traceback.format_exc()))
                 reporter.started.set()
 
         (thread := threading.Thread(target=work)).start()

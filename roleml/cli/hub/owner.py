@@ -5,21 +5,25 @@ from __future__ import annotations
 import argparse
 import json
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from roleml.cli.hub.user import say
+from roleml.cli.hub.user import print_listing, say
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
-    from roleml.hub.record import Line
-    from roleml.hub.site_record import SiteRecord
+    from roleml.hub.common.record import Line
+    from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
+
+#: the flags of `roleml runs` that only a device's owner uses, by the names of their values
+DECISIONS = {"approve": "--approve", "trial": "--try", "trust": "--trust", "accept_keys": "--accept-keys"}
 
 
 def add_device(parser: argparse.ArgumentParser) -> None:
+    """Add the flag `--device`, with which a command acts on a device's record instead of the hub."""
     parser.add_argument(
         "--device",
         metavar="PATH",
@@ -31,29 +35,34 @@ def add_device(parser: argparse.ArgumentParser) -> None:
 
 
 def records_in(folder: Path, *, of_hubs: bool = False) -> list[Path]:
-    """Return the record of the device with this folder or file, or else those up to two levels below."""
+    """Return the record files in a device's folder, or else up to two levels below it.
+
+    `folder` may also be the device's file of settings. With `of_hubs`, records of hubs count too.
+    """
     from roleml.runs.folder import HUB_RECORD, SITE_RECORD
 
     if folder.is_file():
-        folder = _folder_of(folder)
+        folder = _device_folder(folder)
     names = [SITE_RECORD, HUB_RECORD] if of_hubs else [SITE_RECORD]
     for level in ("", "*/", "*/*/"):
-        if found := sorted(file for name in names for file in folder.glob(level + name)):
+        found = sorted(file for name in names for file in folder.glob(level + name))
+        if found:
             return found
     return []
 
 
-def _folder_of(file: Path) -> Path:
+def _device_folder(file: Path) -> Path:
     """Return the folder of the device with this file. Its owner can act even while other keys are wrong."""
-    from roleml.hub.formats import checked_content
-    from roleml.hub.login import with_host
+    from roleml.hub.common.formats import checked_content
+    from roleml.hub.common.login import with_host
     from roleml.shared.yaml_files import YAMLError, load_yaml
 
     try:
         keys = checked_content(load_yaml(file), file)
     except (YAMLError, ValueError):
         keys = None
-    keys = keys if isinstance(keys, dict) else {}
+    if not isinstance(keys, dict):
+        keys = {}
     if keys.get("folder"):
         return file.parent / Path(str(keys["folder"])).expanduser()
     folder = Path(f"roleml-{with_host(str(keys.get('name') or file.stem))}")
@@ -61,7 +70,7 @@ def _folder_of(file: Path) -> Path:
 
 
 def only_record(folder: Path, *, of_hubs: bool = False) -> Path:
-    """Return the only result of `records_in`, or raise CommandError."""
+    """Return the one record file in or below a folder. Raises CommandError if there is none, or several."""
     found = records_in(folder, of_hubs=of_hubs)
     if not found:
         raise CommandError(f"{folder} has no record of a device; name its folder, such as roleml-north")
@@ -74,8 +83,8 @@ def only_record(folder: Path, *, of_hubs: bool = False) -> Path:
 
 def chosen_device(arguments: argparse.Namespace) -> SiteRecord | None:
     """Return the record of `--device`. Without any broker, a device in this folder needs no option."""
-    from roleml.hub.login import INVITATION
-    from roleml.hub.site_record import SiteRecord
+    from roleml.hub.common.login import INVITATION
+    from roleml.hub.site_rules.site_record import SiteRecord
 
     names_hub = arguments.broker is not None or arguments.name is not None
     if arguments.device is not None and names_hub:
@@ -86,40 +95,112 @@ def chosen_device(arguments: argparse.Namespace) -> SiteRecord | None:
     return SiteRecord(only_record(arguments.device or Path()).parent)
 
 
-def list_site_runs(folder: Path, *, as_json: bool) -> int:
-    from roleml.hub.record_views import site_table
-    from roleml.hub.site_record import SiteRecord
+def list_site_runs(record: SiteRecord, *, as_json: bool) -> int:
+    """Print a device's runs, and the commands for each decision that waits. Return the exit code."""
+    from roleml.hub.site_rules.keyring import pending_key_change
+    from roleml.hub.ui.record_tables import site_table
 
-    record = SiteRecord(only_record(folder).parent)
     runs = record.runs()
-    print(json.dumps(list(map(asdict, runs)), indent=2) if as_json else "\n".join(site_table(record, runs)))
-    for run in (each for each in runs if each.state == "waiting"):
+    print_listing(runs, site_table(record, runs), as_json=as_json)
+    for run in runs:
+        _print_next_steps(record, run)
+    change = pending_key_change(record.folder)
+    if change is not None:
+        say(
+            f"keys wait for your consent ({change.summary}). If the other sites confirm this fingerprint:",
+            f"roleml runs {record.folder} --accept-keys {change.fingerprint}",
+        )
+    return _print_warnings(record.faults())
+
+
+def _print_next_steps(record: SiteRecord, run: SiteRun) -> None:
+    """Print the commands with which the owner decides about a run, if it waits."""
+    if run.state != "waiting":
+        return
+    decline = f"no:  roleml stop {run.number} --device {record.folder}"
+    if run.use is not None and run.needs_trust:
+        say(
+            f"run {run.id} waits for your trust. Its code would get all rights of this device, so read it",
+            f"yes: roleml runs {record.folder} --trust {run.use.code_digest}",
+            decline,
+        )
+    else:
         say(
             f"run {run.id} waits for your decision",
+            f"try: roleml runs {record.folder} --try {run.id}",
             f"yes: roleml runs {record.folder} --approve {run.id}",
-            f"no:  roleml stop {run.number} --device {record.folder}",
+            decline,
         )
-    return _warn(record.faults())
 
 
 def print_lines(lines: Sequence[Line], faults: Sequence[str], *, as_json: bool) -> int:
-    from roleml.hub.record_views import line_table
+    """Print the events of a record, and a warning for each fault of its file. Return the exit code."""
+    from roleml.hub.ui.record_tables import line_table
 
-    print(json.dumps(list(map(asdict, lines)), indent=2) if as_json else "\n".join(line_table(lines)))
-    return _warn(faults)
+    print_listing(lines, line_table(lines), as_json=as_json)
+    return _print_warnings(faults)
 
 
-def approve(folder: Path, id: str, *, as_json: bool) -> int:
-    from roleml.hub.record_views import site_table
-    from roleml.hub.site_record import SiteRecord
+def add_decisions(add: Callable[..., object]) -> None:
+    """Add the flags in `DECISIONS`, with a parser's method `add_argument`."""
+    add("--approve", metavar="ID", help="as the owner of a device, let a waiting run begin")
+    add(
+        "--try",
+        metavar="ID",
+        dest="trial",
+        help="as the owner, try a waiting run on one batch; nothing is sent",
+    )
+    add("--trust", metavar="DIGEST", help="as the owner, give the code of one waiting run all rights")
+    add("--accept-keys", metavar="FINGERPRINT", help="as the owner, accept new keys of other sites")
+
+
+def decide_or_list(folder: Path, arguments: argparse.Namespace) -> int:
+    """Carry out the owner's decision in the flags, or else list the device's runs. Return the exit code."""
+    from roleml.hub.site_rules.keyring import consent_to_keys
+    from roleml.hub.site_rules.site_record import SiteRecord
+    from roleml.hub.ui.record_tables import site_table
 
     record = SiteRecord(only_record(folder).parent)
-    run = record.approve(id)
-    print(json.dumps(asdict(run), indent=2) if as_json else "\n".join(site_table(record, [run])))
+    if arguments.trial is not None:
+        return _print_trial(record, arguments.trial, as_json=arguments.json)
+    if arguments.accept_keys is not None:
+        change = consent_to_keys(record.folder, arguments.accept_keys)
+        if arguments.json:
+            print(json.dumps(asdict(change), indent=2))
+        say(f"the device accepts the keys ({change.summary}) when it next reaches the hub")
+        return 0
+    if arguments.trust is not None:
+        run = record.trust(arguments.trust)
+    elif arguments.approve is not None:
+        run = record.approve(arguments.approve)
+    else:
+        return list_site_runs(record, as_json=arguments.json)
+    if arguments.json:
+        print(json.dumps(asdict(run), indent=2))
+    else:
+        print("\n".join(site_table(record, [run])), flush=True)
+    _print_next_steps(record, run)
+    return 0
+
+
+def _print_trial(record: SiteRecord, id: str, *, as_json: bool) -> int:
+    """Try a waiting run on one batch, and print the output. Return 0 if it has worked, and otherwise 1."""
+    from roleml.hub.at_site.trial import try_run
+
+    has_worked, output = try_run(record, id)
+    if as_json:
+        print(json.dumps({"has_worked": has_worked, "output": output}, indent=2))
+    else:
+        print(printable(output, indent=""), flush=True)
+    if not has_worked:
+        say(f"the trial of run {id} has failed. RoleML has sent nothing; the output may quote your data")
+        return 1
+    say(f"the trial of run {id} has worked. RoleML has sent nothing")
     return 0
 
 
 def stop_here(record: SiteRecord, number: int, reason: str) -> int:
+    """Stop or decline a run as the owner of a device, print the outcome, and return the exit code."""
     run = record.stop(number, reason)
     text = (
         f"is {run.state} at this device" if run.state in ("declined", "stopped") else "has already ended here"
@@ -128,7 +209,7 @@ def stop_here(record: SiteRecord, number: int, reason: str) -> int:
     return 0
 
 
-def _warn(faults: Sequence[str]) -> int:
+def _print_warnings(faults: Sequence[str]) -> int:
     for each in faults:
         say(f"warning: {each}")
     return 0

@@ -8,7 +8,7 @@ import sys
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
+from urllib.parse import parse_qsl, urlsplit
 
 from roleml.cli.hub import init
 from roleml.hosting.foreground import telling
@@ -68,47 +68,57 @@ def register(commands: Any) -> None:
 
 @telling("roleml hub")
 def run_hub(arguments: argparse.Namespace) -> int:
-    from roleml.hub import standing
+    from roleml.hub.at_hub import program
 
     if find_spec("numpy") is None:
         raise CommandError("the server of each run needs NumPy: pip install 'roleml[numpy]'")
-    options = _options(arguments)
-    return _print_unit("hub", options) if arguments.systemd else standing.run_hub(**options)
+    options = _program_arguments(arguments)
+    if arguments.systemd:
+        return _print_unit("hub", options)
+    return program.run_hub(**options)
 
 
 @telling("roleml join")
 def run_join(arguments: argparse.Namespace) -> int:
-    from roleml.hub import standing
+    from roleml.hub.at_site import program
 
-    options = _options(arguments, "name", "labels", "script", "accept_keys")
-    return _print_unit("join", options) if arguments.systemd else standing.run_device(**options)
+    options = _program_arguments(arguments, "name", "labels", "script", "accept_keys")
+    if arguments.systemd:
+        return _print_unit("join", options)
+    return program.run_device(**options)
 
 
 def _print_unit(command: str, options: dict[str, Any]) -> int:
     """Check the settings, and print the unit. Everybody can read a unit, so it gets no password."""
     from roleml.cli.hub.systemd import unit, withheld_variables
-    from roleml.hub.login import login
-    from roleml.hub.settings import DeviceSettings, HubSettings, read_settings
+    from roleml.hub.common.login import login
+    from roleml.hub.site_rules.settings import DeviceSettings, HubSettings, read_settings
 
-    file, given = options.pop("file"), {key: each for key, each in options.items() if key != "ready_file"}
+    file = options.pop("file")
+    given = {key: each for key, each in options.items() if key != "ready_file"}
     settings = read_settings(HubSettings if command == "hub" else DeviceSettings, file, **given)
     if not settings.password:
         options["broker"] = options["broker"] or os.environ.get(BROKER_VARIABLE)
     url = options["broker"] or settings.broker or ""
-    login(url, getattr(settings, "name", command), password=settings.password)
+    login(url, getattr(settings, "name", command), password=settings.password, proxy=settings.proxy)
     in_environment = "ROLEML_BROKER_PASSWORD" in os.environ and not settings.password
-    if urlsplit(options["broker"] or "").password or (in_environment and "password_file=" not in url):
+    in_unit = urlsplit(options["broker"] or "")
+    has_proxy_login = "@" in dict(parse_qsl(in_unit.query)).get("proxy", "")
+    if in_unit.password or has_proxy_login or (in_environment and "password_file=" not in url):
         raise CommandError(
             "everybody can read a unit, so it gets no password; write 'broker' and 'password' into FILE"
         )
-    words = [command, *([str(file)] if file else [])]
+    words = [command]
+    if file:
+        words.append(str(file))
     for key, value in options.items():
         flag = "--label" if key == "labels" else f"--{key.replace('_', '-')}"
         for each in filter(None, value if isinstance(value, list) else [value]):
             words += [flag, str(each)]
     paths = [file, settings.folder, getattr(settings, "script", None), *settings.data.values()]
     print(unit(words, filter(None, paths)), end="")
-    if withheld := withheld_variables():
+    withheld = withheld_variables()
+    if withheld:
         print(
             f"warning: everybody can read a unit, so it does not get {', '.join(withheld)}. If runs need "
             f"such a variable, add it under 'environment' in {file or 'a file of settings'}",
@@ -117,7 +127,8 @@ def _print_unit(command: str, options: dict[str, Any]) -> int:
     return 0
 
 
-def _options(arguments: argparse.Namespace, *more: str) -> dict[str, Any]:
+def _program_arguments(arguments: argparse.Namespace, *more: str) -> dict[str, Any]:
+    """Return the values of the flags that `hub` and `join` share, and of the flags `more`, by name."""
     return {
         key: getattr(arguments, key)
         for key in ("file", "ready_file", "broker", "folder", "data", "allow", *more)

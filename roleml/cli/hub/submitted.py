@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import argparse
-import json
 import sys
 from contextlib import ExitStack
-from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 from roleml.cli.command import at_least
 from roleml.cli.hub.owner import add_device, chosen_device, print_lines, stop_here
-from roleml.cli.hub.user import add_command, connected, say
+from roleml.cli.hub.submit import say_result
+from roleml.cli.hub.user import add_command, connected, print_listing, say
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
 
@@ -22,13 +21,15 @@ CONFIRM_S = 30.0
 
 def register(commands: Any) -> None:
     """Add the commands to the command line."""
-    add_device(stop := add_command(commands, "stop", "stop a submitted run", run_stop, of_run=True))
+    stop = add_command(commands, "stop", "stop a submitted run", run_stop, of_run=True)
+    add_device(stop)
     stop.add_argument("--reason", metavar="TEXT", help="with --device: a text for the submitter")
     add = add_command(commands, "fetch", "download a submitted run", run_fetch, of_run=True).add_argument
     add("-o", "--output", metavar="FOLDER", type=Path, help="default: runs/hub-ID-NAME")
     add = add_command(commands, "devices", "list the devices of a hub", run_devices).add_argument
     add("--json", action="store_true", help="print all data as JSON")
-    add_device(ui := add_command(commands, "ui", "show devices and runs in a browser", run_ui))
+    ui = add_command(commands, "ui", "show devices and runs in a browser", run_ui)
+    add_device(ui)
     add = ui.add_argument
     add(
         "--host", default="127.0.0.1", help="0.0.0.0 lets a phone connect, without TLS (default: %(default)s)"
@@ -40,10 +41,11 @@ def run_stop(arguments: argparse.Namespace) -> int:
     """Stop a queued or running run. Connected devices end it at once, others when they return.
     With --device, the owner of a device ends its part in a run, or declines a run that waits for approval.
     """
-    from roleml.hub.texts import reasons
+    from roleml.hub.common.status_text import state_and_refusals
 
     number = arguments.number
-    if (record := chosen_device(arguments)) is not None:
+    record = chosen_device(arguments)
+    if record is not None:
         return stop_here(record, number, arguments.reason or "")
     if arguments.reason is not None:
         raise CommandError("--reason is for the owner of a device; add --device, or remove it")
@@ -52,7 +54,7 @@ def run_stop(arguments: argparse.Namespace) -> int:
             print(f"the hub is offline; the broker stores the order, and run {number} stops when it is back")
             return 0
         view = client.wait(number, lambda view: "stopping" not in view.waiting.values(), CONFIRM_S)
-    print(printable(f"run {number} {reasons(view)[0]}"))
+    print(printable(f"run {number} {state_and_refusals(view)[0]}"))
     if view.waiting:
         print(f"it ends on {', '.join(view.waiting)} when they are back")
     return 0
@@ -62,19 +64,19 @@ def run_fetch(arguments: argparse.Namespace) -> int:
     """Download the settings, metrics, logs and model of a run, write its report, and print its result and its
     folder.
     """
-    from roleml.hub.copies import fetch, result_lines
+    from roleml.hub.at_user.downloads import fetch
     from roleml.runs.run import BEST_SO_FAR, Run
 
     with connected(arguments) as client:
         view, folder = fetch(client, arguments.number, arguments.output)
     if view.state == "finished":
-        say(*result_lines(folder))
+        say_result(folder)
     else:
         has_model = BEST_SO_FAR in Run.read(folder).details
         position = "with a model" if has_model else view.position or "no steps"
         say(f"run {view.number} has not finished: {view.state}, {position}")
         if has_model:
-            say(*result_lines(folder))
+            say_result(folder)
         for each in view.warnings:
             say(f"warning: {each}")
     print(folder)
@@ -82,22 +84,20 @@ def run_fetch(arguments: argparse.Namespace) -> int:
 
 
 def run_devices(arguments: argparse.Namespace) -> int:
-    """List the devices of a hub, with their labels, their versions, and what they do."""
-    from roleml.hub.texts import device_table
+    """List the devices of a hub, with their labels, their versions, and what they do. Those that work for
+    you also show their data sets, their rules and their remaining privacy budget.
+    """
+    from roleml.hub.common.status_text import device_table
 
     with connected(arguments) as client:
-        devices = client.overview().devices
-    print(
-        json.dumps(list(map(asdict, devices)), indent=2)
-        if arguments.json
-        else "\n".join(device_table(devices))
-    )
+        devices = client.overview().all_devices
+    print_listing(devices, device_table(devices, details=True), as_json=arguments.json)
     return 0
 
 
 def list_runs(arguments: argparse.Namespace) -> int:
     """List the runs or the record of a hub, or delete a run."""
-    from roleml.hub.texts import run_table
+    from roleml.hub.common.status_text import run_table
 
     with connected(arguments) as client:
         if arguments.delete is not None:
@@ -107,7 +107,7 @@ def list_runs(arguments: argparse.Namespace) -> int:
         if arguments.record:
             return print_lines(*client.get_record(), as_json=arguments.json)
         runs = client.overview().runs
-    print(json.dumps(list(map(asdict, runs)), indent=2) if arguments.json else "\n".join(run_table(runs)))
+    print_listing(runs, run_table(runs), as_json=arguments.json)
     return 0
 
 
@@ -116,14 +116,15 @@ def run_ui(arguments: argparse.Namespace) -> int:
     Everybody who has the printed address can see and stop the same runs as you. With --device, serve the
     record of a device, where its owner approves and stops runs.
     """
-    from roleml.hub.site import OwnerSite, Site
+    from roleml.hub.ui.servers import HubPageServer, OwnerPageServer
 
     with ExitStack() as stack:
-        record, address = chosen_device(arguments), (arguments.host, arguments.port)
+        record = chosen_device(arguments)
+        address = (arguments.host, arguments.port)
         site = (
-            OwnerSite(record, *address)
+            OwnerPageServer(record, *address)
             if record
-            else Site(stack.enter_context(connected(arguments)), *address)
+            else HubPageServer(stack.enter_context(connected(arguments)), *address)
         )
         stack.enter_context(site)
         try:

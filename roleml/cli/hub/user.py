@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import argparse
 import inspect
+import json
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least
@@ -14,7 +16,7 @@ from roleml.hosting.foreground import Command, telling
 from roleml.shared.printable import printable
 
 if TYPE_CHECKING:
-    from roleml.hub.client import HubClient
+    from roleml.hub.at_user.client import HubClient
 
 
 EXIT_CODES = """\
@@ -37,6 +39,7 @@ def add_command(
 
 
 def add_login(parser: argparse.ArgumentParser) -> None:
+    """Add the flags `--broker` and `--name`, with which a user logs in to a hub."""
     add = parser.add_argument
     add(
         "--broker",
@@ -50,8 +53,9 @@ def add_login(parser: argparse.ArgumentParser) -> None:
 
 @contextmanager
 def connected(arguments: argparse.Namespace) -> Iterator[HubClient]:
+    """Yield a client of the hub that the flags name. Ctrl-C and SIGTERM close its connection."""
     from roleml.cli.observer import stop_signals
-    from roleml.hub.client import connect
+    from roleml.hub.at_user.client import connect
 
     with stop_signals(), connect(arguments.broker, arguments.name) as client:
         yield client
@@ -61,3 +65,11 @@ def say(*lines: str) -> None:
     """Print for people, and indent all lines but the first. The standard output is for ids and paths."""
     if lines:
         print("\n  ".join(map(printable, lines)), file=sys.stderr, flush=True)
+
+
+def print_listing(entries: Sequence[Any], table: list[str], *, as_json: bool) -> None:
+    """Print dataclasses as JSON, or else the lines of their table."""
+    if as_json:
+        print(json.dumps(list(map(asdict, entries)), indent=2), flush=True)
+    else:
+        print("\n".join(table), flush=True)

@@ -1,0 +1,46 @@
+"""The program `roleml hub`: a standing device that also has the hub's role."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from roleml.core.actor.actor import BaseActor
+from roleml.hub.at_hub.chunked import Chunked
+from roleml.hub.at_hub.role import Hub
+from roleml.hub.at_hub.store import Folder, Store
+from roleml.hub.at_site.program import ReloadingSettings, machine_login, stand_by
+from roleml.hub.common.messages import HUB, HUB_ROLE, from_mapping
+from roleml.hub.site_rules.settings import DeviceSettings, HubSettings
+from roleml.messaging.rabbitmq.admin.shelf import Shelf
+from roleml.messaging.rabbitmq.url import BrokerURL
+
+logger = logging.getLogger("roleml.hub")
+
+
+def run_hub(file: Path | None, ready_file: Path | None = None, **given: Any) -> int:
+    """Keep the queue until a signal, and return the exit code. ``given`` has keys of `HubSettings`."""
+    current = ReloadingSettings(HubSettings, file, given)
+    _, url = machine_login(current(), given.get("broker"), HUB)
+
+    def add_hub(actor: BaseActor, folder: Path) -> None:
+        broker = BrokerURL.parse(url, HUB)
+        if broker.identity_of(HUB) is None:
+            logger.warning(
+                "names are not verified, so each user can act as any other: see roleml broker provision"
+            )
+        store = Store([Folder(folder / "queue"), Chunked(Shelf(broker, HUB))])
+        hub = Hub(current, store, folder / "runs", is_connected=actor.is_connected)
+        hub.restore()
+        actor.add_role(HUB_ROLE.instance_name, hub)
+
+    return stand_by(
+        HUB,
+        url,
+        lambda: from_mapping(DeviceSettings, {**asdict(current()), "name": HUB}),
+        ready_file,
+        add_hub,
+        current.fault,
+    )

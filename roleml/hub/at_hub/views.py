@@ -1,0 +1,147 @@
+"""The runs and devices of a schedule, as a user sees them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from roleml.hub.at_hub.consent import describe_missing_consent
+from roleml.hub.at_hub.schedule import Schedule, Ticket, sort_naturally
+from roleml.hub.common.checksums import changed_data_warning
+from roleml.hub.common.messages import HUB, OPEN, Activity, DeviceView, RunView
+from roleml.monitoring.problems import Running
+from roleml.shared.units import ago
+
+#: A handler seems to hang if it has neither computed nor waited for a call for this long.
+HANGING_S = 60.0
+
+
+def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
+    """Describe a run, with the state of each device that it waits for."""
+    if ticket.state in OPEN:
+        server = schedule.activity(HUB, ticket)
+        present = len(set(schedule.present(ticket)) - ticket.failures.keys())
+    else:
+        server = ticket.last
+        present = ticket.present
+        if ticket.failures:  # a device may report its failure after the end
+            without_fault = set(ticket.hosts.values()) - {*ticket.failures, *ticket.refusals}
+            present = min(present, len(without_fault))
+    waiting = {}
+    hanging = []
+    for name, activity in _awaited_machines(schedule, ticket).items():
+        absence = _describe_absence(schedule, name, ticket, now)
+        waiting[name] = absence or _describe_work(activity)
+        if _seems_to_hang(activity) and not absence:
+            hanging.append(name)
+    warnings = []
+    if ticket.changed_data:
+        warnings.append(changed_data_warning(ticket.changed_data))
+    if ticket.left_out:
+        warnings.append(
+            f"it began without {', '.join(ticket.left_out)}: {describe_missing_consent(ticket.left_out)}"
+        )
+    return RunView(
+        ticket.number,
+        ticket.owner,
+        ticket.name,
+        ticket.state,
+        ticket.reason,
+        position=server.position,
+        metrics=server.metrics,
+        seconds=0.0 if ticket.began is None else (ticket.ended or now) - ticket.began,
+        hosts=ticket.hosts,
+        present=present,
+        waiting=waiting,
+        hanging=hanging,
+        refusals=ticket.refusals,
+        undecided=schedule.undecided(ticket) if ticket.state == "queued" else [],
+        warnings=warnings,
+        failures=ticket.failures,
+        submitted=ticket.submitted or ticket.began or ticket.ended,
+    )
+
+
+def device_views(
+    schedule: Schedule, visible: Collection[int], now: float, user: str = ""
+) -> list[DeviceView]:
+    """Describe the devices for a user. Only the runs with the numbers in `visible` are named."""
+    views = []
+    running = {each.number: set(each.hosts.values()) for each in schedule.open if each.hosts}
+    for name in sort_naturally([name for name in schedule.members if name != HUB]):
+        member = schedule.members[name]
+        runs = [number for number, devices in running.items() if name in devices]
+        state = "busy" if runs else "free"
+        detail = ", ".join(f"run {n}" for n in runs if n in visible)
+        if not member.online:
+            state = "offline"
+            detail = f"for {ago(now - member.seen)}"
+        elif member.told.paused:
+            state = "paused"
+            detail = member.told.paused
+        told = member.told
+        site = None
+        if told.works_for is None or user in told.works_for:
+            site = told.site
+        views.append(
+            DeviceView(
+                name,
+                state,
+                detail,
+                told.labels,
+                told.version,
+                told.min_count,
+                site,
+                told.unaccepted_keys or [],
+            )
+        )
+    return views
+
+
+def _awaited_machines(schedule: Schedule, ticket: Ticket) -> dict[str, Activity]:
+    """Return the activity of each machine that a run waits for, or on which it is still stopping."""
+    if ticket.state != "running":
+        known = [name for name in (HUB, *ticket.hosts.values()) if name in schedule.members]
+        return {
+            name: Activity("stopping") for name in known if ticket.token in schedule.members[name].told.parts
+        }
+    server = schedule.activity(HUB, ticket)
+    hub = schedule.members.get(HUB)
+    if hub is None or not hub.works or _seems_to_hang(server):
+        return {HUB: server}
+    present = set(schedule.present(ticket))
+    found = {}
+    for actor, name in ticket.hosts.items():
+        activity = schedule.activity(name, ticket)
+        missing = ticket.waits and (name not in present or activity.state == "starting")
+        if missing or actor in server.waits_for or _seems_to_hang(activity):
+            found[name] = activity
+    return found
+
+
+def _describe_absence(schedule: Schedule, name: str, ticket: Ticket, now: float) -> str:
+    """Return why a machine does not work for a run, such as "offline for 2 min", or an empty text."""
+    member = schedule.members.get(name)
+    if member is None:
+        return "offline"
+    if not member.online:
+        return f"offline for {ago(now - member.seen)}"
+    if ticket.token in member.told.unapproved:
+        return "its owner has not approved the run yet"
+    return member.told.paused and f"paused: {member.told.paused}"
+
+
+def _seems_to_hang(activity: Activity) -> bool:
+    """Return True if a process has been idle for a minute, and for twice its handler's usual time."""
+    return activity.idle_s >= max(HANGING_S, 2 * (activity.usual_s or 0))
+
+
+def _describe_work(activity: Activity) -> str:
+    """Return words for the state of a run's process, such as "working for 40 s, usually 5 s"."""
+    if _seems_to_hang(activity):
+        return f"seems to hang: {activity.handler or 'its process'} has been idle for {ago(activity.idle_s)}"
+    if not activity.handler:
+        if activity.state == "running":
+            return "working"
+        return activity.state
+    slow = Running("", "", "", activity.for_s, activity.usual_s).is_slow
+    return f"working for {ago(activity.for_s)}" + (f", usually {ago(activity.usual_s or 0)}" if slow else "")

@@ -1,0 +1,204 @@
+"""The schema of a submitted training from a study of all devices: an ordinary run, within their rules."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from itertools import pairwise
+from typing import Any
+
+from roleml.core.builders.value_types import without_empty
+from roleml.experiments.short_form.options import STUDY
+from roleml.library.data.options import DIVISION, listed
+from roleml.library.data.schema import Input, Schema
+from roleml.library.data.strings import key_of, name_of, some
+from roleml.shared.usage import CommandError
+
+logger = logging.getLogger("roleml.hub")
+
+OWN_SCHEMA = "add 'schema: !include schema.json'; a device makes that file with: roleml data ITS_DATA --json"
+
+Options = Mapping[str, Any]
+
+
+def has_noise(options: Options) -> bool:
+    """Tell whether a section `federated` asks for differential privacy, which an exact study lacks."""
+    return options.get("epsilon") is not None or "noise" in _update_steps(options)
+
+
+def secure_sum_threshold(options: Options) -> int:
+    """Return the number of devices without which the secure sums of a short form never end, or else 0."""
+    step = _update_steps(options).get("secure-sum")
+    if step is None:
+        return 0
+    if type(step.get("threshold")) is int:
+        return int(step["threshold"])
+    return 2
+
+
+def study_options(options: Options, min_count: int) -> dict[str, Any]:
+    """Return the section `statistics` that reads the tables as a section `federated` does.
+
+    Raises:
+        CommandError: a study cannot describe the data of this training.
+    """
+    options = without_empty(options)
+    for name in sorted(options.keys() & {"text", "files", "raw", "size", "grey"}):
+        raise CommandError(
+            f"a study only describes tables of numbers and categories, so {name!r} needs more; {OWN_SCHEMA}"
+        )
+    targets = listed(options.get("target"))
+    if not targets:
+        raise CommandError(
+            f"{options.get('data')} is not on this machine. If the devices have it as a table, name its "
+            f"'target', and a study of them finds the columns. For other data, {OWN_SCHEMA}"
+        )
+    if options.get("task") == "multilabel" and len(targets) == 1:
+        raise CommandError(f"a study does not find the labels in lists; {OWN_SCHEMA}")
+    unused = {*DIVISION, "updates", "epsilon", "delta", "seed", "workers", "stack", "separate_actors"}
+    study = {key: value for key, value in options.items() if key in STUDY.fields.keys() - unused}
+    if len(targets) > 1:  # each one is described as an input
+        study = {key: value for key, value in study.items() if key not in ("target", "task", "classes")}
+        if "columns" in study:
+            study["columns"] = [*study["columns"], *targets]
+    if "group" in options and "columns" not in options and options["group"] != options.get("by"):
+        study["ignore"] = [*listed(study.get("ignore")), options["group"]]
+    secure = _update_steps(options).get("secure-sum")
+    if secure is not None:
+        kept = {key: value for key, value in secure.items() if key not in ("bits", "limit")}
+        study["updates"] = [{"secure-sum": kept} if kept else "secure-sum"]
+    return study | {"min_count": min_count}
+
+
+def schema_from_study(study: Mapping[str, Any], options: Options) -> dict[str, Any]:
+    """Return the option `schema` for a section `federated`, from the content of `statistics.json`.
+
+    Raises:
+        CommandError: the study lacks a column or the classes.
+    """
+    options = without_empty(options)
+    columns = {key_of(name): {**column, "name": name} for name, column in study["columns"].items()}
+
+    def columns_named_in(option: str) -> list[Any]:
+        """Return the study's descriptions of the columns that an option names."""
+        for name in (name for name in listed(options.get(option)) if key_of(name) not in columns):
+            raise CommandError(
+                f"{option!r} names {name!r}, which no device has shown; they have {some(study['columns'])}"
+            )
+        return [columns[key_of(name)] for name in listed(options.get(option))]
+
+    targets = columns_named_in("target")
+    if not targets:
+        raise CommandError(f"name the 'target'; the study has {some(study['columns'])}")
+    others = [*(each["name"] for each in targets), *listed(options.get("ignore"))]
+    if "columns" not in options:
+        others += [*listed(options.get("by")), *listed(options.get("group"))]
+    left_out = set(map(key_of, others))
+    types = {key_of(name): kind for name, kind in options.get("types", {}).items()}
+    inputs = []
+    for column in columns_named_in("columns") or columns.values():
+        key = key_of(column["name"])
+        if key not in left_out:
+            found = _column_as_input(
+                column, types.get(key), study["min_count"], is_named="columns" in options
+            )
+            if found is not None:
+                inputs.append(found)
+    if not inputs:
+        raise CommandError(f"the study has no column from which to predict; check 'columns', or {OWN_SCHEMA}")
+    return Schema(
+        shape=(sum(each.width for each in inputs),),
+        target=[each["name"] for each in targets],
+        inputs=inputs,
+        samples=targets[0]["all"].get("count", 0),
+        **_target_fields(targets, options, study["min_count"]),
+    ).to_dict()
+
+
+def _update_steps(options: Options) -> dict[str, Mapping[str, Any]]:
+    """Return the options of each step in `updates`, by its name."""
+    steps: dict[str, Mapping[str, Any]] = {}
+    for step in listed(options.get("updates")):
+        if not isinstance(step, Mapping):
+            step = {step: None}
+        for name, own in step.items():
+            steps[str(name)] = own if isinstance(own, Mapping) else {}
+    return steps
+
+
+def _column_as_input(column: Options, given: Any, min_count: int, *, is_named: bool) -> Input | None:
+    """Convert a column of a study to an input of the model. Warn and return None if it cannot be one.
+
+    `given` is the column's entry in the option `types`. `is_named` is True if `columns` lists it.
+    """
+    name = column["name"]
+    count = column["all"].get("count", 0)
+    if isinstance(given, list):
+        categories = list(map(name_of, given))
+    else:
+        categories = sorted(column.get("categories") or ())
+    if column["lacking"] and not is_named:
+        reason = (
+            f"it has no values at {some(column['lacking'])}; if it is only empty there, list it in 'columns'"
+        )
+    elif column["kind"] != "category":
+        if count:
+            mean, std = _mean_and_deviation(column)
+            return Input(name, column["kind"], count=count, mean=mean, std=std)
+        reason = f"it has fewer than {min_count} values"
+    elif categories:
+        if not isinstance(given, list) and _has_hidden_categories(column):
+            logger.warning("rare categories of %r count as missing; to keep them, list all in 'types'", name)
+        return Input(name, "category", categories)
+    else:
+        reason = f"no category has {min_count} rows"
+    logger.warning("the column %r is not used: %s", name, reason)
+    return None
+
+
+def _target_fields(targets: list[Any], options: Options, min_count: int) -> dict[str, Any]:
+    """Return the fields of `Schema` that describe the targets."""
+    first = targets[0]
+    task = options.get("task")
+    if len(targets) == 1 and first["kind"] == "category":
+        classes = sorted(first["categories"])
+        if all(each.removeprefix("-").isdecimal() for each in classes):
+            classes.sort(key=int)
+        if "classes" in options:
+            classes = list(map(name_of, options["classes"]))
+        elif len(classes) < 2:
+            raise CommandError(
+                f"fewer than two classes of {first['name']!r} have {min_count} rows; set 'classes'"
+            )
+        elif _has_hidden_categories(first):
+            logger.warning("%r may have rare classes besides %s; set 'classes'", first["name"], some(classes))
+        return {"task": "classification", "classes": classes}
+    if len(targets) > 1 and task is None:
+        raise CommandError(
+            "a study cannot tell what several targets mean; write 'task: regression' or multilabel"
+        )
+    if len(targets) > 1 and task != "regression":
+        return {"task": task, "classes": [each["name"] for each in targets]}
+    for each in (each for each in targets if each["kind"] == "category" or not each["all"].get("count")):
+        raise CommandError(f"the study has no numbers of {each['name']!r}; check 'target' and 'task'")
+    means, deviations = zip(*map(_mean_and_deviation, targets), strict=True)
+    return {"task": "regression", "target_mean": list(means), "target_std": list(deviations)}
+
+
+def _has_hidden_categories(column: Options) -> bool:
+    """Tell whether rows may be in categories that the study has not named."""
+    return bool(column["all"].get("counts", [0])[-1] != 0)
+
+
+def _mean_and_deviation(column: Options) -> tuple[float, float]:
+    """Return the mean and the deviation of all rows. If they are hidden, estimate them from the histogram."""
+    figures = column["all"]
+    if "mean" in figures:
+        return figures["mean"], figures.get("std", 0.0) * (1 - 1 / figures["count"]) ** 0.5
+    edges = column["edges"]
+    counts = [1 if each is None else each for each in figures["counts"]]
+    is_discrete = column.get("whole") and edges[1] - edges[0] <= 1
+    values = [low if is_discrete else (low + high) / 2 for low, high in pairwise(edges)]
+    shares = [(value, count / sum(counts)) for value, count in zip(values, counts, strict=True)]
+    mean = sum(value * share for value, share in shares)
+    return mean, sum((value - mean) ** 2 * share for value, share in shares) ** 0.5

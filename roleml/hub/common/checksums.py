@@ -1,0 +1,60 @@
+"""Checksums of the data of each site, which tell whether two runs have used the same data.
+
+They depend on a secret of the site. With a plain checksum, a submitter could test guesses about a table, in
+spite of noise and secure sums.
+"""
+
+from __future__ import annotations
+
+import hmac
+import secrets
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from roleml.runs.input_files import data_checksum
+from roleml.shared.replacing import replace_text
+
+SECRET = "checksum-secret"
+
+
+def machine_secret(folder: Path) -> str:
+    """Return the secret in the folder of a machine. The first call creates it."""
+    file = folder / SECRET
+    if not file.exists():
+        replace_text(file, secrets.token_hex(16))
+    return file.read_text(encoding="utf-8")
+
+
+def site_checksum(configs: Mapping[str, Any], secret: str) -> str | None:
+    """Return the checksum of the files that the actors of a machine read, or None if they name none."""
+    if not secret or (plain := data_checksum(configs)) is None:
+        return None
+    return hmac.digest(secret.encode(), plain.encode(), "sha256").hex()[:8]
+
+
+def changed_data_warning(sites: Sequence[str]) -> str:
+    return f"the data of {', '.join(sites)} have changed during the run"
+
+
+class PartChecksum:
+    """The checksum of a device's data in one run. A change remains known, even if it is undone later."""
+
+    def __init__(self, folder: Path, configs: Mapping[str, Any], secret: str) -> None:
+        self._first = folder / "first-checksum"
+        self._other = folder / "other-checksum"
+        self._configs = configs
+        self._secret = secret
+
+    def __call__(self) -> str | None:
+        """Read the data again. Return the checksum of their first change, or else the one they began with."""
+        now = site_checksum(self._configs, self._secret) or ""
+        if not self._first.exists():
+            replace_text(self._first, now)
+        elif not self.has_changed and now != self._first.read_text(encoding="utf-8"):
+            replace_text(self._other, now or "missing")
+        return (self._other if self.has_changed else self._first).read_text(encoding="utf-8") or None
+
+    @property
+    def has_changed(self) -> bool:
+        return self._other.exists()

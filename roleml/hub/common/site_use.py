@@ -1,0 +1,68 @@
+"""The summary of a run that a site's owner approves, and that her record keeps."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+#: the remark after each fact that the device cannot verify
+HUBS_WORD = "(on the hub's word)"
+
+
+@dataclass(frozen=True)
+class Use:
+    """The things that a run does at one site. `dataclasses.asdict` gives JSON types."""
+
+    #: the classes of the roles at this site
+    roles: list[str] = field(default_factory=list)
+    #: the device's path of each data set that the run reads, by its name
+    data: dict[str, str] = field(default_factory=dict)
+    #: the columns that it names; None if it takes all that the site's rules allow
+    columns: list[str] | None = None
+    #: phrases such as `secure-sum` and `min_count 5`; empty if the run has no protection
+    protection: list[str] = field(default_factory=list)
+    #: the most that the noise of this device would cost; None if the device adds none
+    epsilon: float | None = None
+    #: true if the run has a signature that the device trusts, so that it may bring any code
+    signed: bool = False
+    #: the SHA-256 of the submission, if its code may only run after the owner has trusted this very one
+    code_digest: str = ""
+    model: str = ""
+    #: the number of rounds in the configuration. The hub runs the server, and so could ask for more
+    rounds: int | None = None
+    #: the submitter's own words
+    purpose: str = ""
+    #: the other sites that take part or may do so, as the hub says; None if it has not said
+    other_sites: list[str] | None = None
+
+    def covers(self, other: Use) -> bool:
+        """Tell whether another use does nothing beyond this one. `min_count` is the owner's own choice."""
+        promised = {each for each in self.protection if not each.startswith("min_count")}
+        return (
+            {*other.roles} <= {*self.roles}
+            and other.data.keys() <= self.data.keys()
+            and (self.columns is None or (other.columns is not None and {*other.columns} <= {*self.columns}))
+            and promised <= {*other.protection}
+            and other.signed <= self.signed
+        )
+
+    def lines(self) -> list[tuple[str, str]]:
+        """Return labelled lines for the owner of the site."""
+        code = "only installed code"
+        if self.signed:
+            code = "its own, signed, with all rights of the device"
+        other_sites = "the hub has not named them"
+        if self.other_sites is not None:
+            other_sites = f"{', '.join(self.other_sites) or 'none'} {HUBS_WORD}"
+        return [
+            ("purpose", self.purpose and f'"{self.purpose}" (the submitter\'s words)'),
+            ("model", self.model),
+            ("rounds", f"{self.rounds} {HUBS_WORD}" if self.rounds else ""),
+            ("other sites", other_sites),
+            ("roles", ", ".join(self.roles)),
+            ("code", code),
+            ("digest", self.code_digest),
+            ("data", ", ".join(self.data) or "none"),
+            ("columns", "all that the rules allow" if self.columns is None else ", ".join(self.columns)),
+            ("protection", "; ".join(self.protection) or "none"),
+            ("epsilon", "the device adds no noise" if self.epsilon is None else f"up to {self.epsilon:.3g}"),
+        ]

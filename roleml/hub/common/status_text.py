@@ -1,0 +1,157 @@
+"""Runs and devices in words, for the console and for the page."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+
+from roleml.hub.common.messages import HUB, OPEN, DeviceView, Overview, RunView
+from roleml.library.recorder.progress import clock
+from roleml.shared.printable import printable
+from roleml.shared.units import counted
+
+MOST_NAMES = 8
+#: the words between the obstacles in one refusal
+ALSO = ". Also, "
+#: The start of an error that a handler has passed on, such as `north/trainer.train raised ValueError: `.
+_PASSED_ON = re.compile(r"(?P<actor>[\w.@-]+)/[\w.-]+ raised (?=\w)")
+#: types that say nothing about the cause, unlike `KeyError` or `MemoryError`
+_PLAIN_TYPE = re.compile(r"^((Caller|Handler|Runtime|Value)Error: )+")
+
+
+def progress_cells(run: RunView) -> list[str]:
+    """Return the position, the main metric, the devices and the duration. Each may be empty."""
+    metric = ""
+    if run.metrics:
+        accuracies = [name for name in run.metrics if "accuracy" in name]
+        name = (accuracies or list(run.metrics))[0]
+        metric = f"{name} {run.metrics[name]:.4g}"
+    if not run.hosts:
+        return [run.position, metric, "", ""]
+    return [run.position, metric, f"{run.present} of {counted(len(run.hosts), 'device')}", clock(run.seconds)]
+
+
+def state_and_refusals(run: RunView) -> list[str]:
+    """Return the state with its reason, and a line for each refusal."""
+    joint = " " if run.reason.startswith("by ") else ": "
+    reason = run.reason
+    causes = dict[str, str]()
+    for machine, error in run.refusals.items():
+        effect, actor, cause = split_failure(error)
+        if effect and machine == HUB and run.state == "failed":
+            reason = effect
+        origin = run.hosts.get(actor, machine)
+        if origin in run.refusals:  # that device has a line of its own
+            origin = machine
+        causes[origin] = cause
+    return [
+        joint.join(filter(None, [run.state, reason])),
+        *(f"{who}: {obstacle}" for who, why in _group_by_text(causes) for obstacle in why.split(ALSO)),
+    ]
+
+
+def split_failure(error: str) -> tuple[str, str, str]:
+    """Split an error that has passed through several actors, for a reader. Only its text travels with it.
+
+    Return its effect at the first handler, the actor at which it began, and its cause with the advice. The
+    first two may be empty.
+    """
+    *outer, cause = (_PLAIN_TYPE.sub("", each) for each in _PASSED_ON.split(error))
+    effect = next(filter(None, outer[::2]), "")
+    return re.sub(r"[,;][^,;]*: $", "", effect).rstrip(": "), outer[-1] if outer else "", cause
+
+
+def plain_error(text: str) -> str:
+    """Return a text without the handlers and the types of the errors in it."""
+    return "".join(_PLAIN_TYPE.sub("", each) for each in _PASSED_ON.split(text)[::2])
+
+
+def explain_state(run: RunView, *, warnings: bool = True) -> list[str]:
+    """Return lines with the reason for a run's state, its refusals and warnings, and the awaited devices."""
+    verb = "waiting for" if run.state in OPEN else "not yet ended on"
+    lines = state_and_refusals(run)
+    if not run.reason:  # the first line would only repeat the state
+        del lines[0]
+    causes = {name: split_failure(error)[2] for name, error in run.failures.items()}
+    for who, cause in _group_by_text(causes):
+        if f"{who}: {cause}" not in lines:
+            lines.append(f"{who} failed in every round: {cause}")
+    if warnings:
+        lines += [f"warning: {each}" for each in run.warnings]
+    return lines + [f"{verb} {who} ({why})" for who, why in _group_by_text(run.waiting)]
+
+
+def run_table(runs: Sequence[RunView]) -> list[str]:
+    """Return a row for each run, with its remarks below it."""
+    if not runs:
+        return ["no runs; 'roleml submit FILE' queues one"]
+    rows = [[str(run.number), run.owner, run.name, run.state, *progress_cells(run)] for run in runs]
+    head, *rest = align_columns(["ID WHO NAME STATE PROGRESS METRIC DEVICES TIME".split(), *rows])
+    lines = [head]
+    for run, row in zip(runs, rest, strict=True):
+        lines += [row, *(printable(f"    {text}") for text in explain_state(run))]
+    return lines
+
+
+def device_table(devices: Sequence[DeviceView], *, details: bool = False) -> list[str]:
+    """Return a row for each device. With `details`, its data sets and rules follow below it."""
+    if not devices:
+        return ["no devices; 'roleml join' adds this machine"]
+    rows = [[each.name, ",".join(each.labels), each.version, each.state, each.detail] for each in devices]
+    head, *rest = align_columns([["DEVICE", "LABELS", "VERSION", "STATE", ""], *rows])
+    lines = [head]
+    for device, row in zip(devices, rest, strict=True):
+        lines.append(row)
+        if details:
+            lines += [printable(f"    {label:<13}{text}") for label, text in device_details(device)]
+    return lines
+
+
+def device_details(device: DeviceView) -> list[tuple[str, str]]:
+    """Return labelled lines with a device's missing consent, data sets, rules and remaining budget."""
+    lines = []
+    if device.unaccepted_keys:
+        lines.append(("keys", f"has not accepted the key of {abbreviate_names(device.unaccepted_keys)}"))
+    site = device.site
+    if site is None:
+        return lines
+    for name in site.data:
+        text = "one data set, under any name" if name == "*" else name
+        if name in site.restricted:
+            text += ", without some columns"
+        if name in site.budget_left:
+            text += f", with about {site.budget_left[name]:.3g} of its epsilon left"
+        lines.append(("data", text))
+    for key, rule in site.rules.items():
+        lines.append((key, json.dumps(rule, ensure_ascii=False, default=str, skipkeys=True).replace('"', "")))
+    return lines
+
+
+def status_lines(overview: Overview) -> list[str]:
+    """Return the devices, and the runs that have not ended."""
+    runs = [run for run in overview.runs if run.state in OPEN]
+    lines = device_table(overview.all_devices)
+    if runs:
+        lines += ["", *run_table(runs)]
+    return lines
+
+
+def abbreviate_names(names: Sequence[str]) -> str:
+    """Join names with commas. A long list ends with "and 3 more"."""
+    more = f" and {len(names) - MOST_NAMES} more" if names[MOST_NAMES:] else ""
+    return ", ".join(names[:MOST_NAMES]) + more
+
+
+def _group_by_text(texts: Mapping[str, str]) -> list[tuple[str, str]]:
+    """Turn a text for each machine into pairs of names and their common text: `("a, b", "offline")`."""
+    names = defaultdict[str, list[str]](list)
+    for name, text in texts.items():
+        names[text].append(name)
+    return [(abbreviate_names(each), text) for text, each in names.items()]
+
+
+def align_columns(rows: list[list[str]]) -> list[str]:
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return [printable("  ".join(map(str.ljust, row, widths)).rstrip()) for row in rows]

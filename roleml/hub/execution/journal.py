@@ -1,0 +1,135 @@
+"""A device's record of a run: the checksum of its data, and its last metrics.
+
+The broker stores no events, so a new server asks for the metrics.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from roleml.core.actor.actor import Actor
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.base import Role
+from roleml.core.role.channels import Service
+from roleml.core.role.exceptions import RoleInteractionError
+from roleml.core.role.metrics import METRICS
+from roleml.core.role.types import ErrorHandlingStrategy, Message
+from roleml.hub.common.submission import DATA, Study
+from roleml.hub.site_rules.proposal import data_at
+from roleml.hub.site_rules.rules import ANY
+from roleml.library.recorder.entries import Entry
+
+logger = logging.getLogger("roleml.hub")
+
+JOURNAL = "hub-journal"
+MOST_ENTRIES = 1000
+#: The time for an entry to reach the journal, after a report has counted it.
+ARRIVAL_S = 5.0
+
+
+class Journal(Role):
+    """The role that remembers the last metrics of the other roles of its actor.
+
+    It listens at the actor, which sends no events to the broker while its recorder is offline.
+    """
+
+    def __init__(
+        self, checksum: Callable[[], str | None] = lambda: None, data_sets: Iterable[str] = ()
+    ) -> None:
+        super().__init__()
+        self._checksum = checksum
+        self._data_sets = list(data_sets)
+        self._arrived = threading.Condition()
+        self._numbers: Counter[str] = Counter()
+        self._entries: deque[tuple[int, Entry]] = deque(maxlen=MOST_ENTRIES)
+
+    def state_dict(self) -> None:
+        """Save nothing: the numbers of events begin again in each process."""
+
+    def load_state_dict(self, state_dict: None) -> None: ...
+
+    def add(self, role: str, channel: str, message: Message) -> None:
+        """Remember an event that a role has emitted, if it has metrics."""
+        if channel != METRICS:
+            return
+        with self._arrived:
+            self._numbers[role] += 1
+            self._arrived.notify_all()
+            with suppress(TypeError, ValueError, KeyError):  # the recorder reports invalid metrics
+                entry = Entry.of_event(RoleInstanceID(self.profile.name, role), message.args).portable()
+                self._entries.append((self._numbers[role], entry))
+
+    @Service(expand=True)
+    def data_checksum(self, _: RoleInstanceID) -> str | None:
+        """Return the checksum of the device's data. A dataset may read its files at any time."""
+        return self._checksum()
+
+    @Service(expand=True)
+    def data_sets(self, _: RoleInstanceID) -> list[str]:
+        """Return the names under which the device's file lists the data that this run reads."""
+        return self._data_sets
+
+    @Service(expand=True)
+    def last(self, _: RoleInstanceID, role: str, count: int) -> list[dict[str, Any]]:
+        """Return the arguments of the remembered events among the first ``count`` of a role."""
+        with self._arrived:
+            if not self._arrived.wait_for(lambda: self._numbers[role] >= count, ARRIVAL_S):
+                return []
+            return [
+                {"time": entry.time, "step": entry.step, "values": entry.values}
+                for number, entry in self._entries
+                if entry.source.instance_name == role and number <= count
+            ]
+
+
+def add_journal(
+    actor: Actor, checksum: Callable[[], str | None] = lambda: None, data_sets: Iterable[str] = ()
+) -> None:
+    """Add a `Journal` for the roles of an actor that has not started."""
+    journal = Journal(checksum, data_sets)
+    actor.add_role(JOURNAL, journal)
+    actor.when_emitted(journal.add)
+
+
+def data_checksums(asker: Role, actors: Iterable[str]) -> dict[str, str]:
+    """Ask the journals of these actors for their checksums. Absent devices and earlier versions have none."""
+    journals = [RoleInstanceID(name, JOURNAL) for name in actors]
+    answers = asker.call_group(journals, "data-checksum", on_error=ErrorHandlingStrategy.KEEP)
+    return {journal.actor_name: answer for journal, answer in answers if isinstance(answer, str)}
+
+
+def used_data_sets(configs: Mapping[str, Any], paths: Mapping[str, str], study: Study) -> list[str]:
+    """Return the keys of a device's data `paths` that a run has asked for, and that its `configs` read.
+
+    Another name for the same path is left out.
+    """
+    asked = {Path(text.removeprefix(DATA)).name for text in study.texts if text.startswith(DATA)}
+    main = Path(study.fleet.data or "").name
+    asked.add(main if main in paths else ANY)
+    return [name for name, path in paths.items() if name in asked and data_at(configs, {name: path})]
+
+
+def data_set_names(asker: Role, actors: Iterable[str]) -> dict[str, list[str]]:
+    """Ask the journals of these actors which data sets they read. Earlier versions do not answer."""
+    journals = [RoleInstanceID(name, JOURNAL) for name in actors]
+    answers = asker.call_group(journals, "data-sets", on_error=ErrorHandlingStrategy.KEEP)
+    return {
+        journal.actor_name: list(map(str, names)) for journal, names in answers if isinstance(names, list)
+    }
+
+
+def last_entries(asker: Role, source: RoleInstanceID, count: int) -> list[Entry]:
+    """Ask the journal of a source, for `Recording.catch_up`. Without an answer, return no entries."""
+    journal = RoleInstanceID(source.actor_name, JOURNAL)
+    try:
+        events = asker.call(journal, "last", {"role": source.instance_name, "count": count})
+        return [Entry.of_event(source, args) for args in events]
+    except (RoleInteractionError, TypeError, ValueError, KeyError) as error:
+        logger.warning("cannot get the last metrics of %s: %s", source, error)
+        return []

@@ -1,0 +1,377 @@
+"""A site's rules, applied to a run: the check of its configuration, and the floors for its process."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Iterator, Mapping
+from itertools import islice, permutations
+from pathlib import Path
+from typing import Any
+
+from roleml.hub.common.status_text import ALSO
+from roleml.hub.site_rules.advice import any_noise_advice, secure_sum_advice, site_noise_advice
+from roleml.hub.site_rules.budget import LEDGER, ROUNDING, Ledger, round_budget_down
+from roleml.hub.site_rules.proposal import (
+    SOURCES,
+    Proposal,
+    columns_in,
+    data_at,
+    is_class,
+    is_named,
+    options_of,
+    readings_in,
+)
+from roleml.hub.site_rules.readers_and_tests import (
+    NO_EXACT_SCORES,
+    READER_SEES_ALL,
+    is_model_test,
+    only_describes_format,
+)
+from roleml.hub.site_rules.rules import ANY, Columns, RequiredNoise, RequiredSum, Requirements
+from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.library.floors import Floors
+from roleml.shared.collections.nested import value_at
+from roleml.shared.units import ago
+
+#: Noise with at most this epsilon and delta protects rows better than `min_count` does.
+STRONG_EPSILON = 10.0
+STRONG_DELTA = 1e-3
+#: the servers that hide small groups, and their option that has `min_count`
+_HIDING = {
+    "statistics-server": ("statistics", "min_count: {}"),
+    "tree-server": ("trees", "model_args: {{min_count: {}}}"),
+}
+_DEFAULT_MIN_COUNT = 5
+_DEFAULT_BATCH = 32
+#: the constructors that keep the floors
+_READERS = ("data", "table", "columns", "images")
+_TRAINERS = ("epoch", "record-trainer", "script")
+
+
+def check_rules(settings: DeviceSettings, run: Proposal, digest: str) -> None:
+    """Raise ValueError if the configuration of a run breaks rules of the site. The error names them all.
+
+    `digest` names the run in the ledger.
+    """
+    checks: dict[str, Callable[[DeviceSettings, Proposal], Iterator[str]]] = {
+        "columns": _column_objections,
+        "epsilon": lambda *_: islice(_budget_objections(settings, run, digest), 1),
+        "requires": _required_step_objections,
+        "min_count": _min_count_objections,
+        "max_seconds": _time_limit_objections,
+    }
+    rule_by_objection: dict[str, str] = {}
+    for rule in (rule for rule in checks if rule in settings.rules_in_force):
+        objections = list(checks[rule](settings, run))
+        if rule in ("min_count", "columns", "epsilon"):
+            objections += _reader_objections(settings, run)
+        for text in objections:
+            rule_by_objection.setdefault(text, rule)
+    if rule_by_objection:
+        raise ValueError(ALSO.join(f"its rule {rule!r} {text}" for text, rule in rule_by_objection.items()))
+
+
+def require_secure_sum(run: Proposal) -> None:
+    """Raise ValueError if the library's clients would withhold all answers, as the device has keys."""
+    clients = (*_TRAINERS, "statistics-client", "tree-client")
+    if run.secure_sum is None and any(is_class(role, name) for role in run.own for name in clients):
+        raise ValueError(f"it has signing keys, so it answers only in secure sums; {secure_sum_advice(run)}")
+
+
+def _column_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+    """Yield an objection for each column that the run names although the rule `columns` removes it."""
+    from roleml.library.data.strings import key_of  # needs NumPy, as data do
+
+    for reading in readings_in(run.own):
+        rules = [rule for path, rule in column_rules(settings) if data_at(reading, {ANY: path})]
+        if rules and reading.get("reader") is not None:
+            yield READER_SEES_ALL
+            return
+        renamed = reading.get("rename") if isinstance(reading.get("rename"), Mapping) else {}
+        original = {key_of(new): old for old, new in (renamed or {}).items() if isinstance(new, str)}
+        used_otherwise = set(columns_in({**reading, "group": None})[0])
+        for name in columns_in(reading)[0]:
+            spellings = [name, original.get(key_of(name), name)]
+            objection = _objection_to_column(spellings, rules, only_groups=name not in used_otherwise)
+            if objection:
+                yield objection
+
+
+def _objection_to_column(spellings: list[str], rules: list[Columns], *, only_groups: bool) -> str:
+    """Return why a run may not use a column, or an empty text.
+
+    Args:
+        spellings: the column's name in the run, and its name before `rename`.
+        rules: all rules `columns` for its table.
+        only_groups: True if the run names the column in `group`, and nowhere else.
+    """
+    from roleml.library.data.strings import key_of  # needs NumPy, as data do
+
+    def is_in(names: list[str]) -> bool:
+        return not set(map(key_of, spellings)).isdisjoint(map(key_of, names))
+
+    name = spellings[0]
+    never = [each for rule in rules for each in rule.never]
+    ask_owner = "to split by it, ask the site's owner to list it under 'group_only' instead"
+    if is_in(never):
+        return f"forbids the column {name!r}; {ask_owner if only_groups else 'choose other columns'}"
+    for rule in rules:
+        if is_in(rule.group_only):
+            if not only_groups:
+                return f"has the column {name!r} under 'group_only'; name it only in 'group'"
+        elif rule.only is not None and not is_in(rule.only):
+            choose = f"choose from {', '.join(without_columns(rule.only, never)) or 'none'}"
+            return f"does not allow the column {name!r}; {ask_owner if only_groups else choose}"
+    return ""
+
+
+def without_columns(names: list[str], removed: list[str]) -> list[str]:
+    """Return the distinct `names` that are not among `removed`, ignoring case, spaces and underscores."""
+    from roleml.library.data.strings import key_of  # needs NumPy, as data do
+
+    removed_keys = set(map(key_of, removed))
+    return [name for name in dict.fromkeys(names) if key_of(name) not in removed_keys]
+
+
+def column_rules(settings: DeviceSettings) -> list[tuple[str, Columns]]:
+    """Return each path of data with each rule for it. Data for all runs are under any name."""
+    return [
+        (path, rule)
+        for name, path in settings.data.items()
+        for key, rule in settings.columns.items()
+        if key in (name, ANY) or (name == ANY and key not in settings.data)
+    ]
+
+
+def _budget_objections(settings: DeviceSettings, run: Proposal, digest: str) -> Iterator[str]:
+    """Yield the reasons why the run's noise does not satisfy the rule `epsilon`, or exceeds the budget."""
+    if is_model_test(run):
+        yield NO_EXACT_SCORES
+        return
+    budget = settings.epsilon
+    noise = run.noise
+    assert budget is not None
+    if budget.unit == "site" and not (noise and noise.is_own and noise.unit == "site"):
+        yield f"needs noise that this device adds for the whole site; {site_noise_advice(settings, run)}"
+    if noise is None or not _adds_noise(run):
+        yield "needs noise that this device adds; train a torch model with 'epsilon' and 'of: records'"
+        return
+    if noise.epsilon is None:
+        yield "needs a limit for the run; give 'noise' an 'epsilon', without 'together'"
+        return
+    if noise.delta > budget.delta:
+        yield f"allows a delta of {budget.delta:g}, and the run has {noise.delta:g}; lower 'delta'"
+    for reading in readings_in(run.own):
+        schema = reading.get("schema")
+        lacks_classes = value_at(schema, "task") == "classification" and not value_at(schema, "classes")
+        if not value_at(schema, "task") or lacks_classes:
+            yield "needs a public 'schema', since classes and scales from its data have no noise; add one"
+    for name, path in data_at(run.own, settings.data).items():
+        try:
+            left = budget.total - Ledger(settings.own_folder).spent(name, path, without=digest)
+        except OSError as error:
+            yield f"cannot be checked, since its file {LEDGER} cannot be read: {error.strerror}"
+        except ValueError as error:
+            yield f"cannot be checked, since {error}"
+        else:
+            if noise.epsilon > left + budget.total * (ROUNDING - 1):
+                rest = round_budget_down(left, budget.total)
+                yield (
+                    f"has about {rest:.3g} of its budget of {budget.total:g} left, and the run costs "
+                    f"{noise.epsilon:.3g}" + ("; lower 'epsilon'" if rest else "")
+                )
+
+
+def _adds_noise(run: Proposal) -> bool:
+    """Tell whether each role of the site adds noise to all that it sends."""
+    if run.noise is None or not run.noise.is_own:
+        return False
+    return run.noise.step is not None or all(is_class(role, "record-trainer") for role in run.with_data)
+
+
+def _required_step_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+    """Yield the reasons why the run lacks the secure aggregation or noise of the rule `requires`."""
+    assert settings.requires is not None
+    sums = settings.requires.secure_sum
+    if sums is not None and not only_describes_format(run):
+        threshold = _required_threshold(sums)
+        asked = (run.secure_sum or {}).get("threshold")
+        if run.secure_sum is None:
+            yield f"needs the step secure-sum; {secure_sum_advice(run)}"
+        if isinstance(asked, int) and asked < threshold:
+            yield f"needs a secure sum with a 'threshold' of {threshold}, not {asked}; raise or remove it"
+        sites = max(sums.sites, threshold)
+        if run.sites is not None and run.sites < sites:
+            yield f"needs {sites} sites, and the run has {run.sites}; write 'at_least: {sites}' in 'fleet'"
+        if run.group is not None and run.group < sites:
+            yield f"needs {sites} sites, and its group has {run.group}; use fewer 'aggregators'"
+    if settings.requires.noise is not None:
+        yield from islice(
+            _noise_objections(settings.requires.noise, run, site_noise_advice(settings, run)), 1
+        )
+
+
+def _noise_objections(wanted: RequiredNoise, run: Proposal, example: str) -> Iterator[str]:
+    """Yield the reasons why the run's noise is weaker than `wanted`. The advice quotes `example`."""
+    if is_model_test(run):
+        yield NO_EXACT_SCORES
+        return
+    trainers = [role for role in run.own if not is_class(role, "statistics-client")]
+    is_study = len(trainers) < len(run.own)
+    noise = run.noise
+    if any(is_class(role, "tree-client") for role in trainers):
+        yield "needs noise, which trees do not have; train another model"
+    if wanted.at == "clients" and (is_study or not _adds_noise(run)):
+        yield f"needs noise that this device adds; write 'epsilon' with 'of: records', or {example}"
+    has_noisy_updates = _adds_noise(run) or (noise is not None and noise.step is not None)
+    if (trainers and not has_noisy_updates) or (is_study and not _has_noisy_study(run)):
+        yield f"needs noise; {any_noise_advice(run)}"
+    epsilons = [options_of(role, "statistics").get("epsilon", 0) for role in run.at_hub]
+    if noise:
+        epsilons.append(noise.epsilon or math.inf)
+    if wanted.epsilon and not all(
+        isinstance(each, int | float) and each <= wanted.epsilon for each in epsilons
+    ):
+        yield f"allows an epsilon of {wanted.epsilon:g} for a run; write that 'epsilon', or less"
+
+
+def _required_threshold(sums: RequiredSum) -> int:
+    return sums.threshold or sums.sites
+
+
+def _has_noisy_study(run: Proposal) -> bool:
+    """Return True if the run computes statistics, and all its servers for tables add noise."""
+    servers = [role for role in run.at_hub if any(is_class(role, name) for name in _HIDING)]
+    return bool(servers) and all(options_of(role, "statistics").get("epsilon") for role in servers)
+
+
+def _min_count_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+    """Yield an objection if the run's own `min_count` or batch size is below the site's `min_count`."""
+    least = settings.least_rows
+    for short, (key, example) in _HIDING.items():
+        for role in (role for role in (*run.own, *run.at_hub) if is_class(role, short)):
+            asked = options_of(role, key).get("min_count", _DEFAULT_MIN_COUNT)
+            if not (isinstance(asked, int | float) and asked >= least):
+                yield f"is {least}, and that of the run is {asked}; write '{example.format(least)}'"
+    if _has_strong_noise(settings, run):
+        return
+    for reading in readings_in(run.own):
+        size = reading.get("batch_size", _DEFAULT_BATCH if reading.get("part") == "train" else least)
+        if reading.get("part", "train") == "train" and isinstance(size, int) and size < least:
+            yield f"needs batches of {least} rows, since a gradient reveals fewer; raise 'batch_size'"
+
+
+def _has_strong_noise(settings: DeviceSettings, run: Proposal) -> bool:
+    """Tell whether the device's own noise protects each row. Leaving out rare ones would then weaken it."""
+    if run.noise is None or not _adds_noise(run):
+        return False
+    is_strong = (run.noise.epsilon or math.inf) <= STRONG_EPSILON and run.noise.delta <= STRONG_DELTA
+    are_trainers = all(any(is_class(role, name) for name in _TRAINERS) for role in run.with_data)
+    return (is_strong and are_trainers) or settings.epsilon is not None  # see `require_honoured`
+
+
+def _time_limit_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+    """Yield an objection if the run asks for more time than the rule `max_seconds` allows."""
+    assert settings.max_seconds is not None
+    if run.max_seconds is not None and run.max_seconds > settings.max_seconds:
+        yield f"allows {ago(settings.max_seconds)}; write 'max_seconds: {settings.max_seconds:g}' in 'fleet'"
+
+
+def _reader_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+    """Object to each way of reading the site's data that would not keep the floors, or count a row twice."""
+    has_own_readers = run.signed or (bool(settings.allow) and _has_only_default_rules(settings))
+    for role in run.own:
+        elements = value_at(role, "impl")
+        if not isinstance(elements, Mapping):
+            elements = {}
+        for element in elements.values():
+            given = value_at(element, "constructor_args")
+            if is_class(role, "script"):
+                given = value_at(given, "data")
+            elif not any(is_named(value_at(element, "constructor"), each) for each in _READERS):
+                if data_at(element, settings.data) and not has_own_readers:
+                    yield "only holds if the constructor 'data' or 'columns' reads its data; use one of them"
+                continue
+            if data_at(given, settings.data) and not _has_distinct_paths(given):
+                yield "needs one path each for 'source', 'validation' and 'test', with different rows"
+        if data_at(options_of(role), settings.data) and not has_own_readers:
+            yield "only holds if an element reads its data; remove them from the options of the role"
+
+
+def _has_distinct_paths(reading: Mapping[str, Any]) -> bool:
+    """Return True if the parts of the data have one path each, and none of them lies inside another."""
+    given = [reading.get(key) for key in (*SOURCES, "validation", "test")]
+    paths = [each for each in given if not isinstance(each, int | float | None)]
+    return all(isinstance(each, str) for each in paths) and not any(
+        Path(one).is_relative_to(other) for one, other in permutations(paths, 2)
+    )
+
+
+def _has_only_default_rules(settings: DeviceSettings) -> bool:
+    """Return True if the owner has written no rule about the data, so that only defaults apply."""
+    return settings.min_count is None and set(settings.rules_in_force) <= {"min_count", "max_seconds"}
+
+
+def require_honoured(settings: DeviceSettings, roles: Mapping[str, type | None]) -> None:
+    """Raise ValueError unless the class of each role itself lists the site's rules in `honours`.
+
+    The default `min_count` needs no declaration: it only holds with keys, which need `answers_in_sums`.
+    """
+    for name, cls in roles.items():
+        require_listed(settings, name, vars(cls).get("honours", ()) if cls else ())
+
+
+def require_listed(settings: DeviceSettings, role: str, honours: Collection[str]) -> None:
+    """Raise ValueError if a rule of the site is not in `honours`, the rules that a role declares to keep."""
+    covered = {"max_seconds", *honours}
+    if settings.min_count is None:
+        covered.add("min_count")
+    for rule in settings.rules_in_force:
+        if rule not in covered:
+            raise ValueError(
+                f"its rule {rule!r} may not hold in the role {role!r}; use a role whose class lists the "
+                "rule in 'honours', such as epoch"
+            )
+
+
+def floors_for(settings: DeviceSettings, run: Proposal) -> Floors:
+    """Translate a site's rules into the limits that the library keeps in the process of an accepted run."""
+    has_strong_noise = _has_strong_noise(settings, run)
+    required = settings.requires or Requirements()
+    steps = []
+    if run.noise and run.noise.step is not None and (has_strong_noise or required.noise):
+        steps.append({"noise": dict(run.noise.step)})
+    sites = 0
+    threshold = 2
+    if required.secure_sum:
+        steps.append({"secure-sum": dict(run.secure_sum or {})})
+        sites = required.secure_sum.sites
+        threshold = _required_threshold(required.secure_sum)
+    return Floors(
+        active=True,
+        min_count=settings.least_rows,
+        least_rows=1 if has_strong_noise else settings.least_rows,
+        blur=1 if _has_noisy_study(run) else settings.least_rows,  # its noise counts on exact bins
+        columns=[{"path": path, **vars(rule)} for path, rule in column_rules(settings)],
+        steps=steps,
+        sites=sites,
+        threshold=threshold,
+    )
+
+
+def describe_rules(settings: DeviceSettings) -> Iterator[str]:
+    """Yield the lines that tell the owner of a starting device what its rules are."""
+    if not set(settings.rules_in_force) - {"max_seconds"}:
+        yield (
+            "this device has no rules for its data: whoever submits a run can read every value in them, "
+            "also names and identifiers. To limit that, set 'min_count', 'columns', 'requires' or 'epsilon' "
+            "in its file"
+        )
+        return
+    rules = [
+        f"min_count {settings.least_rows}" if rule == "min_count" else rule
+        for rule in settings.rules_in_force
+    ]
+    yield f"its rules are {', '.join(rules + ['approve'] * settings.approve)}"
+    if settings.epsilon is not None:
+        yield f"it counts the spent epsilon in {settings.own_folder / LEDGER}; never delete that file"

@@ -1,0 +1,264 @@
+"""The use that a run would make of a site, as far as its configuration tells. Nothing is imported for it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+from roleml.hub.common.site_use import Use
+from roleml.hub.site_rules.rules import ANY
+from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.names import SHORT_NAMES, released_name
+from roleml.shared.collections.nested import value_at
+
+#: the options of data that name columns
+_COLUMNS = ("target", "columns", "text", "files", "group", "time_column", "by")
+_DELTA = 1e-5
+#: the first argument of the constructors `data` and `columns`, `table`, and `images`
+SOURCES = ("source", "file", "folder")
+PEER = "roleml.library.architectures.gossip.Peer"
+
+
+@dataclass(frozen=True)
+class Noise:
+    """The differential privacy of a run."""
+
+    #: records, or site
+    unit: str
+    #: true if the device adds the noise
+    is_own: bool
+    #: None if the configuration does not limit it
+    epsilon: float | None
+    delta: float = _DELTA
+    #: the options of the step `noise`, if the run has its noise from that step
+    step: Mapping[str, Any] | None = None
+
+    def __str__(self) -> str:
+        who = "this device" if self.is_own else "the hub"
+        unit = "each record" if self.unit == "records" else "the whole site"
+        text = f"noise that {who} adds for {unit}"
+        if self.epsilon:
+            text += f" (epsilon {self.epsilon:.3g})"
+        return text
+
+
+@dataclass(frozen=True)
+class Proposal:
+    """The configurations of the roles of a run, as one site sees them."""
+
+    #: the roles of this site, with its own paths
+    own: list[Any]
+    at_hub: list[Any]
+    #: the number of devices; None until the hub has chosen them
+    sites: int | None
+    max_seconds: float | None
+    signed: bool
+    #: the number of devices in this site's group, if the run is a hierarchy that has its devices
+    group: int | None = None
+    #: the submitter's section `federated`. Nothing verifies it, so it may only shape the advice in a refusal
+    stated_options: Mapping[str, Any] = field(default_factory=dict)
+
+    @property
+    def with_data(self) -> list[Any]:
+        """The roles of this site, except for a peer of gossip, which only passes on its trainer's models."""
+        return [role for role in self.own if class_of(role) != PEER]
+
+    @cached_property
+    def noise(self) -> Noise | None:
+        return _find_noise(self.own, self.at_hub)
+
+    @cached_property
+    def secure_sum(self) -> Mapping[str, Any] | None:
+        """The options of the step `secure-sum`, if the run has it."""
+        steps = _update_steps([*self.own, *self.at_hub])
+        return next((options for name, options, _ in steps if name == "secure-sum"), None)
+
+    def use(self, settings: DeviceSettings) -> Use:
+        """Summarise the roles, data, columns and protection of the run, for the owner of the site."""
+        protection = []
+        if self.secure_sum is not None:
+            protection.append("secure-sum")
+        epsilon = None
+        if self.noise is not None:
+            protection.append(str(self.noise))
+            if self.noise.is_own:
+                epsilon = self.noise.epsilon
+        if settings.least_rows > 1:
+            protection.append(f"min_count {settings.least_rows}")
+        return Use(
+            roles=list(dict.fromkeys(map(class_of, self.own))),
+            data=data_at(self.own, settings.data),
+            columns=self._used_columns(),
+            protection=protection,
+            epsilon=epsilon,
+            signed=self.signed,
+            model=", ".join(dict.fromkeys(filter(None, map(_model_name, self.own)))),
+            rounds=self._configured_rounds(),
+        )
+
+    def _configured_rounds(self) -> int | None:
+        """Return the largest option `rounds` of the run's roles, or None if they have none."""
+        roles = [*self.own, *self.at_hub]
+        values = [options_of(role, *keys).get("rounds") for role in roles for keys in ((), ("trees",))]
+        return max((each for each in values if isinstance(each, int)), default=None)
+
+    def _used_columns(self) -> list[str] | None:
+        """Return the columns that the run names, or None if it may also read others."""
+        per_reader = [columns_in(reading) for reading in readings_in(self.own)]
+        if not per_reader or not all(is_complete for _, is_complete in per_reader):
+            return None
+        return list(dict.fromkeys(name for names, _ in per_reader for name in names))
+
+
+def _model_name(role: Any) -> str:
+    """Return the name of the model in the configuration of a role, or an empty text if it has none."""
+    if is_class(role, "tree-client"):
+        return "trees"
+    element = value_at(role, "impl", "model")
+    constructor = value_at(element, "constructor")
+    names = [
+        value_at(constructor, "options", "model"),  # a model that begins with stored weights
+        value_at(constructor, "type"),
+        constructor,
+        value_at(element, "class"),
+    ]
+    outer = next((each for each in names if isinstance(each, str)), "")
+    for key in ("module", "estimator", "name"):  # the library's wrappers of other models
+        inner = value_at(element, "constructor_args", key)
+        if isinstance(inner, str):
+            return f"{inner} ({outer})"
+    return outer
+
+
+def class_of(role: Any) -> str:
+    """Return the name of the class in the configuration of a role."""
+    return str(role.get("class") if isinstance(role, Mapping) else role)
+
+
+def is_named(name: Any, short: str) -> bool:
+    """Tell whether a name stands for the library's class or function with this short name."""
+    return released_name(SHORT_NAMES.get(str(name), str(name))) == released_name(SHORT_NAMES[short])
+
+
+def is_class(role: Any, short: str) -> bool:
+    """Tell whether the configuration of a role names the library's class with this short name."""
+    return is_named(class_of(role), short)
+
+
+def options_of(role: Any, *keys: str) -> Mapping[str, Any]:
+    """Return the options of a role, or a mapping within them."""
+    found = value_at(role, "options", *keys)
+    return found if isinstance(found, Mapping) else {}
+
+
+def _update_steps(roles: Sequence[Any]) -> Iterator[tuple[str, Mapping[str, Any], Any]]:
+    """Yield the name and the options of each step in the `updates` of some roles, and its role."""
+    for role in roles:
+        for step in _as_list(options_of(role).get("updates")):
+            if isinstance(step, str):
+                yield step, {}, role
+            elif isinstance(step, Mapping):
+                for name, options in step.items():
+                    yield name, options if isinstance(options, Mapping) else {}, role
+
+
+def readings_in(value: Any) -> Iterator[Mapping[str, Any]]:
+    """Yield the arguments of each data reader in a configuration: all mappings with a key of `SOURCES`."""
+    if isinstance(value, Mapping) and not value.keys().isdisjoint(SOURCES):
+        yield value
+    elif isinstance(value, Mapping):
+        yield from readings_in(list(value.values()))
+    elif isinstance(value, list):
+        for item in value:
+            yield from readings_in(item)
+
+
+def data_at(value: Any, data: Mapping[str, str]) -> dict[str, str]:
+    """Return those of a device's paths, `data`, that occur in the configuration `value`, by name."""
+    if isinstance(value, Mapping):
+        return data_at(list(value.values()), data)
+    if isinstance(value, list):
+        return {name: path for item in value for name, path in data_at(item, data).items()}
+    return {
+        Path(path).name if name == ANY else name: path
+        for name, path in data.items()
+        if isinstance(value, str) and value.startswith(path) and Path(value).is_relative_to(path)
+    }
+
+
+def columns_in(reading: Mapping[str, Any]) -> tuple[list[str], bool]:
+    """Return the columns that the options of data name, and True if the run uses no others."""
+    schema = reading.get("schema")
+    named = [reading.get(option) for option in _COLUMNS]
+    inputs = [value_at(each, "name") for each in value_at(schema, "inputs") or ()]
+    names = [
+        str(name)
+        for given in (inputs, value_at(schema, "target"), *named)
+        for name in _as_list(given)
+        if name is not None and not isinstance(name, bool)
+    ]
+    has_inputs = bool(inputs or reading.get("columns") or reading.get("text") or reading.get("files"))
+    has_target = reading.get("target") is not None or bool(value_at(schema, "target"))
+    return list(dict.fromkeys(names)), has_inputs and has_target
+
+
+def _find_noise(own: Sequence[Any], at_hub: Sequence[Any]) -> Noise | None:
+    """Return the differential privacy that the roles of this site and of the hub configure, if any.
+
+    If there are several kinds, prefer noise that this device adds, and then noise with a known epsilon.
+    """
+    found = [
+        Noise(
+            "records",
+            True,
+            _positive_number(options.get("epsilon")),
+            _positive_number(options.get("delta")) or _DELTA,
+        )
+        for options in (options_of(role) for role in own if is_class(role, "record-trainer"))
+    ]
+    for name, options, role in _update_steps([*own, *at_hub]):
+        if name == "noise":
+            is_own = options.get("at") == "clients"
+            delta = _positive_number(options.get("delta")) or _DELTA
+            epsilon = (
+                _epsilon_of_client_noise(options, options_of(role), delta)
+                if is_own
+                else options.get("epsilon")
+            )
+            found.append(Noise("site", is_own, _positive_number(epsilon), delta, options))
+    for role in at_hub:
+        options = options_of(role, "statistics")
+        epsilon = _positive_number(options.get("epsilon"))
+        if epsilon:
+            found.append(Noise("records", False, epsilon, _positive_number(options.get("delta")) or _DELTA))
+    return min(found, key=lambda each: (not each.is_own, each.epsilon is None), default=None)
+
+
+def _epsilon_of_client_noise(step: Mapping[str, Any], role: Mapping[str, Any], delta: float) -> float | None:
+    """Return the cost of `noise` at the clients, without the noise that other clients add."""
+    multiplier = _positive_number(step.get("multiplier"))
+    rounds = _positive_number(role.get("rounds"))
+    together = _positive_number(step.get("together")) or 1
+    if together == 1 and step.get("epsilon") is not None:
+        return _positive_number(step["epsilon"])
+    if not (multiplier and rounds and delta < 1 and find_spec("dp_accounting")):
+        return None
+    from roleml.library.updates.accountant import Accountant
+
+    return Accountant(delta, distance=2).epsilon_after(multiplier / math.sqrt(together * rounds))
+
+
+def _positive_number(value: Any) -> float | None:
+    """Return the value as a float if it is a finite number above zero, and otherwise None."""
+    if isinstance(value, int | float) and 0 < value < math.inf:
+        return float(value)
+    return None
+
+
+def _as_list(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]

@@ -1,0 +1,352 @@
+"""The runs of a device according to its record, and its owner's decisions about them.
+
+The device and the owner's commands share only this file, so the owner needs neither the hub nor the broker.
+"""
+
+from __future__ import annotations
+
+import getpass
+import hashlib
+import logging
+import os
+import pprint
+import shutil
+from collections import Counter
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from roleml.hub.common.messages import Assignment
+from roleml.hub.common.record import Line, Record
+from roleml.hub.common.site_use import Use
+from roleml.hub.common.submission import Submission
+from roleml.hub.site_rules.budget import Ledger
+from roleml.hub.site_rules.tracebacks import ERROR_LOG
+from roleml.runs.folder import SITE_RECORD
+from roleml.shared.usage import CommandError
+from roleml.shared.yaml_files import YAMLError, save_yaml
+
+logger = logging.getLogger("roleml.hub")
+
+#: The events after which a run is open. A device that restarts tries a failed run again.
+_OPEN = ("asked", "approved", "accepted", "began", "failed")
+#: the owner's final decisions, as the submitter reads them
+_DENIALS = {
+    "declined": "its rule 'approve': its owner has said no",
+    "stopped": "its owner has stopped the run",
+}
+#: The state after an event, if it does not have the name of the event.
+_STATES = {"asked": "waiting", "began": "running"}
+
+
+@dataclass(frozen=True)
+class SiteRun:
+    """The state of one run at a device."""
+
+    #: its number at the hub. If the hub has used that number before, the id is `3.2` and so on
+    id: str
+    number: int
+    owner: str
+    name: str
+    digest: str
+    #: waiting, approved, accepted, running, failed, ended, refused, withdrawn, declined or stopped
+    state: str = ""
+    reason: str = ""
+    use: Use | None = None
+    approved_by: str = ""
+    #: the times of the first line, of the start, and of the end
+    asked: str = ""
+    began: str = ""
+    ended: str = ""
+    nbytes: int = 0
+    #: None unless the device has charged its budget
+    epsilon: float | None = None
+    part: str = ""
+    #: the digest of the code that the owner has trusted for this run alone, and her login name
+    trusted_digest: str = ""
+    trusted_by: str = ""
+
+    @property
+    def needs_trust(self) -> bool:
+        """True if the run's code may not run until the owner trusts its digest."""
+        return self.use is not None and self.use.code_digest not in ("", self.trusted_digest)
+
+    @property
+    def is_open(self) -> bool:
+        return not self.ended
+
+    def after(self, line: Line) -> SiteRun:
+        """Return the state after an event. The owner and the device may have written at the same time."""
+        run = self
+        if line.nbytes is not None:
+            run = replace(run, nbytes=line.nbytes, epsilon=line.epsilon or run.epsilon)
+        is_late = line.event == "approved" and run.state != "waiting"
+        if line.event == "sent" or run.state in _DENIALS or is_late:
+            return run
+        if line.event == "trusted":
+            return replace(run, trusted_digest=line.code_digest, trusted_by=line.by)
+        if line.event == "sites":
+            return replace(run, use=line.use)
+        if (line.event, run.state) == ("ended", "failed"):
+            return replace(run, ended=line.time)
+        if (line.event, run.state) == ("failed", "ended"):  # its process ends after the run
+            return replace(run, state="failed", reason=line.reason)
+        if line.event == "approved":
+            run = replace(run, approved_by=line.by)
+        if line.event == "began" and not run.began:
+            run = replace(run, began=line.time)
+        return replace(
+            run,
+            state=_STATES.get(line.event, line.event),
+            reason=line.reason,
+            use=line.use or run.use,
+            ended="" if line.event in _OPEN else line.time,
+            part=line.part or run.part,
+        )
+
+
+class SiteRecord(Record):
+    """The record in the folder of a device."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder / SITE_RECORD)
+        self.folder = folder
+
+    def runs(self) -> list[SiteRun]:
+        """Return all runs, the oldest first, each with the epsilon that it has spent until now."""
+        spent = self._epsilon_by_digest()
+        with self._up_to_date():
+            return [
+                replace(each, epsilon=spent.get(each.digest, each.epsilon)) for each in self._runs.values()
+            ]
+
+    def faults(self) -> list[str]:
+        """Return the faults of the record, and that of the ledger, from which the spent epsilons come."""
+        try:
+            Ledger(self.folder).charges()
+        except ValueError as error:
+            return [*super().faults(), f"the device's spent epsilon is not known, since {error}"]
+        return super().faults()
+
+    def files_of(self, run: SiteRun) -> Path:
+        """Return the folder with a copy of the run's configuration, and of its signed code."""
+        return self.folder / "submitted" / run.id
+
+    def error_log_of(self, run: SiteRun) -> Path:
+        """Return the path of the file with a run's complete tracebacks. It only exists after an error."""
+        return self.folder / "runs" / str(run.number) / ERROR_LOG
+
+    # for the owner
+
+    def find(self, id: str) -> SiteRun:
+        """Return a run. Raises CommandError if no run has this id."""
+        for run in self.runs():
+            if run.id == id:
+                return run
+        raise CommandError(
+            f"the record in {self.folder} has no run {id}; 'roleml runs {self.folder}' lists its runs"
+        )
+
+    def approve(self, id: str) -> SiteRun:
+        """Let a waiting run begin. Raises CommandError for any other run, unless it is approved already."""
+        run = self.find(id)
+        if run.state == "waiting":
+            self.require_trust(run)
+            self._add_event("approved", run, by=_login_name())
+        elif not (run.is_open and run.approved_by):
+            raise CommandError(f"run {id} does not wait for an approval; its state is: {run.state}")
+        return self.find(id)
+
+    def require_trust(self, run: SiteRun) -> None:
+        """Raise CommandError if a run has code that the owner has yet to trust."""
+        if run.use is not None and run.needs_trust:
+            raise CommandError(
+                f"run {run.id} has code that you have not trusted, and that would get all rights of this "
+                f"device. Read it in {self.files_of(run)}. To trust it: roleml runs {self.folder} --trust "
+                f"{run.use.code_digest}"
+            )
+
+    def trust(self, digest: str, id: str | None = None) -> SiteRun:
+        """Let the code with this digest run in a waiting run, by default the first. It still needs approval.
+
+        Raises CommandError if no waiting run has asked for that.
+        """
+        waiting = [run for run in self.runs() if run.state == "waiting" and id in (None, run.id)]
+        for run in sorted(waiting, key=lambda each: not each.needs_trust):
+            if digest and run.use is not None and run.use.code_digest == digest:
+                if run.needs_trust:
+                    self._add_event("trusted", run, by=_login_name(), code_digest=digest)
+                return self.find(run.id)
+        raise CommandError(
+            f"no waiting run has code with the digest {digest}; copy the whole digest from 'roleml runs "
+            f"{self.folder}'. A run only waits for your trust if the device's file has 'ask_to_trust: true'"
+        )
+
+    def stop(self, number: int, reason: str = "") -> SiteRun:
+        """End the device's part in all open runs with this number, and return the last. Raises as `find`."""
+        runs = [each for each in self.runs() if each.number == number] or [self.find(str(number))]
+        stopped = [each for each in runs if each.is_open]
+        for run in stopped:
+            self._add_event(
+                "declined" if run.state == "waiting" else "stopped", run, by=_login_name(), reason=reason
+            )
+        return self.find((stopped or runs)[-1].id)
+
+    # for the device
+
+    def verdict(
+        self, run: Assignment, submission: Submission | None, judged: Use | str, *, asks: bool
+    ) -> str | None:
+        """Record a run that the hub offers. Return the reason for a refusal, or None until it is approved.
+
+        Args:
+            submission: None if the device cannot read it.
+            judged: the run's use of the site, or the reason why the device refuses it.
+            asks: true if the run needs the owner's approval. One approval lets a run begin once,
+                and only with the use that the owner has read.
+        """
+        name = digest = ""
+        if submission is not None:
+            name = submission.study.name
+            digest = submission.digest
+        with self._up_to_date():
+            known = self._runs.get((run.number, run.owner, digest))
+        known = known or SiteRun("", run.number, run.owner, name, digest)
+        if known.state in _DENIALS:
+            return ": ".join(filter(None, [_DENIALS[known.state], known.reason]))
+        if isinstance(judged, str):
+            if (known.state, known.reason) != ("refused", judged):
+                self._add_event("refused", known, reason=judged)
+            return judged
+        assert submission is not None
+        is_trusted = judged.code_digest in ("", known.trusted_digest)
+        is_known = is_trusted and known.use is not None and known.use.covers(judged)
+        if (
+            is_known
+            and known.is_open
+            and known.state in ("running", "failed")
+            and known.part == _start_id(run)
+        ):
+            return ""
+        if (asks or judged.code_digest) and not (is_known and known.state == "approved"):
+            self._ask_owner(known, submission, judged)
+            return None
+        if run.hosts:
+            self._add_event_with_files("began", known, submission, judged, _start_id(run))
+        elif known.state not in ("approved", "accepted"):
+            self._add_event_with_files("accepted", known, submission, judged)
+        return ""
+
+    def _ask_owner(self, run: SiteRun, submission: Submission, use: Use) -> None:
+        """Record that a run waits for the owner. If it waits already, only update the list of other sites."""
+        if run.state != "waiting" or run.use is None or run.use.code_digest != use.code_digest:
+            run_id = self._add_event_with_files("asked", run, submission, use)
+            text = "run %s of %s waits for your approval; to read what it does: roleml runs %s"
+            logger.warning(text, run_id, run.owner, self.folder)
+        elif use.other_sites not in (None, run.use.other_sites):
+            self._add_event("sites", run, use=replace(run.use, other_sites=use.other_sites))
+
+    def trusted_digest(self, run: Assignment) -> str:
+        """Return the digest that the owner has trusted for a run that has begun, or an empty text."""
+        known = self._find_started(run)
+        return known.trusted_digest if known else ""
+
+    def end_others(self, numbers: Collection[int], digests: Collection[str]) -> None:
+        """Record the end of all open runs, except for those with one of these numbers or digests."""
+        with self._up_to_date():
+            ended = [r for r in self._runs.values() if r.is_open and r.number not in numbers]
+        for run in (each for each in ended if each.digest not in digests):
+            self._add_event("ended" if run.began else "withdrawn", run)
+
+    def is_stopped(self, run: Assignment) -> bool:
+        """Tell whether the owner has stopped a run that has begun."""
+        known = self._find_started(run)
+        return known is not None and known.state in _DENIALS
+
+    def count(self, run: Assignment, nbytes: int, error: str = "") -> None:
+        """Add bytes that the device has sent for a run, with the epsilon so far. Also record its failure."""
+        known = self._find_started(run)
+        if known is None:
+            return
+        epsilon = self._epsilon_by_digest().get(known.digest, known.epsilon)
+        if nbytes or error or epsilon != known.epsilon:
+            total = known.nbytes + nbytes
+            self._add_event("failed" if error else "sent", known, nbytes=total, epsilon=epsilon, reason=error)
+
+    def _find_started(self, run: Assignment) -> SiteRun | None:
+        """Return the run that has begun under the token of this assignment, or None."""
+        with self._up_to_date():
+            key = self._parts.get(_start_id(run))
+            return self._runs[key] if key else None
+
+    def _add_event_with_files(
+        self, event: str, run: SiteRun, submission: Submission, use: Use, part: str = ""
+    ) -> str:
+        """Keep a copy of a run's files, add an event with its use, and return the run's id.
+
+        The copy comes first, so that the owner is never asked to trust code of which she sees only a part.
+        """
+        with self._up_to_date():
+            run = replace(run, id=run.id or self._next_id(run.number))
+        folder = self.files_of(run)
+        study = submission.study
+        folder.mkdir(parents=True, exist_ok=True)
+        shutil.rmtree(folder / "code", ignore_errors=True)
+        try:
+            save_yaml(folder / "config.yaml", study.config)
+        except YAMLError:  # such as an array in the configuration
+            (folder / "config.txt").write_text(
+                pprint.pformat(study.config, sort_dicts=False), encoding="utf-8"
+            )
+        if use.signed:
+            for name, content in study.files.items():
+                (folder / "code" / name).parent.mkdir(parents=True, exist_ok=True)
+                (folder / "code" / name).write_bytes(content)
+        self._add_event(event, run, use=use, part=part)
+        return run.id
+
+    def _next_id(self, number: int) -> str:
+        """Return the id of the next new run with this number at the hub: `3`, then `3.2`, and so on."""
+        return f"{number}.{self._uses[number] + 1}".removesuffix(".1")
+
+    def _add_event(self, event: str, run: SiteRun, **fields: Any) -> None:
+        self.add(Line(event, run.number, run.owner, run.name, run.digest, **fields))
+
+    def _epsilon_by_digest(self) -> dict[str, float]:
+        try:
+            return {digest: each.epsilon for digest, each in Ledger(self.folder).charges().items()}
+        except ValueError:  # see `faults`
+            return {}
+
+    def _apply_line(self, line: Line) -> None:
+        super()._apply_line(line)
+        key = line.number, line.owner, line.digest
+        if key not in self._runs:
+            run_id = self._next_id(line.number)
+            self._uses[line.number] += 1
+            self._runs[key] = SiteRun(
+                run_id, line.number, line.owner, line.name, line.digest, asked=line.time
+            )
+        self._runs[key] = self._runs[key].after(line)
+        if line.part:
+            self._parts[line.part] = key
+
+    def _reset(self) -> None:
+        super()._reset()
+        self._runs: dict[tuple[int, str, str], SiteRun] = {}
+        self._parts: dict[str, tuple[int, str, str]] = {}
+        #: the number of different runs with each number
+        self._uses = Counter[int]()
+
+
+def _start_id(run: Assignment) -> str:
+    """Return a name for one start of a run. The token itself is a secret."""
+    return hashlib.sha256(run.token.encode()).hexdigest()[:16]
+
+
+def _login_name() -> str:
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):  # the user of a container may have no name
+        return f"uid {os.getuid()}"

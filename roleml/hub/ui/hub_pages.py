@@ -1,0 +1,135 @@
+"""The HTML of a hub's runs and devices, for its users."""
+
+from __future__ import annotations
+
+import datetime
+from collections import Counter
+from html import escape
+
+from roleml.hub.common.messages import OPEN, DeviceView, Overview, RunView
+from roleml.hub.common.status_text import (
+    abbreviate_names,
+    device_details,
+    explain_state,
+    progress_cells,
+    split_failure,
+)
+from roleml.hub.ui.layout import (
+    ALL_RUNS,
+    PAGE_STYLE,
+    RunFilter,
+    ended_runs_section,
+    folded_row,
+    join_facts,
+    labelled_list,
+    note,
+    page_header,
+    state_badge,
+)
+
+
+def overview_page(overview: Overview, run_filter: RunFilter = ALL_RUNS) -> str:
+    """Return the HTML of the open runs, the devices, and the ended runs that match the filter."""
+    devices = overview.all_devices
+    states = Counter(run.state for run in overview.runs)
+    online = sum(device.state != "offline" for device in overview.devices)
+    figures = {
+        "devices online": f"{online} of {len(devices)}",
+        **{state: states[state] for state in ("running", "queued", "finished")},
+    }
+    run_cards = "".join(_run_card(run, f"runs/{run.number}/") for run in overview.runs if run.state in OPEN)
+    device_cards = "".join(map(_device_card, devices))
+    ended = [run for run in reversed(overview.runs) if run.state not in OPEN]
+    rows = [_ended_row(run) for run in ended if run_filter.matches(run.state, _searchable_texts(run))]
+    return (
+        page_header(overview.user, figures)
+        + f'<h2>Open runs</h2><div class="cards">{run_cards or note("None: roleml submit FILE")}</div>'
+        + f'<h2>Devices</h2><div class="cards small">{device_cards or note("None yet: roleml join")}</div>'
+        + ended_runs_section(run_filter, [run.state for run in ended], rows)
+    )
+
+
+def run_banner(run: RunView) -> str:
+    """Return the HTML above the report of a run: its state, its buttons and its errors."""
+    placed = ", ".join(f"{actor} on {device}" for actor, device in run.hosts.items() if actor != device)
+    errors = "\n".join(f"{who}: {error}" for who, error in run.refusals.items() if split_failure(error)[1])
+    card = _run_card(run, "./") + note(placed)
+    if errors:
+        card += f"<details><summary>The error in full</summary><pre>{escape(errors)}</pre></details>"
+    return f'{PAGE_STYLE}<a class="back" href="../../">All runs</a><div class="banner">{card}</div>'
+
+
+def stop_confirmation(run: RunView) -> str:
+    """Return the HTML of the page that asks a user whether to stop a run."""
+    return (
+        f"<h1>Stop run {run.number}?</h1><p>{escape(run.name)} of {escape(run.owner)} ends on all devices. "
+        'You can still fetch its results.</p><form class="row" method="post">'
+        '<a href="./">Let it go on</a><button class="button stop">Stop the run</button></form>'
+    )
+
+
+def _run_card(run: RunView, address: str) -> str:
+    """Return the HTML of a run's card. `address` is the relative address of the run's page."""
+    is_bad = run.hanging or run.refusals or run.warnings or run.failures
+    notes = "".join(note(text, "bad" if is_bad else "") for text in explain_state(run))
+    return (
+        f'<div class="card" id="run-{run.number}"><div class="row"><a href="{address}">{run.number} '
+        f"{escape(run.name)}</a>{state_badge(run.state)}{_action_button(run, address)}</div>"
+        f"{_progress_bar(run)}{note(join_facts(run.owner, *progress_cells(run), _submission_time(run)))}"
+        f"{notes}</div>"
+    )
+
+
+def _ended_row(run: RunView) -> str:
+    """Return the HTML of one line for an ended run. Its reasons and buttons are folded away."""
+    address = f"runs/{run.number}/"
+    _, metric, devices, _ = progress_cells(run)
+    if run.failures:
+        devices += f" ({abbreviate_names(list(run.failures))} failed)"
+    content = "".join(map(note, [join_facts(*progress_cells(run)), *explain_state(run)]))
+    content += f'<div class="row"><a href="{address}">Report</a>{_action_button(run, address)}</div>'
+    facts = join_facts(metric, devices, run.owner, _submission_time(run))
+    return folded_row(f"{run.number} {run.name}", run.state, facts, content)
+
+
+def _searchable_texts(run: RunView) -> list[str]:
+    return [
+        str(run.number),
+        run.name,
+        run.owner,
+        _submission_time(run),
+        *run.hosts.values(),
+        *explain_state(run),
+    ]
+
+
+def _action_button(run: RunView, address: str) -> str:
+    """Return the HTML of Stop for an open run, of Download for one that has run, and otherwise nothing."""
+    if run.state in OPEN:
+        return f'<a class="button stop" href="{address}stop">Stop</a>'
+    if run.hosts:
+        return f'<a class="button" href="{address}run.zip">Download</a>'
+    return ""
+
+
+def _progress_bar(run: RunView) -> str:
+    """Return the HTML of a bar for an open run whose position is like `round 3/10`, or else nothing."""
+    done, _, total = run.position.partition(" ")[2].partition("/")
+    if run.state not in OPEN or not (done.isdecimal() and total.isdecimal()):
+        return ""
+    return f'<div class="progress"><i style="width:{100 * int(done) // max(1, int(total))}%"></i></div>'
+
+
+def _submission_time(run: RunView) -> str:
+    """Return the local date and time at which a run was submitted, or an empty text if it is unknown."""
+    if run.submitted is None:
+        return ""
+    return f"{datetime.datetime.fromtimestamp(run.submitted):%Y-%m-%d %H:%M}"
+
+
+def _device_card(device: DeviceView) -> str:
+    return (
+        f'<div class="card"><div class="row"><b>{escape(device.name)}</b>{state_badge(device.state)}</div>'
+        f"{note(join_facts(*device.labels, device.version))}{note(device.detail)}"
+        f"{labelled_list(device_details(device))}</div>"
+    )
