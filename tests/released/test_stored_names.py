@@ -11,8 +11,8 @@ from roleml.names import with_released_names
 from roleml.runs.json_values import plain
 from roleml.shared.named import as_named
 
-#: What a1609ed9 wrote for its roles, architectures, algorithms, steps, mergers, models, datasets, short names
-#: and types of messages.
+#: The names that a1609ed9 wrote for its roles, architectures, algorithms, steps, mergers, models, datasets,
+#: short names and types of messages.
 STORED = (Path(__file__).parent / "names/stored.txt").read_text(encoding="utf-8").split()
 
 

@@ -74,7 +74,7 @@ class RecordedRun:
     def ranking_metric(self, wanted: str | None = None) -> str | None:
         """Return the name of the metric to rank runs by, in its validation variant if the run has one.
 
-        It is the `wanted` one, or else the run's option `metric`, or the first for which it is known whether
+        It is the `wanted` one, or else the run's option `metric`, or the first for which RoleML knows whether
         high or low is better. Return None if the run has no such metric.
         """
         if wanted:
