@@ -30,6 +30,7 @@ SHORT_NAMES: dict[str, str] = {
     "weighted-average": "roleml.library.mergers.numpy.WeightedArrayDictAverager",
     "median": "roleml.library.mergers.robust.CoordinateMedian",
     "trimmed-mean": "roleml.library.mergers.robust.TrimmedMean",
+    "krum": "roleml.library.mergers.robust.Krum",
     # models
     "mlp": "roleml.library.models.sklearn.MLPClassifierModel",
     "trees": "roleml.library.trees.forest.Forest",

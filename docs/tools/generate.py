@@ -36,6 +36,7 @@ from roleml.experiments.short_form.trees_and_statistics import TREES
 from roleml.hub.settings import DEVICE_FILE, HUB_FILE
 from roleml.legacy import current_path
 from roleml.library.architectures import ARCHITECTURES, FEATURES
+from roleml.library.architectures.base import is_supported
 from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.types import COUNTED_PROFILE, TEMPLATE
 from roleml.names import SHORT_NAMES
@@ -266,7 +267,7 @@ def with_features() -> str:
     rows = [["option", "name in `supports`", *(f"`{name}`" for name in ARCHITECTURES)]]
     rows.append(["---"] * len(rows[0]))
     for name, text in FEATURES.items():
-        works = ["yes" if name in each.supports else "" for each in ARCHITECTURES.values()]
+        works = ["yes" if is_supported(each, name) else "" for each in ARCHITECTURES.values()]
         rows.append([text, f"`{name}`", *works])
     table = "".join(f"| {' | '.join(row)} |\n" for row in rows)
     page = (DOCS / "methods/architectures.md").read_text(encoding="utf-8")

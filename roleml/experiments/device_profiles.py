@@ -192,6 +192,11 @@ class DeviceOptions:
     trace_period_s: Annotated[
         float | None, Field(_MEAN, "the time after which the trace repeats, in seconds; by default never")
     ] = None
+    outages: Annotated[
+        Literal["hidden", "visible"],
+        "with 'visible', other actors see that the device is offline, so rounds select among the others; "
+        "with 'hidden', an outage only delays its messages",
+    ] = "hidden"
 
 
 DEVICE = Record.of(DeviceOptions, "device", "a device")

@@ -10,6 +10,7 @@ from typing import Any
 from roleml.experiments.notebook import run_as_html
 from roleml.library.recorder.entries import RECORD, TOTAL_BYTES, RecordReader
 from roleml.messaging.stats import Sent
+from roleml.runs.contributions import count_contributions
 from roleml.runs.json_values import plain
 from roleml.runs.report.data import Reader
 from roleml.runs.report.result import result_of
@@ -67,6 +68,14 @@ class Outcome:
         if not totals:
             return None
         return int(totals[-1])
+
+    @property
+    def contributions(self) -> dict[str, int]:
+        """The number of each client's updates that the rounds have merged, by the name of its actor."""
+        rows: Iterable[Mapping[str, Any]] = self.metrics
+        if not rows and self.run is not None and (self.run.folder / RECORD).exists():
+            rows = (entry.to_row() for entry in RecordReader(self.run.folder / RECORD).new())
+        return count_contributions(rows)
 
     def to_json(self) -> str:
         """Return the outcome as one line of JSON, without the metrics, and with the run as its id."""

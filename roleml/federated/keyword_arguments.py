@@ -36,6 +36,16 @@ class TrainKeywords(TypedDict, total=False):
     """the number of rounds; for trees, 100 by default (default: 10)."""
     per_round: Integer | Number | None
     """the number of clients in a round, or a share such as 0.1; by default all."""
+    enough: Integer | Number | None
+    """the quorum: the number or share of answers that ends a round; by default all."""
+    at_least: Integer | Number | None
+    """the fewest answers with which a round may end, or their share; by default half."""
+    deadline_s: Number | None
+    """the seconds after which a round goes on without its stragglers."""
+    wait_for_lost: bool | None
+    """wait for clients that are offline; by default only with 'checkpoint'."""
+    max_seconds: Number | None
+    """stop after the round with which the training reaches this duration."""
     epochs: Integer | None
     """the passes of a client over its data in a round (default: 1)."""
     loss: Any
@@ -54,9 +64,12 @@ class TrainKeywords(TypedDict, total=False):
     script_args: Sequence[Any] | Array | None
     """the command line of the script."""
     algorithm: str | Mapping[str, Any] | type | Algorithm | None
-    """fedavg, fedprox, scaffold, fednova, fedbn, ditto, fedadam, fedyogi, fedadagrad, fedavgm, median,
-    trimmed-mean, a subclass of Algorithm, or {type: fedprox, options: {mu: 0.1}}; for trees: histograms or
-    bagging (default: fedavg)."""
+    """fedavg, fedprox, scaffold, fednova, fedbn, ditto, fedadam, fedyogi, fedadagrad, fedavgm, a subclass
+    of Algorithm, or {type: fedprox, options: {mu: 0.1}}; for trees: histograms or bagging (default:
+    fedavg)."""
+    merger: str | Mapping[str, Any] | type | None
+    """a robust aggregation rule instead of the mean: median, trimmed-mean, krum, a subclass of
+    RobustMerger, or {type: krum, options: {f: 2}}."""
     updates: Any
     """small, tiny, a step for updates such as int8, or a list of them."""
     epsilon: Number | None

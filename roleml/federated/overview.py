@@ -17,6 +17,7 @@ from typing import Any
 from roleml.core.actor import rng_state
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
+from roleml.experiments.short_form.architecture import clients_of
 from roleml.experiments.short_form.description import ModelDescription
 from roleml.experiments.short_form.methods import takes_optimizer
 from roleml.experiments.short_form.models import trial_findings
@@ -24,6 +25,7 @@ from roleml.experiments.short_form.stack import suggested_stack
 from roleml.experiments.short_form.target_scaling import custom_training_option
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
+from roleml.library.architectures import Async, Gossip, make_architecture
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.data.baseline import baseline_of, rare_classes
 from roleml.library.data.data import Data, not_warning
@@ -37,6 +39,7 @@ from roleml.library.rounds.scores import Tally
 from roleml.library.updates.pipeline import read_steps
 from roleml.runs.baselines import baselines_in
 from roleml.runs.compare.differences import format_setting
+from roleml.runs.contributions import describe_imbalance
 from roleml.runs.folder import PAGE, PREDICTOR, RUNS
 from roleml.runs.privacy import MODEL_EPSILON, guarantee_in
 from roleml.shared.collections.nested import value_at
@@ -205,12 +208,15 @@ class Overview:
         """Return a text such as "10 of fedavg, each with all clients for 1 epoch"."""
         options = self.plan.options
         text = str(self._method.rounds)
-        if options.patience:
+        if options.patience or options.max_seconds:
             text = f"up to {text}"
         if "algorithm" in self.plan.given or not self.experiment.description.architecture:
             text += f" of {_display_name(options.algorithm)}"
         per_round = self._method.clients
-        if isinstance(per_round, int):
+        kind = make_architecture(options.architecture)
+        if isinstance(kind, Async) or (isinstance(kind, Gossip) and kind.mode == "push"):
+            text += ", with the clients that answer first, each training"
+        elif isinstance(per_round, int):
             text += f", each with {counted(per_round, 'client')}"
         elif per_round == 1:
             text += ", each with all clients"
@@ -218,6 +224,9 @@ class Overview:
             text += f", each with {100 * (per_round or 0):g}% of the clients"
         if not options.script:
             text += f" for {counted(options.epochs, 'epoch')}"
+        for name in ("merger", "enough", "at_least", "deadline_s", "max_seconds"):
+            if getattr(options, name) is not None:
+                text += f"; {name} {format_setting(getattr(options, name))}"
         if self._method.metric:
             text += f"; {self._method.metric} chooses the model"
         return text
@@ -334,6 +343,7 @@ class Overview:
                 )
             yield from self._rare_class_lines(data, split, outcome, result.get(f"{prefix}per_class"))
         yield from self._client_spread_lines(result, data)
+        yield from self._participation_lines(outcome, result)
         baselines = baselines_in(result)
         if baselines:
             yield "or alone?", baselines.verdict
@@ -346,6 +356,16 @@ class Overview:
                     text += f" in this run; {total}"
             yield "privacy", text
         yield from self._cost_lines(outcome)
+
+    def _participation_lines(self, outcome: Outcome, result: Mapping[str, Any]) -> Iterator[Line]:
+        """Yield summary lines if some clients are missing in the model or its test, or if a few dominate."""
+        clients = clients_of(self.plan).actors or ()
+        imbalance = describe_imbalance(outcome.contributions, clients)
+        if imbalance:
+            yield "took part", "since the checkpoint, " * self.plan.options.resume + imbalance
+        testers = result.get(f"{CLIENTS}test_loss.count", result.get(f"{CLIENTS}test_accuracy.count"))
+        if self.experiment.devices and testers is not None and testers < len(clients):
+            yield "note", f"the last test at the clients has the answers of {testers} out of {len(clients)}"
 
     def _headline_scores(self, result: Mapping[str, Any]) -> tuple[str | None, str]:
         """Choose the scores to show as a run's result, preferring test data to validation data.

@@ -50,6 +50,8 @@ class Trained(Predictor):
         """A row for each round that this call has trained, as for `pandas.DataFrame`."""
         self.result: dict[str, Any] = dict(outcome.result or {})
         """The metrics of the chosen model, such as `test_accuracy`."""
+        self.contributions = outcome.contributions
+        """The number of each client's updates that the rounds of this call have merged, by its actor."""
         self.before = overview.before
         """The metrics of a language model on the test part, before the training."""
         self.data = overview.plan.data

@@ -57,8 +57,9 @@ def for_devices(
             section[part] = DATA + _name(section[part])
     if options.script:
         section["script"] = SCRIPT
-    if isinstance(options.per_round, int):
-        section["clients"] = fleet["at_least"] = max(options.per_round, fleet.get("at_least") or 1)
+    for count in (options.per_round, options.enough, options.at_least):
+        if isinstance(count, int):
+            section["clients"] = fleet["at_least"] = max(count, fleet.get("at_least") or 1)
     if least := least_in_sum(section):
         fleet["at_least"] = max(least, fleet.get("at_least") or 1)
     on_devices = {**document, form.name: section, "fleet": fleet}

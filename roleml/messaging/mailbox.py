@@ -435,9 +435,13 @@ class Mailbox:
         self._requests.keep(envelope.id)
 
     def presence(self, actor: str, state: Presence) -> None:
+        keeps_tasks = self.transport.keeps_tasks
+        if state is Presence.DISCONNECTED:
+            state = Presence.DOWN
+            keeps_tasks = True
         self._watched.record(actor, state)
         if state is Presence.DOWN:
-            kept = Kind.TASK if self.transport.keeps_tasks else None
+            kept = Kind.TASK if keeps_tasks else None
             self._fail_all(
                 lambda pending: pending.target[0] == actor and pending.kind is not kept,
                 f"actor {actor} left before {{pending}} answered",

@@ -28,6 +28,8 @@ class Presence(Enum):
     """It has stopped, or was lost."""
     REPLACED = "replaced"
     """Its roles are in service in a new process, which was ready before the old one counted as lost."""
+    DISCONNECTED = "disconnected"
+    """Its simulated device is offline. It counts as down, but keeps its tasks, as it would with RabbitMQ."""
 
 
 class Absence(Enum):

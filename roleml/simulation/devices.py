@@ -61,6 +61,8 @@ class Device:
     seed: str = ""
     #: the time to train on one sample at a speed of 1
     seconds_per_sample: float | None = None
+    #: True if other actors see it as lost while it is offline
+    shows_outages: bool = False
 
     @property
     def slows_handlers(self) -> bool:
@@ -173,6 +175,7 @@ def _device(options: DeviceOptions, actor: str, seed: int) -> Device:
         jitter_s=value("jitter_ms") / 1000,
         online=online,
         running=running,
+        shows_outages=options.outages.lower() == "visible",
         seed=perfect.seed,
     )
 

@@ -13,6 +13,7 @@ from roleml.messaging.envelope import Address, Answer, Envelope, Kind
 from roleml.messaging.filters import Filters, Stamps
 from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
 from roleml.simulation.devices import Device
+from roleml.simulation.outages import VisibleOutages
 from roleml.simulation.timeline import Timeline
 
 
@@ -96,14 +97,25 @@ class SimulatedTransport(Transport):
         self._down = _Pipe(device, device.down_bytes_per_s, timeline, "down")
         self._receiver: Receiver
         self._crashed = False
+        self._outages = VisibleOutages(transport, device.online, timeline)
+        self._timeline = timeline
+        self._shows_outages = device.shows_outages
+        if device.shows_outages and transport.keeps_tasks:
+            raise ValueError(
+                f"the device of {self.name} has 'outages: visible', and RabbitMQ sees that its real "
+                "connection stays open; remove that key, or simulate without a broker"
+            )
 
     def start(self, receiver: Receiver) -> None:
         self._receiver = receiver
-        self._transport.start(_Delayed(receiver, self._down, self._transport))
+        self._transport.start(_Delayed(receiver, self._down, self._transport, self._outages))
+        if self._shows_outages:
+            self._timeline.when_begun(self._outages.start)
 
     def crash(self) -> None:
         """Drop all messages in transit, and block all later ones, because the actor is about to be killed."""
         self._crashed = True
+        self._outages.stop()
         self._up.break_off()
         self._down.break_off()
         if not self.keeps_tasks:  # otherwise, the broker requeues them for the next process after unbind()
@@ -120,6 +132,7 @@ class SimulatedTransport(Transport):
         self._up.push(body.nbytes, partial(self._transport.publish, envelope, body.snapshot(), stamps))
 
     def stop(self) -> None:
+        self._outages.stop()
         self._up.flush()
         self._transport.stop()
         self._down.flush()
@@ -163,6 +176,7 @@ class SimulatedTransport(Transport):
 
     def announce(self, state: Presence) -> None:
         self._transport.announce(state)
+        self._outages.remind()
 
     def is_dormant(self, address: Address) -> bool:
         return self._transport.is_dormant(address)
@@ -174,7 +188,10 @@ class SimulatedTransport(Transport):
 class _Delayed:
     """A receiver whose messages arrive through a pipe."""
 
-    def __init__(self, receiver: Receiver, down: _Pipe, transport: Transport) -> None:
+    def __init__(
+        self, receiver: Receiver, down: _Pipe, transport: Transport, outages: VisibleOutages
+    ) -> None:
+        self._outages = outages
         self._transport = transport
         self._receiver = receiver
         self._down = down
@@ -185,6 +202,8 @@ class _Delayed:
             self._cancelled.add((envelope.source[0], envelope.id))
         elif envelope.kind is Kind.TASK and not self._transport.keeps_tasks and self._down.may_pause():
             self._confirm(envelope)
+        elif envelope.kind in (Kind.SERVICE, Kind.CONTROL):
+            self._outages.remind()
         self._down.push(body.nbytes, partial(self._take, envelope, body))
 
     def _confirm(self, task: Envelope) -> None:

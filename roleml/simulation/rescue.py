@@ -19,12 +19,12 @@ from roleml.core.actor import rng_state
 from roleml.core.actor.checkpoints import CheckpointError
 from roleml.core.context import RoleInstanceID
 from roleml.experiments.experiment import Experiment
-from roleml.library.rounds.lifeline import Lifeline
 from roleml.shared.replacing import replacing
 from roleml.shared.system_errors import explain
 from roleml.shared.waiting import Milestone
 from roleml.simulation.groups.choice import Configs, Grouping
 from roleml.simulation.groups.division import divide
+from roleml.simulation.groups.lifeline import Lifeline
 from roleml.simulation.groups.states import checkpoint_of
 from roleml.simulation.groups.trainer import ROLE
 from roleml.simulation.host import Host

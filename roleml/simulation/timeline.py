@@ -29,6 +29,7 @@ class Timeline:
         self._hurrying = threading.Event()
         self._pauses: dict[threading.Event, None] = {}  # a set would have the order of their addresses
         self._stopped = False
+        self._at_begin: list[Callable[[], object]] = []
         #: for each actor that crashes and has checkpoints, a function that waits for its next restart
         self.restarts: dict[str, Callable[[], bool]] = {}
         self._thread = threading.Thread(target=self._run, name="roleml-simulated-links", daemon=True)
@@ -46,6 +47,15 @@ class Timeline:
     def begin(self, begin_s: float | None = None) -> None:
         """Start the time, now or at this value of `time.monotonic()`, which all processes share."""
         self._begin_s = time.monotonic() if begin_s is None else begin_s
+        while self._at_begin:
+            self._at_begin.pop(0)()
+
+    def when_begun(self, action: Callable[[], object]) -> None:
+        """Run an action when the time starts, or now if it has started."""
+        if self._begin_s is None:
+            self._at_begin.append(action)
+        else:
+            action()
 
     def hurry(self) -> None:
         """End the simulation: deliver all waiting messages immediately."""

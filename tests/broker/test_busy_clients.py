@@ -85,7 +85,7 @@ def test_a_round_waits_for_a_client_that_may_be_busy(run: Run, monkeypatch: pyte
 
 def test_a_client_that_returns_to_its_round_does_not_train_twice(run: Run) -> None:
     run.begin()
-    wait_until(lambda: run.coordinator._answers.absent)
+    wait_until(lambda: run.coordinator._round_runner.calls.absent)
     run.come_back()
     assert run.task.result(DEADLINE_S) == {"accuracy": 3.0}
     told = run.app.next_round()
@@ -95,9 +95,9 @@ def test_a_client_that_returns_to_its_round_does_not_train_twice(run: Run) -> No
 def test_the_answer_of_a_lost_client_counts_while_others_still_train(run: Run) -> None:
     other = Slow(1.0)
     run.begin(other)
-    wait_until(lambda: run.coordinator._answers.absent)
+    wait_until(lambda: run.coordinator._round_runner.calls.absent)
     run.come_back()
-    wait_until(lambda: not run.coordinator._answers.absent)
+    wait_until(lambda: not run.coordinator._round_runner.calls.absent)
     other.gate.open()
     assert run.task.result(DEADLINE_S) == {"accuracy": 2.0}
 

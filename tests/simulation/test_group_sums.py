@@ -12,9 +12,9 @@ import torch
 
 from roleml import federated
 from roleml.library.mergers.numpy import ArrayDictAverager, ArrayDictSum
-from roleml.library.rounds.groups import Placement
 from roleml.simulation import Experiment, run
 from roleml.simulation.groups import work
+from roleml.simulation.groups.backend import Placement
 
 MERGERS = "roleml.library.mergers"
 WEIGHTED = {"class": "weighted-aggregator", "impl": {"merger": {"class": "weighted-average"}}}

@@ -489,9 +489,13 @@ class BaseActor:
         return self._parts.group_calls.call_task(name, group, channel_name, **options)
 
     def parameters(
-        self, name: str, targets: Iterable[str | RoleInstanceID], channel_name: str
+        self,
+        name: str,
+        targets: Iterable[str | RoleInstanceID],
+        channel_name: str,
+        timeout_s: float | None = None,
     ) -> list[frozenset[str] | Exception | None]:
-        return self._parts.calls.parameters(name, targets, channel_name)
+        return self._parts.calls.parameters(name, targets, channel_name, timeout_s)
 
     @_also_named(target="name")
     def convert_relationship_to_instance(self, name: str | RoleInstanceID) -> RoleInstanceID:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable, Iterable
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
@@ -254,18 +255,26 @@ class Calls:
         return Invocation(pending, self._mailbox, self._ctx)
 
     def parameters(
-        self, name: str, targets: Iterable[str | RoleInstanceID], channel_name: str
+        self,
+        name: str,
+        targets: Iterable[str | RoleInstanceID],
+        channel_name: str,
+        timeout_s: float | None = None,
     ) -> list[frozenset[str] | Exception | None]:
         """Return the names that a channel of each target accepts in args and payloads; None if any.
 
         With this, a caller can use several versions of a role. If a target has no such channel, or cannot be
-        reached, the list has the error instead.
+        reached within `timeout_s`, the list has the error instead.
         """
         me, channel = self.address(name), to_standardized_name(channel_name)
         instances = [self.resolve(target) for target in targets]
         found: list[frozenset[str] | Exception | None] = []
+        began_s = time.monotonic()
         for pending in self._mailbox.post(Kind.CONTROL, me, instances, PARAMETERS, channel):
-            pending.wait()
+            left_s = None if timeout_s is None else max(0.0, began_s + timeout_s - time.monotonic())
+            if not pending.wait(left_s):
+                found.append(TimeoutError(f"{pending} has not answered within {timeout_s} s"))
+                continue
             try:
                 names = pending.value()
                 found.append(None if names is None else frozenset(names))

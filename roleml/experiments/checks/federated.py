@@ -12,26 +12,27 @@ from roleml.experiments.checks.consistency import ActorView, Check, RoleView
 from roleml.experiments.checks.findings import Code
 from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.architectures import Coordinator
+from roleml.library.architectures.hierarchy import EdgeAggregator
 from roleml.library.compat import declared
 from roleml.library.federated.aggregator import (
     MERGER_HINT,
     CollectiveAggregator,
     WeightedCollectiveAggregator,
-    objection_to_sum,
 )
 from roleml.library.federated.compat import mode_warning
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.federated.schedules import Schedule
-from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
 from roleml.library.mergers.robust import (
     CoordinateMedian,
     MultiKrum,
-    RobustMerger,
     TrimmedMean,
+    merger_factory,
 )
 from roleml.library.rounds.coordinating import BaseCoordinator
+from roleml.library.rounds.merger_rules import conflict_with_steps, sparse_update_warning
 from roleml.library.rounds.metrics import CLIENTS, mode_of, plain_name
+from roleml.library.rounds.participation import Participation
 from roleml.library.rounds.presence import CLIENT
 from roleml.library.rounds.scores import SCORES
 from roleml.library.trainers.epoch import EpochTrainer
@@ -88,6 +89,8 @@ class _CoordinatorCheck:
             return
         if isinstance(coordinator, FLCoordinator):
             self._check_cohorts(coordinator)
+        else:
+            self._check_merger_option(coordinator.updates)
         self._check_algorithm(coordinator.algorithm)
         self._check_updates(coordinator.updates)
         self._check_delay(coordinator.updates)
@@ -171,27 +174,11 @@ class _CoordinatorCheck:
                 aggregator, f"{cls.__name__} {'needs' if weighted else 'takes no'} weights; {MERGER_HINT}"
             )
             return False
-        if coordinator.updates.secure and (text := objection_to_sum(cls)):
-            self._error(aggregator, text)
+        conflict = conflict_with_steps(cls, coordinator.updates)
+        if conflict:
+            self._error(aggregator, conflict)
             return False
-        if coordinator.updates.private and not issubclass(cls, ArrayDictAverager | WeightedArrayDictAverager):
-            text = f"noise protects clients in a mean, and the merger is {cls.__name__}; use "
-            text += "the algorithm 'fedavg'" if self._check.is_short else "'average'"
-            self._error(aggregator, text)
-            return False
-        if coordinator.updates.scattered and issubclass(cls, RobustMerger):
-            text = (
-                f"with 'random-k', each client sends other numbers, which {cls.__name__} cannot compare; use "
-                "the merger 'average'"
-            )
-            self._error(aggregator, text)
-            return False
-        if "top-k" in coordinator.updates.names and issubclass(cls, CoordinateMedian | TrimmedMean):
-            text = (
-                f"{cls.__name__} changes only numbers that most clients send, which are few with 'top-k'; "
-                "use a large 'share', or the merger 'average'"
-            )
-            self._check.warn(aggregator.path, text, Code.ROUNDS)
+        self._warn_of_sparse_updates(aggregator, cls, coordinator.updates)
         if cls in (CoordinateMedian, TrimmedMean):
             robust = self._call_or_report(aggregator, partial(cls, **merger.constructor_args))
             if robust is None:
@@ -200,7 +187,8 @@ class _CoordinatorCheck:
             if warning is not None:
                 self._check.warn(aggregator.path, warning, Code.ROUNDS)
         if issubclass(cls, MultiKrum):
-            krum = self._call_or_report(aggregator, partial(cls, **merger.constructor_args))
+            krum_class: type[MultiKrum] = cls
+            krum = self._call_or_report(aggregator, partial(krum_class, **merger.constructor_args))
             if krum is None:
                 return False
             if cohort.at_least < krum.least:
@@ -211,6 +199,22 @@ class _CoordinatorCheck:
                 self._error(self._coordinator, text, "at_least")
                 return False
         return True
+
+    def _check_merger_option(self, steps: Pipeline) -> None:
+        """Check the option `merger` of a `Coordinator`, or of the edge aggregators below it."""
+        roles = (role for actor in self._check.actors.values() for role in actor.roles.values())
+        aggregators = [role for role in roles if issubclass(role.cls or object, EdgeAggregator)]
+        for role in (self._coordinator, *aggregators):
+            make = self._call_or_report(role, partial(merger_factory, role.options.get("merger")), "merger")
+            if make is not None:
+                self._warn_of_sparse_updates(role, type(self._call_or_report(role, make, "merger")), steps)
+                return
+
+    def _warn_of_sparse_updates(self, role: RoleView, merger: type, steps: Pipeline) -> None:
+        """Warn at `role` if its merger would discard most of the numbers that the steps leave."""
+        warning = sparse_update_warning(merger, steps)
+        if warning:
+            self._check.warn(role.path, warning, Code.ROUNDS)
 
     def _check_algorithm(self, algorithm: Algorithm) -> None:
         """Report an error if the clients do not allow the algorithm, or it cannot train their models."""
@@ -367,4 +371,8 @@ def _plan_round(coordinator: FLCoordinator, clients: Any, available: int, rounds
 def _build_role(cls: type[T], role: RoleView) -> T:
     """Instantiate the role class `cls` with those of a role's configured options that it accepts."""
     parameters = inspect.signature(cls).parameters
-    return cls(**{name: value for name, value in role.options.items() if name in parameters})
+    options = {name: value for name, value in role.options.items() if name in parameters}
+    if cls is Coordinator and role.cls not in (None, cls):  # a subclass may give these its own meaning
+        for name in vars(Participation()).keys() & inspect.signature(role.cls or cls).parameters.keys():
+            options.pop(name, None)
+    return cls(**options)

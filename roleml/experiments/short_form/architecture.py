@@ -6,6 +6,7 @@ run configuration.
 
 from __future__ import annotations
 
+import inspect
 import json
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -22,6 +23,7 @@ from roleml.library.architectures import (
     Setup,
     make_architecture,
 )
+from roleml.library.architectures.base import PARTICIPATION_FEATURES, is_supported
 from roleml.library.compat import declared
 from roleml.library.conductor.helpers import match_actors
 from roleml.library.rounds.baselines import ALONE, POOLED
@@ -54,7 +56,7 @@ def architecture_of(plan: Plan) -> Architecture:
     except (ValueError, TypeError) as error:
         raise option_error("architecture", f"is wrong: {error}", type(error)) from error
     for feature, option in used_features(plan):
-        if feature not in architecture.supports:
+        if not is_supported(architecture, feature):
             raise _unsupported_feature_error(architecture, feature, option, plan.given[option])
     return architecture
 
@@ -69,7 +71,7 @@ def _unsupported_feature_error(
     remedy = "Remove it"
     if (feature, option) == ("noise", "epsilon") and "records" in architecture.supports:
         remedy = "Add 'of: records' to protect single records"
-    supporting = [name for name, cls in ARCHITECTURES.items() if feature in cls.supports]
+    supporting = [name for name, cls in ARCHITECTURES.items() if is_supported(cls, feature)]
     alternatives = " or ".join(filter(None, [", ".join(supporting[:-1]), supporting[-1]]))
     name = _architecture_name(architecture)
     return option_error(
@@ -103,9 +105,14 @@ def used_features(plan: Plan) -> Iterator[tuple[str, str]]:
         yield "server-algorithm", "algorithm"
     elif algorithm.options():
         yield "client-algorithm", "algorithm"
-    yield from ((name, "algorithm") for name in merging_of(plan))
-    if options.per_round is not None:
-        yield "per-round", "per_round"
+    for name in merging_of(plan):
+        if name == "merger" and options.merger is not None:
+            yield "merger", "merger"
+        else:
+            yield name, "algorithm"
+    for option, feature in PARTICIPATION_FEATURES.items():
+        if getattr(options, option):
+            yield feature, option
 
 
 def clients_of(plan: Plan) -> ClientNames:
@@ -145,12 +152,71 @@ def layout_of(architecture: Architecture, setup: Setup) -> Config:
         raise option_error(
             "architecture", f"is {name}, whose coordinator has no clients; add 'relationship_rules': {rule}"
         )
+    if type(architecture) not in ARCHITECTURES.values():
+        layout = _with_check_of_options(layout, actor, setup, name)
     # `fleet` sets a minimum number of real devices, so a simulation does not need it
     return {
         key: value
         for key, value in layout.items()
         if value and (key != "fleet" or setup.clients.names is None)
     }
+
+
+def _with_check_of_options(
+    layout: Mapping[str, Any], actor: str, setup: Setup, name: str
+) -> Mapping[str, Any]:
+    """Return a user's layout, whose coordinator on `actor` stops if it ignores an option that only it has.
+
+    Raises:
+        ValueError: the architecture of this `name` gives the run's merger or update steps to no role at all.
+    """
+    roles = layout["roles"]
+    coordinator = roles[actor]["coordinator"]
+    cls = value_at(coordinator, "class")
+    if isinstance(cls, str) and "." in cls:
+        cls = as_definition(cls)
+    if not (isinstance(cls, type) and issubclass(cls, Coordinator)):
+        return layout
+    own = coordinator.get("options") or {}
+    others = {
+        f"{host}/{role}": value_at(config, "options")
+        for host, hosted in roles.items()
+        for role, config in hosted.items()
+        if config is not coordinator
+    }
+    others["coordinator"] = {key: value for key, value in own.items() if key not in setup.options}
+    elsewhere = _words_in(others)
+    must_apply = []
+    for option in ("updates", "merger", "per_round", "enough", "at_least", "deadline_s"):
+        if option not in setup.options:
+            continue
+        words = _words_in({option: setup.options[option]}) - {"type", "options"}
+        if not words.isdisjoint(elsewhere):
+            continue
+        if option in own:
+            must_apply.append(option)
+        elif option in ("updates", "merger") and words.isdisjoint(_words_in(roles)):
+            raise option_error(
+                "architecture", f"is {name}, whose 'build' gives the run's {option!r} to no role"
+            )
+    parameters = inspect.signature(cls).parameters.values()
+    if not must_apply or not any(
+        each.name == "must_apply" or each.kind is each.VAR_KEYWORD for each in parameters
+    ):
+        return layout
+    checking = {**coordinator, "options": {**own, "must_apply": must_apply}}
+    return {**layout, "roles": {**roles, actor: {**roles[actor], "coordinator": checking}}}
+
+
+def _words_in(value: Any) -> set[str]:
+    """Return all keys and strings within nested mappings and lists."""
+    if isinstance(value, str):
+        return {value}
+    if isinstance(value, Mapping):
+        value = [*value, *value.values()]
+    if isinstance(value, list | tuple):
+        return {word for each in value for word in _words_in(each)}
+    return set()
 
 
 def _coordinator_lacks_clients(layout: Mapping[str, Any], actor: str) -> bool:

@@ -35,6 +35,7 @@ from roleml.experiments.short_form.methods import (
     Method,
     merging_of,
     method_of,
+    participation_options,
     record_options,
     steps_of,
     takes_optimizer,
@@ -278,7 +279,12 @@ def _compile_training(plan: Plan) -> tuple[Config, Description]:
         "dataset_validation": pooled_data.get("dataset_validation"),
         "dataset": pooled_data.get("dataset_test"),
     }
-    other_options = {"clients": None, "epochs": options.epochs, "baselines": _baseline_options(plan, clients)}
+    other_options: Config = {
+        "clients": None,
+        "epochs": options.epochs,
+        "baselines": _baseline_options(plan, clients),
+    }
+    other_options |= participation_options(plan, architecture, steps)
 
     # the architecture places them on actors
     setup = Setup(

@@ -8,11 +8,15 @@ from typing import Any, NamedTuple
 
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import ALGORITHMS, make_algorithm
+from roleml.library.architectures.base import Architecture
 from roleml.library.architectures.registry import ARCHITECTURES, OTHER_NAMES
 from roleml.library.architectures.server import aggregator_role
+from roleml.library.mergers.robust import RobustMerger, least_models, merger_factory
 from roleml.library.mergers.server import OPTIMIZERS, make_optimizer
 from roleml.library.models.elements import build_model
-from roleml.library.updates.pipeline import STEPS, read_steps
+from roleml.library.rounds.merger_rules import conflict_with_steps
+from roleml.library.rounds.participation import Participation
+from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
 from roleml.library.updates.step import Stage
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
@@ -24,7 +28,7 @@ UPDATES: dict[str, list[Any]] = {
 }
 """The names that stand for several steps."""
 #: mergers that can be named as the algorithm
-ROBUST = ("median", "trimmed-mean")
+ROBUST = ("median", "trimmed-mean", "krum")
 
 
 class Method(NamedTuple):
@@ -43,9 +47,9 @@ def method_of(plan: Plan) -> Method:
     Raises:
         ValueError, TypeError: the algorithm is unknown, or does not work with the user's `script` or `fit`.
     """
-    name, spec = _parse_algorithm(plan)
+    name, spec = _parse_typed_option(plan, "algorithm")
     merging = merging_of(plan)
-    if merging:
+    if name in (*OPTIMIZERS, *ROBUST):
         return Method(aggregator_role(**merging))
     if name not in ALGORITHMS and "." not in name:
         hint = did_you_mean(name, [*ALGORITHMS, *OPTIMIZERS, *ROBUST], list_all_up_to=20)
@@ -65,33 +69,82 @@ def method_of(plan: Plan) -> Method:
             raise ValueError(f"{changes}, and a script makes these itself; use fedavg or fedadam")
         if plan.options.fit and not takes_optimizer(plan):
             raise ValueError(f"{changes}; give 'fit' the parameter 'optimizer', and train with it")
-    return Method(aggregator_role(), spec, None if name in ALGORITHMS else name)
+    return Method(aggregator_role(**merging), spec, None if name in ALGORITHMS else name)
 
 
 def merging_of(plan: Plan) -> dict[str, Any]:
-    """Return the aggregator's options if the training option `algorithm` only changes the aggregation.
+    """Return the aggregator's `optimizer` and `merger`, as far as the training's options name them.
 
-    For example, "fedadam" gives `{"optimizer": "fedadam"}`, and "median" gives `{"merger": "median"}`. Other
-    algorithms give an empty dict.
+    For example, the algorithm "fedadam" gives `{"optimizer": "fedadam"}`. "median" gives
+    `{"merger": "median"}`, both as the option `merger` and as `algorithm`.
     """
-    name, spec = _parse_algorithm(plan)
+    name, spec = _parse_typed_option(plan, "algorithm")
+    merging = {}
     if name in OPTIMIZERS:
         make_optimizer(spec)  # validates its options
-        return {"optimizer": spec}
-    if name not in ROBUST:
-        return {}
-    return {"merger": spec}
+        merging["optimizer"] = spec
+    elif name in ROBUST:
+        plan.refuse({"merger"}, f"with the algorithm {name}, which is a merger itself")
+        merging["merger"] = spec
+    if plan.options.merger is not None:
+        merging["merger"] = _parse_merger(plan)
+    return merging
 
 
-def _parse_algorithm(plan: Plan) -> tuple[str, Any]:
-    """Return the name in the training option `algorithm`, and the normalised option.
+def _parse_merger(plan: Plan) -> Any:
+    """Return the normalised training option `merger`. Raises ValueError unless it makes a robust merger."""
+    name, spec = _parse_typed_option(plan, "merger")
+    if name not in ROBUST and "." not in name:
+        raise option_error(
+            "merger", f"is {name!r}, which is unknown{did_you_mean(name, ROBUST, list_all_up_to=5)}"
+        )
+    cls = as_definition(name)
+    if not (isinstance(cls, type) and issubclass(cls, RobustMerger)):
+        raise option_error("merger", f"is {name}; write a subclass of RobustMerger, or a name such as median")
+    try:
+        least_models(spec)
+    except (TypeError, ValueError) as error:
+        raise option_error("merger", f"has wrong options: {error}") from error
+    return spec
+
+
+def participation_options(plan: Plan, architecture: Architecture, steps: list[Any]) -> dict[str, Any]:
+    """Return the coordinator's options for its cohort, quorum and time limits; None for those not set.
+
+    Raises:
+        ValueError: they do not fit the number of clients, or the merger does not fit the update `steps`.
+    """
+    options = plan.options
+    participation = Participation.from_options(vars(options))
+    if plan.share:  # the number of real devices is not known yet
+        participation.require_possible(plan.clients)
+    make_merger = merger_factory(merging_of(plan).get("merger"))
+    if make_merger is not None:
+        conflict = conflict_with_steps(type(make_merger()), Pipeline(steps))
+        if conflict:
+            reason = conflict.partition(";")[0]
+            if options.merger is None:
+                raise option_error("algorithm", f"does not fit: {reason}; use the algorithm 'fedavg'")
+            raise option_error("merger", f"does not fit: {reason}; remove it")
+    found = {
+        **vars(participation),
+        "wait_for_lost": options.wait_for_lost,
+        "max_seconds": options.max_seconds,
+    }
+    if "per-round" in architecture.supports:  # its own roles select the clients
+        found["per_round"] = None
+    return found
+
+
+def _parse_typed_option(plan: Plan, option: str) -> tuple[str, Any]:
+    """Return the name in the training option `algorithm` or `merger`, and the normalised option.
 
     The latter is `{"type": name, "options": ...}`, or only the name if there are no options.
 
     Raises:
         TypeError: the option has neither of these forms.
     """
-    spec = plan.options.algorithm
+    spec = getattr(plan.options, option)
     if isinstance(spec, Mapping):
         name = spec.get("type")
         options = spec.get("options")
@@ -99,9 +152,8 @@ def _parse_algorithm(plan: Plan) -> tuple[str, Any]:
         name = spec
         options = None
     if not isinstance(name, str) or (isinstance(spec, Mapping) and spec.keys() - {"type", "options"}):
-        raise option_error(
-            "algorithm", f"is {spec!r}; write a name, or {{type: fedprox, options: {{mu: 0.1}}}}", TypeError
-        )
+        examples = {"algorithm": "fedprox, options: {mu: 0.1}", "merger": "krum, options: {f: 2}"}
+        raise option_error(option, f"is {spec!r}; write a name, or {{type: {examples[option]}}}", TypeError)
     if "." not in name:
         name = name.lower()
     if options:

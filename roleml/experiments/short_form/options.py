@@ -75,6 +75,43 @@ class Training(DataOptions):
             above=0,
         ),
     ] = None
+    enough: Annotated[
+        int | float | None,
+        Option(
+            "the quorum: the number or share of answers that ends a round; by default all",
+            group=HelpGroup.ROUNDS,
+            above=0,
+        ),
+    ] = None
+    at_least: Annotated[
+        int | float | None,
+        Option(
+            "the fewest answers with which a round may end, or their share; by default half",
+            group=HelpGroup.ROUNDS,
+            above=0,
+        ),
+    ] = None
+    deadline_s: Annotated[
+        float | None,
+        Option(
+            "the seconds after which a round goes on without its stragglers", group=HelpGroup.ROUNDS, above=0
+        ),
+    ] = None
+    wait_for_lost: Annotated[
+        bool | None,
+        Option(
+            "wait for clients that are offline; by default only with 'checkpoint'",
+            group=HelpGroup.ROUNDS,
+        ),
+    ] = None
+    max_seconds: Annotated[
+        float | None,
+        Option(
+            "stop after the round with which the training reaches this duration",
+            group=HelpGroup.ROUNDS,
+            above=0,
+        ),
+    ] = None
     epochs: Annotated[
         int, Option("the passes of a client over its data in a round", group=HelpGroup.ROUNDS, minimum=1)
     ] = 1
@@ -133,12 +170,21 @@ class Training(DataOptions):
         Any,
         Option(
             "fedavg, fedprox, scaffold, fednova, fedbn, ditto, fedadam, fedyogi, fedadagrad, fedavgm, "
-            "median, trimmed-mean, a subclass of Algorithm, or {type: fedprox, options: {mu: 0.1}}; for "
+            "a subclass of Algorithm, or {type: fedprox, options: {mu: 0.1}}; for "
             "trees: histograms or bagging",
             group=HelpGroup.USUAL,
             python_type="str | Mapping[str, Any] | type | Algorithm",
         ),
     ] = "fedavg"
+    merger: Annotated[
+        Any,
+        Option(
+            "a robust aggregation rule instead of the mean: median, trimmed-mean, krum, a subclass of "
+            "RobustMerger, or {type: krum, options: {f: 2}}",
+            group=HelpGroup.ROUNDS,
+            python_type="str | Mapping[str, Any] | type",
+        ),
+    ] = None
     updates: Annotated[
         Any,
         Option(
@@ -351,7 +397,7 @@ STUDY = _statistics_record()
 
 
 #: the options that may be written as `{type: ..., options: ...}`, with their default type
-_WITH_OPTIONS = {"algorithm": "fedavg", "architecture": "server", "optimizer": None}
+_WITH_OPTIONS = {"algorithm": "fedavg", "architecture": "server", "optimizer": None, "merger": None}
 
 
 def form_of(config: Mapping[str, Any]) -> Record:

@@ -17,13 +17,16 @@ if TYPE_CHECKING:
     from roleml.library.architectures.base import FEATURES, Architecture
     from roleml.library.architectures.coordinator import Coordinator
     from roleml.library.architectures.gossip import Gossip
+    from roleml.library.architectures.graphs import neighbours_in
     from roleml.library.architectures.hierarchy import Hierarchy
     from roleml.library.architectures.local import Local
+    from roleml.library.architectures.neighbourhoods import NeighbourQuorum
     from roleml.library.architectures.observer import Observer
     from roleml.library.architectures.pooled import Pooled
     from roleml.library.architectures.registry import ARCHITECTURES, make_architecture
     from roleml.library.architectures.server import Server
     from roleml.library.architectures.setup import ClientNames, Setup
+    from roleml.library.architectures.turns import Turns
     from roleml.library.rounds.round import Round
     from roleml.shared.options import Option
 
@@ -37,13 +40,16 @@ __all__ = [
     "Gossip",
     "Hierarchy",
     "Local",
+    "NeighbourQuorum",
     "Observer",
     "Option",
     "Pooled",
     "Round",
     "Server",
     "Setup",
+    "Turns",
     "make_architecture",
+    "neighbours_in",
 ]
 
 export_lazily(__name__)

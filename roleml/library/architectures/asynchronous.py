@@ -64,6 +64,7 @@ class Async(Architecture):
         "server-algorithm": "the algorithm needs updates of the same model",
         "noise": "fast clients send more updates than the noise is calculated for",
         "secure-sum": "a sum would hide the staleness of each update",
+        "quorum": "its server steps after as many updates as its option 'buffer' says",
         "script": "only the architecture server leads scripts",
     }
 
@@ -78,7 +79,8 @@ class Async(Architecture):
         if (self.buffer or least) < least:
             raise option_error("buffer", f"is {self.buffer}, and the run's merger needs {least} updates")
         needed = max(least, self.concurrency or 1, self.buffer or 1)
-        if setup.clients.names is not None and needed > (known := len(setup.clients.names)):
+        if setup.clients.names is not None and needed > len(setup.clients.names):
+            known = len(setup.clients.names)
             raise ValueError(f"its buffer and concurrency need {needed} clients, and the run has {known}")
         for step in setup.options.get("updates", ()):
             if named(named(step).get("clip")).get("quantile") is not None:
@@ -137,27 +139,37 @@ class BufferedServer(Coordinator):
     def train_round(self, this: Round) -> None:
         known = max(1, len(self.pool.all() - self.aggregation.empty))
         wanted, concurrency, buffer = self.fedbuff.sizes(known, self.per_round, self.least)
-        merged, draw = self.surplus if this.number else 0, random.Random(f"{self.ctx.seed}/{this.number}")
+        merged = self.surplus if this.number else 0
+        draws = random.Random(f"{self.ctx.seed}/{this.number}")
+        self.turns.begin_round(this)
         while merged < wanted:
-            total = self.aggregation.begin(self.model(), this.number)
-            while total.count < buffer:
-                free = self.turns.free(this, without=self._waiting(total))
-                chosen = draw.sample(free, max(0, min(len(free), concurrency - self.turns.busy)))
-                self._versions |= dict.fromkeys(chosen, self.version)
-                if (answer := self.turns.next(total.requests(chosen, num_epochs=self.epochs))) is None:
-                    break  # nobody else can train
-                self._add(total, answer, this)
+            total = self._fill_buffer(this, buffer, concurrency, draws)
             this.include(total.round.record())
             if not total.count:
                 break
             self.model().set_params(self._stepped(total.round.params, total.next_model()))
-            self.version, merged = self.version + 1, merged + total.count
+            self.version += 1
+            merged += total.count
         self.surplus = max(0, merged - wanted)
 
-    def _waiting(self, total: PartialSum) -> set[RoleInstanceID]:
-        """Return the clients that must wait for the next step. A robust merger gives each one vote."""
-        waits = self.is_robust or self.fedbuff.next_model == "after-step"
-        return {*total.round.failed, *((*total.round.answers, *total.round.late_answers) if waits else ())}
+    def _fill_buffer(self, this: Round, size: int, concurrency: int, draws: random.Random) -> PartialSum:
+        """Keep `concurrency` clients training until `size` updates have arrived, or nobody else can train."""
+        total = self.aggregation.begin(self.model(), this.number)
+        self.turns.resume()
+        while total.count < size:
+            arrivals = self.pool.arrivals
+            chosen = self.turns.draw(concurrency - self.turns.busy, draws)
+            self._versions |= dict.fromkeys(chosen, self.version)
+            answer = self.turns.next(total.requests(chosen, num_epochs=self.epochs))
+            if answer is not None:
+                self._add(total, answer, this)
+            elif self.turns.is_stalled():
+                if not (0 < total.count < self.least and self.pool.away() & self.pool.all()):
+                    break
+                self.pool.wait_for_return(arrivals)  # a robust merger needs further clients
+        if total.count < self.aggregation.fewest_updates(robustly=False):
+            total.discard_updates()
+        return total
 
     def _add(self, total: PartialSum, answer: Answer, this: Round) -> None:
         staleness, limit = self.version - self._versions[answer.client], self.fedbuff.max_staleness
@@ -168,6 +180,11 @@ class BufferedServer(Coordinator):
             total.add(answer, late_weight=(1 + staleness) ** -self.fedbuff.staleness_power)
         else:
             total.add(answer)
+        has_one_vote = self.is_robust or self.fedbuff.next_model == "after-step"
+        if answer.client in total.round.failed:
+            self.turns.exclude(answer.client)
+        elif has_one_vote and answer.client in total.round.update_counts:
+            self.turns.pause(answer.client)
 
     def _stepped(self, before: Any, mean: Any) -> Any:
         """Apply the server's rate to the trained entries."""
@@ -177,9 +194,6 @@ class BufferedServer(Coordinator):
             return apply_change(before, before, mean, self.fedbuff.rate)
         trained = self.aggregation.entries.trained(before)
         return {**mean, **apply_change(trained, trained, mean, self.fedbuff.rate)}
-
-    def _cancel_open_calls(self) -> None:
-        self.turns.cancel()
 
     def state_dict(self) -> dict[str, Any]:
         return {**super().state_dict(), "surplus": self.surplus, "turns": dict(self.turns.taken)}

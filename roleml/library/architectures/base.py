@@ -14,7 +14,7 @@ FEATURES = {
     "client-algorithm": "algorithms that act at the clients: `fedprox`, `ditto`",
     "server-algorithm": "algorithms that also act at the server: `scaffold`, `fednova`, `fedbn`",
     "optimizer": "server optimisers, such as `fedadam`",
-    "merger": "robust mergers: `median`, `trimmed-mean`",
+    "merger": "robust mergers: `median`, `trimmed-mean`, `krum`",
     "rounding": "fewer bits: `int8`, `int4`, `half`, `zstd`",
     "selection": "fewer numbers: `small`, `tiny`, `top-k`, `random-k`, `low-rank`",
     "clip": "`clip`",
@@ -22,9 +22,21 @@ FEATURES = {
     "records": "noise for records: `epsilon` with `of: records`",
     "secure-sum": "`secure-sum`",
     "per-round": "`per_round`",
+    "quorum": "`enough`, `at_least`",
+    "deadline": "`deadline_s`",
+    "wait-for-lost": "`wait_for_lost`",
     "script": "`script`",
 }
 """The options that not every architecture can serve, by their names in `Architecture.supports`."""
+
+PARTICIPATION_FEATURES = {
+    "per_round": "per-round",
+    "enough": "quorum",
+    "at_least": "quorum",
+    "deadline_s": "deadline",
+    "wait_for_lost": "wait-for-lost",
+}
+"""The options that each `Coordinator` applies by itself, with their features."""
 
 
 class Architecture(ABC):
@@ -42,7 +54,9 @@ class Architecture(ABC):
     )
     """The `FEATURES` that its roles honour. A run with another one is refused before it starts.
 
-    The default is right for a `Coordinator` that trains with `train_groups`.
+    The default is right for a `Coordinator` that trains with `train_groups`. Such a coordinator also applies
+    `per_round`, the quorum, the deadline and `wait_for_lost`, so these work unless `reasons` has them. List
+    "per-round" only if your own roles select the clients, from `Setup.per_round`.
     """
 
     reasons: ClassVar[Mapping[str, str]] = {}
@@ -76,6 +90,13 @@ class Architecture(ABC):
     def describe(self, setup: Setup) -> str:
         """Return a line for the summary that precedes a run."""
         return ""
+
+
+def is_supported(architecture: Architecture | type[Architecture], feature: str) -> bool:
+    """Return True if runs of an architecture may use one of the `FEATURES`."""
+    if feature in architecture.supports:
+        return True
+    return feature in PARTICIPATION_FEATURES.values() and feature not in architecture.reasons
 
 
 def require_count(option: str, value: Any, least: int = 1) -> None:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import copy
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import count
 from typing import Any
 
@@ -16,10 +17,19 @@ from roleml.library.rounds.aggregation import Aggregation, Group
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.coordinating import BaseCoordinator
 from roleml.library.rounds.metrics import Mode
+from roleml.library.rounds.participation import Participation, why_clients_may_be_late
+from roleml.library.rounds.pool import warn_that_all_failed
+from roleml.library.rounds.presence import LOOK_EVERY_S
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.seeding import LIKE_THE_SERVER
+from roleml.library.rounds.server_step import applied_options
 from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.updates.step import Cohort
+
+#: the longest pause between two attempts at a round, while no client arrives
+_LONGEST_PAUSE_S = 64.0
+#: The deadline doubles with each attempt that all clients miss. After so many, it begins again.
+_MOST_DOUBLINGS = 12
 
 
 class Coordinator(BaseCoordinator):
@@ -52,13 +62,20 @@ class Coordinator(BaseCoordinator):
         test_at_clients: bool = False,
         wait_for_lost: bool | None = None,
         baselines: Mapping[str, Any] | None = None,
+        per_round: int | float | None = None,
+        enough: int | float | None = None,
+        at_least: int | float | None = None,
+        deadline_s: float | None = None,
+        must_apply: Sequence[str] = (),
     ) -> None:
-        """`FLCoordinator` explains the other options.
+        """`Participation` and `FLCoordinator` explain the other options.
 
         Args:
             epochs: the passes of a client over its data, each time that it trains.
             optimizer: the server's optimiser, such as `fedadam`: see `make_optimizer`.
             merger: a robust merger, such as `median`: see `merger_factory`.
+            must_apply: the names of options, such as "merger", that only this role has got. The run stops
+                if its first round has not applied one of them.
         """
         self.epochs = epochs
         self.aggregation = Aggregation(
@@ -69,11 +86,32 @@ class Coordinator(BaseCoordinator):
         """The clients."""
         goal = Goal(metric, patience, target, max_seconds, max_bytes, mode)
         super().__init__(
-            self.aggregation, goal, rounds, evaluate_every, scores, test_at_clients, wait_for_lost, baselines
+            self.aggregation,
+            goal,
+            rounds,
+            evaluate_every,
+            scores,
+            test_at_clients,
+            wait_for_lost,
+            baselines,
+            Participation(per_round, enough, at_least, deadline_s),
         )
-        self.__keys: Iterator[str] = iter(())
-        #: the errors of the calls that `ask` has made in this round; None once a call has succeeded
-        self.__errors: dict[RoleInstanceID, Exception] | None = {}
+        self.runner = self._round_runner
+        """The part that selects the clients of each round, asks them, and waits for them."""
+        # a subclass may have taken an option for itself
+        given = {"updates": updates, "merger": merger, **self.runner.participation.options()}
+        self.__must_apply = [name for name in must_apply if given.get(name)]
+        #: the answers with errors that `ask` has got in this round; None once a call has succeeded
+        self.__errors: list[Answer] | None = []
+        self.__cancel_turns: list[Callable[[], object]] = []
+        self.__current_round: Round | None = None
+        #: the round that was trained during the clients' last test, and the function that loads its models
+        self.__trained_ahead: tuple[Round | str, Callable[[], None]] | None = None
+
+    @staticmethod
+    def why_single_clients(options: Mapping[str, Any], elements: Mapping[str, Any]) -> str:
+        """Return why a simulation needs an actor for each client with these options of the role, or ""."""
+        return why_clients_may_be_late(options)
 
     def train_round(self, this: Round) -> None:
         """Train for a round, and leave the result in `model`. By default, average the models of all clients.
@@ -84,33 +122,54 @@ class Coordinator(BaseCoordinator):
         self.model().set_params(params)
 
     def clients(self) -> list[RoleInstanceID]:
-        """Return the clients that a round can ask. With checkpoints, rounds also wait for offline ones."""
-        return sorted(self.pool.all()) if self._waits else self.pool.online()
+        """Return this round's cohort: the online clients, or with `per_round` a sample of them.
+
+        With `wait_for_lost`, which checkpoints imply, the cohort may also have clients that are offline.
+        """
+        self._round_runner.waits = self._waits
+        return self._round_runner.cohort()
 
     def train_groups(self, this: Round, groups: Sequence[Group]) -> list[Any]:
         """Let each group of clients train its model, all at the same time. Return each group's next model.
 
-        A group is a pair of parameters and clients. A group without an answer keeps its model.
+        A group is a pair of parameters and clients. A group without an answer keeps its model. The
+        quorum and the deadline hold for all groups together: see `RoundRunner.train_groups`.
         """
-        sums = self.aggregation.collect(
-            groups, this, key=self.next_key(), waits=self._waits, num_epochs=self.epochs
-        )
+        self._round_runner.aggregation = self.aggregation  # a subclass may replace it
+        sums = self._round_runner.train_groups(this, groups, num_epochs=self.epochs)
         return [total.next_model() for total in sums]
 
     def ask(self, this: Round, task: str, messages: Mapping[RoleInstanceID, Message]) -> Iterator[Answer]:
-        """Call a task of some clients, as `ClientPool.ask` does, and count the bytes for the round."""
+        """Call a task of clients, and yield answers until the quorum or the deadline. Count the bytes."""
         this.nbytes += sum(size_of(message.payloads) for message in messages.values())
-        for answer in self.pool.ask(task, messages, key=self.next_key(), waits=self._waits):
+        failed = []
+        for answer in self._round_runner.ask(this, task, messages, pool=self.pool):
             this.nbytes += size_of(answer.value)
             if answer.error is None:
                 self.__errors = None
-            elif self.__errors is not None and not answer.lost:
-                self.__errors[answer.client] = answer.error
+            elif self.__errors is not None:
+                self.__errors.append(answer)
+            if answer.error is not None and not answer.lost:
+                failed.append(answer)
             yield answer
+        if len(failed) == len(messages):
+            warn_that_all_failed(self, task, failed)
+
+    def mark_applied(self, *options: str) -> None:
+        """Declare that your own code applies options such as "merger", so that the run does not stop."""
+        applied_options(self).update(options)
+
+    def run_asynchronously(self, cancel: Callable[[], object]) -> None:
+        """Declare that clients train across rounds, so that no test at the clients may pause the training.
+
+        `cancel` ends their tasks after the last round. `Turns` calls this method.
+        """
+        if cancel not in self.__cancel_turns:
+            self.__cancel_turns.append(cancel)
 
     def next_key(self) -> str:
         """Return the key for the next tasks of this round. It is the same if a restart repeats the round."""
-        return next(self.__keys) if self.keeps_checkpoints and self.aggregation.replayable else ""
+        return self._round_runner.next_key()
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state between two rounds. A subclass adds its own."""
@@ -125,9 +184,10 @@ class Coordinator(BaseCoordinator):
         """Run the rounds, and return the metrics of the chosen model: see `FLCoordinator.run`."""
         rounds = self._rounds_to_run(num_rounds)
         with self._exclusive_run([num_rounds], rounds):
-            return self._run_rounds(rounds, lambda progress: self.__play(progress, rounds))
+            return self._run_rounds(rounds, lambda progress: self.__next_round(progress, rounds))
 
     def _before_rounds(self) -> None:
+        self.__trained_ahead = None
         self.aggregation.describe(self.model())
         if not self._waits:
             self.pool.wait_for(logger=self.logger)
@@ -136,26 +196,133 @@ class Coordinator(BaseCoordinator):
         self._cancel_open_calls()
         return super()._test_chosen(progress)
 
-    def __play(self, progress: Progress, rounds: int) -> Round:
-        """Train for a round. Repeat it if all of its clients were lost."""
-        number, began_s, spent = progress.rounds_done, time.perf_counter(), 0
-        self.__keys = (f"{progress.run}/{number}/{i}" for i in count())
+    def _cancel_open_calls(self) -> None:
+        super()._cancel_open_calls()
+        for cancel in self.__cancel_turns:
+            cancel()
+
+    def _test(self, this: Round) -> None:
+        self.__current_round = this
+        try:
+            super()._test(this)
+        finally:
+            self.__current_round = None
+
+    def _evaluate(self, part: str | None = None) -> dict[str, Any]:
+        """Let the clients test the model. In an asynchronous run, train the next round meanwhile."""
+        this = self.__current_round
+        if not self.__cancel_turns or this is None or self._progress is None:
+            return super()._evaluate(part)
+        spent_s = self._progress.seconds + this.seconds
+        if this.shown >= this.cohort.rounds or self.__is_out_of_time(spent_s):
+            self._cancel_open_calls()  # no further update counts, and a client cannot test while it trains
+            return super()._evaluate(part)
+
+        def train_ahead() -> None:
+            load_tested_models = self._snapshot_models()
+            following = self.__train_until_merged(this.number + 1, this.cohort.rounds, spent_s)
+            self.__trained_ahead = (following, self._snapshot_models())
+            load_tested_models()
+
+        return self._round_tests.at_clients(
+            self.model(), part, goal=self.goal, own=self._scored_models(), meanwhile=train_ahead
+        )
+
+    def _snapshot_models(self) -> Callable[[], None]:
+        """Copy the parameters that a round changes, and return a function that loads them again."""
+        params = copy.deepcopy(self.model().get_params())
+        return lambda: self.model().set_params(params)
+
+    def __next_round(self, progress: Progress, rounds: int) -> Round | str:
+        """Train the next round, unless that was done during a test. Return it, or why the run ends."""
+        if self.__trained_ahead is None:
+            return self.__train_until_merged(progress.rounds_done, rounds, progress.seconds)
+        this, load_models = self.__trained_ahead
+        self.__trained_ahead = None
+        load_models()
+        return this
+
+    def __train_until_merged(self, number: int, rounds: int, spent_s: float) -> Round | str:
+        """Call `train_round`, and again while absent clients leave it without any update.
+
+        Return the round, or why the run ends. `spent_s` is the duration of all earlier rounds.
+        """
+        began_s = time.perf_counter()
+        round_key = self._round_key(number)
+        keys = (round_key and f"{round_key}/{call}" for call in count())
+        nbytes = attempt = missed_deadlines = 0
+        pause_s = LOOK_EVERY_S
         while True:
             self.pool.wait_for(1)
-            arrivals, known = self.pool.arrivals, len(self.pool.all())
-            cohort = Cohort(self, known, known, at_least=1, rounds=rounds)
-            this = self.aggregation.new_round(self.model().get_params(), number, cohort, known)
-            this.nbytes = spent
-            self.__errors = {}
-            self.train_round(this)
-            if self.__errors and not (this.answers or this.late_answers):
-                this.failed |= {client: str(error) for client, error in self.__errors.items()}
-                this.first_error = this.first_error or next(iter(self.__errors.values()))
-            found_nobody = not this.asked and (not self.pool.online() or self.pool.arrivals != arrivals)
-            if this.answers or this.late_answers or not (this.lost or this.failed or found_nobody):
-                this.seconds = time.perf_counter() - began_s
+            arrivals = self.pool.arrivals
+            stretch = 2 ** (missed_deadlines % _MOST_DOUBLINGS)
+            self._round_runner.begin_round(number, keys, waits=self._waits, attempt=attempt, stretch=stretch)
+            waited_s = time.perf_counter() - began_s
+            this = self.__attempt_round(number, rounds, nbytes)
+            this.seconds = time.perf_counter() - began_s
+            this.waited_s += waited_s
+            if not self.__lacks_clients(this, arrivals):
+                self.__require_applied_options()
                 return this
-            if this.failed and not this.lost:
-                raise this.failure(known) from this.first_error
-            spent = this.nbytes
-            self.pool.wait(arrivals)
+            if this.failed and not (this.lost or this.late):
+                raise this.failure(this.cohort.known) from this.first_error
+            self._round_runner.warn_of_long_wait(this)
+            if self.__is_out_of_time(spent_s + this.seconds):
+                return f"round {this.shown} has found too few clients within 'max_seconds'; see 'at_least'"
+            nbytes = this.nbytes
+            attempt += 1
+            if this.late:
+                missed_deadlines += 1
+                self.logger.info("too few clients have met the deadline of round %d; doubling it", this.shown)
+                continue
+            self.pool.wait(arrivals, pause_s)
+            pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+            if self.pool.arrivals != arrivals:
+                pause_s = LOOK_EVERY_S
+
+    def __attempt_round(self, number: int, rounds: int, nbytes: int) -> Round:
+        """Call `train_round` once, and return its record. `nbytes` were sent in earlier attempts."""
+        known = len(self.pool.all())
+        cohort = Cohort(self, known, known, at_least=1, rounds=rounds)
+        this = self.aggregation.new_round(self.model().get_params(), number, cohort, known)
+        this.nbytes = nbytes
+        self.__errors = []
+        self.train_round(this)
+        if not (this.answers or this.late_answers):
+            for answer in self.__errors or ():
+                if answer.lost:
+                    this.lost.add(answer.client)
+                else:
+                    this.failed[answer.client] = str(answer.error)
+                    this.first_error = this.first_error or answer.error
+        return this
+
+    def __lacks_clients(self, this: Round, arrivals: int) -> bool:
+        """Return True if a round has merged nothing because its clients were absent, late or broken.
+
+        `arrivals` is the pool's count of arrivals when the round began.
+        """
+        if this.answers or this.late_answers:
+            return False
+        if this.lost or this.failed:
+            return True
+        if this.asked:
+            return bool(this.late)
+        has_used_ask = self.__errors is None
+        return not has_used_ask and (not self.pool.online() or self.pool.arrivals != arrivals)
+
+    def __is_out_of_time(self, spent_s: float) -> bool:
+        """Return True if rounds of this total duration have reached the option `max_seconds`."""
+        return self.goal.max_seconds is not None and spent_s >= self.goal.max_seconds
+
+    def __require_applied_options(self) -> None:
+        """Raise ValueError if the rounds so far have ignored one of the options in `must_apply`."""
+        if self.updates.has_unpacked:
+            applied_options(self).add("updates")
+        ignored = [name for name in self.__must_apply if name not in applied_options(self)]
+        if ignored:
+            raise ValueError(
+                f"the first round of {type(self).__name__} has not applied the run's "
+                f"{' and '.join(map(repr, ignored))}. Remove that option, or train with 'train_groups'. "
+                f"If your own code applies it, call self.mark_applied({ignored[0]!r})"
+            )

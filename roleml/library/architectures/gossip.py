@@ -12,15 +12,17 @@ import random
 import threading
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Annotated, Any, Literal
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange, MemberHandler, Service, Task
 from roleml.core.role.exceptions import CallerError, ChannelNotFoundError, RoleInteractionError
-from roleml.core.role.types import ErrorHandlingStrategy, Message
+from roleml.core.role.types import ErrorHandlingStrategy, Message, TaskInvocation
 from roleml.library.architectures.base import Architecture
 from roleml.library.architectures.graphs import GRAPHS, neighbours_in
+from roleml.library.architectures.neighbourhoods import NeighbourQuorum
 from roleml.library.architectures.observer import Observer
 from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.architectures.turns import Turns
@@ -31,7 +33,9 @@ from roleml.library.models.parameters import validate_update
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.answers import Answer, messages_for
 from roleml.library.rounds.changed_frozen import CHANGED_FROZEN
+from roleml.library.rounds.participation import Participation, answers_needed
 from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.quorum import AnswerCount
 from roleml.library.rounds.round import Round
 from roleml.library.updates.pipeline import Pipeline, size_of_update
 from roleml.library.updates.step import Stage
@@ -71,7 +75,11 @@ class Peer(Role):
         #: the last round in which this peer has averaged, and the bytes that it has received for that
         self.mixed = (-1, 0)
         self._mixing = threading.Lock()
+        #: a round, and the neighbours' offers for it that have arrived while this peer waits for others
+        self._received: tuple[int, dict[RoleInstanceID, Any]] = (-1, {})
+        #: without rounds: each neighbour's latest model, and this peer's last push to each neighbour
         self.inbox: dict[RoleInstanceID, Any] = {}
+        self._pushes: dict[RoleInstanceID, TaskInvocation] = {}
 
     @MemberHandler(PEER)
     def on_peer(self, peer: RoleInstanceID, change: MemberChange) -> None:
@@ -100,6 +108,11 @@ class Peer(Role):
         offered, update = self.offer
         return {"update": update, "degree": len(self.neighbours())} if offered == number else None
 
+    @Task(expand=True)
+    def send_offer(self, caller: RoleInstanceID, number: int) -> dict[str, Any] | None:
+        """Answer like the service `get-offer`, as a task, which its caller can give up at a deadline."""
+        return self.get_offer(caller, number)
+
     @Task(expand=True, checkpoint=True)
     def mix(
         self,
@@ -108,28 +121,52 @@ class Peer(Role):
         start: Any,
         absent: Collection[RoleInstanceID],
         waits: bool,
+        deadline_s: float | None = None,
+        at_least: int | float = 0,
     ) -> dict[str, Any] | None:
         """Average with the neighbours. Return the new model, to be measured, and the bytes received.
 
         Two neighbours give each other the same (Metropolis) weight, so the mean of all models stays the same.
         The weight of a neighbour without an offer stays with this peer. If the round `waits` for a neighbour
         that is offline, the answer is None, and the observer asks again. A peer averages once in a round.
+        It waits up to `deadline_s` for the offers, and keeps its model if it has fewer than `at_least`.
         """
         self._start(observer, **start)
         if self.mixed[0] != number:
             neighbours = self.neighbours()
-            asked, keep = [each for each in neighbours if each not in absent], ErrorHandlingStrategy.KEEP
-            answers = dict(self.call_group(asked, "get-offer", {"number": number}, on_error=keep))
-            if waits and any(map(_is_unreachable, answers.values())):
+            offers = self._fetch_offers(number, sorted(set(neighbours) - set(absent)), waits, deadline_s)
+            if offers is None:
                 return None
-            offers = {peer: each for peer, each in answers.items() if isinstance(each, Mapping)}
             updates = {peer: each["update"] for peer, each in offers.items()}
             weights = {peer: 1 / (1 + max(len(neighbours), each["degree"])) for peer, each in offers.items()}
             with self._mixing:  # a restarted observer asks again, and the later task may have finished first
                 if self.mixed[0] != number and self.offer[0] <= number:
-                    self._merge(number, updates, weights, 1 - math.fsum(weights.values()))
+                    if len(offers) >= answers_needed(at_least, len(neighbours)):
+                        self._merge(number, updates, weights, 1 - math.fsum(weights.values()))
                     self.mixed = number, sum(map(size_of_update, updates.values()))
         return {"model": self.params, "nbytes": self.mixed[1]}
+
+    def _fetch_offers(
+        self, number: int, neighbours: list[RoleInstanceID], waits: bool, deadline_s: float | None
+    ) -> dict[RoleInstanceID, Any] | None:
+        """Return the neighbours' offers for a round, or None if it `waits` for one that is unreachable."""
+        if deadline_s is not None:
+            messages = dict.fromkeys(neighbours, Message({"number": number}, {}))
+            answers = self.pool.ask("send-offer", messages, timeout_s=deadline_s, waits=waits)
+            return {answer.client: answer.value for answer in answers if answer.value is not None}
+        # Offers are kept between the attempts, since all neighbours may never be online at the same time.
+        received_in, received = self._received
+        offers = dict(received) if received_in == number else {}
+        missing = [peer for peer in neighbours if peer not in offers]
+        replies = self.call_group(
+            missing, "get-offer", {"number": number}, on_error=ErrorHandlingStrategy.KEEP
+        )
+        offers |= {peer: reply for peer, reply in replies if isinstance(reply, Mapping)}
+        if waits and any(_is_unreachable(reply) for _, reply in replies):
+            self._received = (number, offers)
+            return None
+        self._received = (-1, {})
+        return offers
 
     # without rounds
 
@@ -143,12 +180,31 @@ class Peer(Role):
         if online := sorted(set(self.neighbours()) - self.pool.away()):
             peer = random.Random(f"{self.ctx.seed}/{self.id}/{number}").choice(online)
             update = self.steps.pack(self.params, self.params, self)[0]
-            try:
-                self.call(peer, "receive", payloads={"update": update})
-                nbytes = size_of_update(update)
-            except RoleInteractionError as error:
-                self.logger.info("%s has not taken the model: %s", peer, error)
+            self._push(peer, update)
+            nbytes = size_of_update(update)
         return {**answer, "model": self.params, "nbytes": nbytes}
+
+    def _push(self, peer: RoleInstanceID, update: Any) -> None:
+        """Send a model to a neighbour without waiting. It replaces an earlier one that has not arrived."""
+        if peer in self._pushes:
+            self._pushes.pop(peer).cancel()
+        push = self._pushes[peer] = self.call_task(peer, "deliver", payloads={"update": update}, wait=False)
+        push.add_done_callback(partial(self._check_push, peer, update))
+
+    def _check_push(self, peer: RoleInstanceID, update: Any, push: TaskInvocation) -> None:
+        """Log a push that has failed. A peer of an earlier release gets the model by its service instead."""
+        try:
+            if isinstance(push.exception(), ChannelNotFoundError):
+                self.call(peer, "receive", payloads={"update": update})
+            else:
+                push.result()
+        except RoleInteractionError as error:
+            self.logger.info("%s has not taken the model: %s", peer, error)
+
+    @Task(expand=True)
+    def deliver(self, caller: RoleInstanceID, update: Any) -> None:
+        """Work like the service `receive`, as a task, for which its caller need not wait."""
+        self.receive(caller, update)
 
     @Service(expand=True)
     def receive(self, caller: RoleInstanceID, update: Any) -> None:
@@ -163,6 +219,7 @@ class Peer(Role):
         if run != self.run:
             self.params = self.call_task(observer, "get-own-model").result()  # a task outlasts its restart
             self.run, self.offer, self.mixed = run, (-1, None), (-1, 0)
+            self._received = (-1, {})
         self.steps.request(self.merging.entries.untrained(self.params))
 
     def _train(self, training: Mapping[str, Any], key: str) -> dict[str, Any]:
@@ -180,18 +237,16 @@ class Peer(Role):
         number: int,
         updates: Mapping[RoleInstanceID, Any],
         weights: Mapping[RoleInstanceID, float],
-        own: float,
+        own_weight: float,
     ) -> None:
-        total = self.merging.begin(self.params, number)
-        message = total.requests([self.id, *updates])[self.id]
-        total.add(Answer(self.id, message, {"update": self.params, "data_size": own}))
-        for peer, update in updates.items():
+        """Replace the own model by its weighted mean with the neighbours' packed models, `updates`."""
+        models = {self.id: self.params}
+        for peer, update in sorted(updates.items()):
             try:
-                params = self.steps.unpack(update, self.params, self, peer)
-                total.add(Answer(peer, message, {"update": params, "data_size": weights[peer]}))
+                models[peer] = self.steps.unpack(update, self.params, self, peer)
             except ValueError as error:
-                total.add(Answer(peer, message, None, error))
-        self.params = total.next_model()
+                self.logger.warning("round %d continues without %s: %s", number + 1, peer, error)
+        self.params = self.merging.average(self.params, models, {**weights, self.id: own_weight}, number)
 
     def state_dict(self) -> dict[str, Any]:
         own = {"params": self.params, "run": self.run, "offer": self.offer, "mixed": self.mixed}
@@ -206,10 +261,28 @@ class Peer(Role):
 class GossipObserver(Observer):
     """The clock and the record of the relationship `peer`. It takes no part in the learning."""
 
-    def __init__(self, in_rounds: bool = True, limits_turns: bool = False, **options: Any) -> None:
-        """`limits_turns` is that of `BufferedServer`."""
+    def __init__(
+        self,
+        in_rounds: bool = True,
+        limits_turns: bool = False,
+        graph: Mapping[str, Any] | None = None,
+        **options: Any,
+    ) -> None:
+        """
+        Args:
+            in_rounds: False for `mode: push`.
+            limits_turns: see `BufferedServer`.
+            graph: the arguments of `neighbours_in`, which `enough` and `at_least` need. By default, its
+                `peers` are those of the relationship.
+        """
         super().__init__(**options)
-        self.in_rounds, self.peers = in_rounds, ClientPool(self, PEER)
+        if graph is None and (options.get("enough") or options.get("at_least")):
+            raise option_error(
+                "graph", "is missing; write 'enough' and 'at_least' in the section 'federated'"
+            )
+        self.in_rounds = in_rounds
+        self._graph = graph
+        self.peers = ClientPool(self, PEER)
         self.turns = Turns(self, "take-turn", limited=limits_turns, pool=self.peers)
 
     @MemberHandler(PEER)
@@ -227,41 +300,76 @@ class GossipObserver(Observer):
         assert self._progress is not None
         start = {"run": self._progress.run, "kinds": self.aggregation.entries.kinds}
         training = {"num_epochs": self.epochs, **self.algorithm.options()}
-        (self._in_round if self.in_rounds else self._without_rounds)(this, start, training)
+        if self.in_rounds:
+            args = {"number": this.number, "start": start}
+            self._mix_peers(this, args, self._train_peers(this, {**args, "training": training}))
+        else:
+            self._take_turns(this, {"start": start, "training": training, "key": ""})
 
-    def _in_round(self, this: Round, start: Mapping[str, Any], training: Mapping[str, Any]) -> None:
-        waits, key, args = self._waits, self.next_key(), {"number": this.number, "start": start}
-        peers = sorted(self.peers.all()) if waits else self.peers.online()
-        this.lost |= set() if peers else set(map(_trainer, self.peers.all()))
-        messages = dict.fromkeys(peers, Message({**args, "training": training, "key": key}, {}))
-        for answer in self.peers.ask("train", messages, key=key, waits=waits):
+    def _train_peers(self, this: Round, args: Mapping[str, Any]) -> list[RoleInstanceID]:
+        """Let the available peers train their own models. Return those that are neither lost nor late."""
+        peers = self.runner.available(self.peers)
+        if not peers:
+            this.lost.update(map(_trainer, self.peers.all()))
+        neighbours = {}
+        if self._graph is not None:
+            names = sorted(peer.actor_name for peer in self.peers.all())
+            neighbours = neighbours_in(**{"peers": names, **self._graph})
+        quorum = NeighbourQuorum(neighbours, [peer.actor_name for peer in peers], self.runner.participation)
+        messages = dict.fromkeys(peers, Message(args, {}))
+        this.asked.update(map(_trainer, peers))
+        for answer in self.runner.ask(
+            this, "train", messages, pool=self.peers, quorum=quorum, replay="nested"
+        ):
             self._record(answer, this)
-        peers = [peer for peer in peers if _trainer(peer) not in this.lost]
-        absent = sorted(self.peers.all().difference(peers))
-        message, left = Message({**args, "absent": absent, "waits": waits}, {}), set(peers)
-        while left:
+        return [peer for peer in peers if peer not in this.late and _trainer(peer) not in this.lost]
+
+    def _mix_peers(self, this: Round, args: Mapping[str, Any], peers: list[RoleInstanceID]) -> None:
+        """Let each of these peers average with its neighbours among them, and report its new model."""
+        runner = self.runner
+        limits = {"deadline_s": runner.deadline.seconds, "at_least": runner.participation.at_least}
+        args = {**args, **{name: value for name, value in limits.items() if value}}
+        message = Message(
+            {**args, "absent": sorted(self.peers.all() - set(peers)), "waits": runner.waits}, {}
+        )
+        mixed = set()
+        while peers:
             arrivals = self.peers.arrivals
-            for answer in self.peers.ask("mix", dict.fromkeys(sorted(left), message), waits=waits):
-                if answer.error is not None:  # its training has not reached the result
-                    this.answers.pop(_trainer(answer.client), None)
-                if answer.error is not None or answer.value is not None:
-                    self._record(answer, this)
-                    left.discard(answer.client)
-            if left:
-                self.peers.wait(arrivals)
-                self.peers.wait_for(len(peers), self.logger)
+            messages = dict.fromkeys(peers, message)
+            everyone = AnswerCount(len(peers), at_least=1)
+            peers = []  # those that wait for a neighbour
+            # a peer may itself wait until the deadline
+            for answer in runner.ask(
+                this, "mix", messages, pool=self.peers, quorum=everyone, deadlines=2, replay="never"
+            ):
+                if answer.error is None and answer.value is None:
+                    peers.append(answer.client)
+                    continue
+                self._record(answer, this)
+                if answer.error is None:
+                    mixed.add(_trainer(answer.client))
+            if peers:
+                peers.sort()
+                self.peers.wait_for_return(arrivals)
+        this.late = set(map(_trainer, this.late))
+        # the training of the other peers has not reached the result
+        this.answers = {client: answer for client, answer in this.answers.items() if client in mixed}
+        this.update_counts.clear()
 
-    def _without_rounds(self, this: Round, start: Mapping[str, Any], training: Mapping[str, Any]) -> None:
+    def _take_turns(self, this: Round, args: Mapping[str, Any]) -> None:
         """Let each peer begin a turn as soon as its last one has ended. A round has a turn per peer."""
-        failed: set[RoleInstanceID] = set()
-        for _ in self.peers.all():
-            free = self.turns.free(this, without=failed)
-            args = {"start": start, "training": training, "key": ""}
-            turns = {peer: {**args, "number": self.turns.taken[peer]} for peer in free}
-            if (answer := self.turns.next(messages_for(turns, {}))) is None:
+        self.turns.begin_round(this)
+        remaining = len(self.peers.all())
+        while remaining:
+            turns = {peer: {**args, "number": self.turns.taken[peer]} for peer in self.turns.idle()}
+            answer = self.turns.next(messages_for(turns, {}))
+            if answer is not None:
+                remaining -= 1
+                self._record(answer, this)
+                if _trainer(answer.client) in this.failed:
+                    self.turns.exclude(answer.client)
+            elif self.turns.is_stalled():
                 break
-            self._record(answer, this)
-            failed |= {answer.client} if _trainer(answer.client) in this.failed else set()
 
     def _record(self, answer: Answer, this: Round) -> None:
         client = _trainer(answer.client)
@@ -272,18 +380,17 @@ class GossipObserver(Observer):
             this.first_error, this.failed[client] = this.first_error or answer.error, str(answer.error)
             self.logger.warning("round %d continues without %s: %s", this.shown, answer.client, answer.error)
         else:
-            told = dict(answer.value)
-            if "model" in told:
-                self.models()[client] = told.pop("model")
-                this.nbytes += (nbytes := told.pop("nbytes"))
+            report = dict(answer.value)
+            if "model" in report:
+                self.models()[client] = report.pop("model")
+                nbytes = report.pop("nbytes")
+                this.nbytes += nbytes
                 this.update_nbytes += nbytes
-            if told.get("data_size") == 0:
+            if report.get("data_size") == 0:
                 self.aggregation.leave_out(client, this)
-            elif told:
-                this.answers[client] = told
-
-    def _cancel_open_calls(self) -> None:
-        self.turns.cancel()
+            elif report:
+                this.answers[client] = report
+                this.update_counts[client] += 1
 
     def state_dict(self) -> dict[str, Any]:
         return {**super().state_dict(), "turns": dict(self.turns.taken)}
@@ -350,7 +457,11 @@ class Gossip(Architecture):
             )
         role = setup.role(Peer, updates=updates, merger=merger, graph=None if near else graph)
         own = {"in_rounds": self.mode == "rounds", "limits_turns": "records" in setup.uses or None}
-        observer = GossipObserver.configured(setup, updates=None, merger=None, **own)
+        self._check_participation(setup, near, least)
+        observed_graph = None
+        if "quorum" in setup.uses:
+            observed_graph = graph if actors is None else {**graph, "peers": list(actors)}
+        observer = GossipObserver.configured(setup, updates=None, merger=None, graph=observed_graph, **own)
         peers = f"{ClientNames.ALL}/{PEER}"
         return {
             "profiles": [{"name": "observer"}],
@@ -374,6 +485,20 @@ class Gossip(Architecture):
         where = shape.get(self.graph, f"a {self.graph}") if isinstance(self.graph, str) else "the given edges"
         does = "averages with its neighbours" if self.mode == "rounds" else "passes its model to a neighbour"
         return f"peers on {where}; each trains, and {does}; the result is their mean model"
+
+    def _check_participation(self, setup: Setup, neighbours: Mapping[str, list[str]], least: int) -> None:
+        """Raise ValueError for a quorum or deadline that does not fit the mode, the graph or the merger.
+
+        `least` is the number of models that the merger needs, which includes a peer's own.
+        """
+        for name in ("enough", "at_least", "deadline_s", "wait_for_lost"):
+            if self.mode == "push" and setup.options.get(name):
+                raise ValueError(
+                    f"with 'mode: push', no peer waits for another; remove {name!r}, or use rounds"
+                )
+        if neighbours:
+            degree = min(map(len, neighbours.values()))
+            Participation.from_options(setup.options).require_possible(degree, least - 1, "a neighbourhood")
 
     def _graph(self, setup: Setup) -> dict[str, Any]:
         """Return the arguments of `neighbours_in`, except for the peers."""

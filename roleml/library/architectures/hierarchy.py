@@ -24,8 +24,10 @@ from roleml.library.mergers.robust import least_models, merger_factory
 from roleml.library.models.entries import Entries
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.partial_sum import PartialSum
+from roleml.library.rounds.participation import Participation
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.runner import RoundRunner
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
 from roleml.library.updates.sender import Sender
@@ -36,21 +38,16 @@ from roleml.shared.options import Option
 from roleml.shared.units import counted
 
 AGGREGATOR = "aggregator"
+_SECURE_PHASES = 4
 
 
-def _ask_aggregators(aggregation: Aggregation, params: Any, this: Round, **request: Any) -> PartialSum:
-    """Let the aggregators of a pool train a model. `this` gets the record of the clients below them."""
-    pool, key, waits = aggregation.pool, request["key"], request["waits"]
-    total = aggregation.begin(params, this.number)
-    messages = total.requests(pool.all() if waits else pool.online(), **request)
-    for answer in pool.ask("train2", messages, key=key, waits=waits):
-        if answer.error is None:
-            this.include(answer.value["below"])
-        if answer.error is not None or answer.value["update"] is not None:
-            total.add(answer)
-    this.include({**total.round.record(), "asked": (), "answers": {}})
-    this.lost |= set() if waits else pool.away()
-    return total
+def _deadlines_for(rounds: int, levels: int, *, secure: bool) -> int:
+    """Return the most deadlines that `levels` of aggregators need for so many rounds of their clients.
+
+    In each round, a group may wait for its cohort, for the replacements, and for the phases of secure sums.
+    """
+    waits_per_selection = 1 + _SECURE_PHASES * secure
+    return rounds * (RoundRunner.MOST_SELECTIONS * waits_per_selection + levels)
 
 
 class EdgeAggregator(Role):
@@ -59,7 +56,13 @@ class EdgeAggregator(Role):
     asks_only_pools = True
 
     def __init__(
-        self, every: int | None = None, updates: Sequence[Any] = (), merger: Any = None, at_least: int = 1
+        self,
+        every: int | None = None,
+        updates: Sequence[Any] = (),
+        merger: Any = None,
+        at_least: int = 1,
+        participation: Mapping[str, Any] | None = None,
+        deadlines: int = 1,
     ) -> None:
         """
         Args:
@@ -67,6 +70,8 @@ class EdgeAggregator(Role):
             updates: the steps between the members and this role.
             merger: a robust merger: see `merger_factory`.
             at_least: the number of members that the merger or the secure sums need.
+            participation: the arguments of `Participation`, for each step of this group.
+            deadlines: if the members are aggregators, their time limit as a multiple of `deadline_s`.
         """
         super().__init__()
         self.at_least = at_least
@@ -76,9 +81,16 @@ class EdgeAggregator(Role):
         self.every, self.is_robust = every, merger is not None
         self.pool = ClientPool(self, "client" if every is None else AGGREGATOR)
         self.aggregation = Aggregation(self, self.pool, updates=updates, merger=merger_factory(merger))
+        self._runner = RoundRunner(self.aggregation, Participation(**(participation or {})))
+        self._deadlines = deadlines
         self.upwards = Sender(self)
         #: the steps of the current task that are done, from which a restart continues
         self.done: dict[str, Any] = {}
+
+    @staticmethod
+    def why_single_clients(options: Mapping[str, Any], elements: Mapping[str, Any]) -> str:
+        """Return why a simulation needs an actor for each client with these options of the role, or ""."""
+        return Coordinator.why_single_clients(options.get("participation") or {}, elements)
 
     @MemberHandler("client")
     def on_client(self, client: RoleInstanceID, change: MemberChange) -> None:
@@ -100,11 +112,13 @@ class EdgeAggregator(Role):
         key: str,
         waits: bool,
         updates: Sequence[Mapping[str, Any]] | None = None,
+        retry: Mapping[str, int] | None = None,
     ) -> dict[str, Any]:
         """Train the model `update` for `rounds` of the clients, from round `first`. Answer like a trainer.
 
         `training` has the clients' options, and `kinds` describes the model's entries. The answer also has
-        the record of the clients, as `below`. If no client has answered, its `update` is None.
+        the record of the clients, as `below`. If no client has answered, its `update` is None. The
+        caller's `RoundRunner` adds `key`, `waits` and `retry`, which are for the runner of this role.
         """
         self.require(len(self.pool.all()) >= self.at_least, f"{self.id} needs {self.at_least} members")
         waits = waits and self.wait_for_lost is not False
@@ -113,54 +127,62 @@ class EdgeAggregator(Role):
         try:
             self.upwards.prepare(caller, updates)
             self.aggregation.entries = Entries(kinds)
-            done = self._steps(update, first, rounds, key, waits, training)
+            done = {"key": key, "rounds": 0, "params": update, "weight": 0.0, "below": {}}
+            if key and self.done.get("key") == key:
+                done = self.done
+            while done["rounds"] < rounds:
+                number = first + done["rounds"]
+                self._runner.begin_round(number, key and f"{key}/{number}", waits=waits, **(retry or {}))
+                self.done = done = self._take_step(done, number, first + rounds, training)
+                if key and done["rounds"] < rounds:
+                    self.save_checkpoint()
+            self.done = {}
             packed = self.upwards.pack(done["params"], update) if done["weight"] else None
         finally:
             self._training.release()
         return {"update": packed, "data_size": done["weight"], "below": done["below"]}
 
-    def _steps(
-        self, update: Any, first: int, rounds: int, key: str, waits: bool, training: Mapping[str, Any]
+    def _take_step(
+        self, done: Mapping[str, Any], number: int, end: int, training: Mapping[str, Any]
     ) -> dict[str, Any]:
-        kinds = self.aggregation.entries.kinds
-        done = {"key": key, "rounds": 0, "params": update, "weight": 0.0, "below": {}}
-        done = self.done if key and self.done.get("key") == key else done
-        while done["rounds"] < rounds:
-            number, count = first + done["rounds"], min(self.every or 1, rounds - done["rounds"])
-            known, step_key = len(self.pool.all()), key and f"{key}/{number}"
-            this = Round(number, None, None, Cohort(self, known, known, 1, first + rounds), known)
-            this.include(done["below"])
-            if self.every is None:
-                total = self._ask_clients(done["params"], this, step_key, waits, training)
-            else:
-                request = {"kinds": kinds, "training": training, "key": step_key, "waits": waits}
-                total = _ask_aggregators(
-                    self.aggregation, done["params"], this, first=number, rounds=count, **request
-                )
-            params = total.next_model()
-            weight = total.count if self.is_robust else total.samples  # a bad client may claim any size
-            done = {**done, "rounds": done["rounds"] + count, "params": params, "below": this.record()}
-            self.done = done = {**done, "weight": weight or done["weight"]}
-            if key and done["rounds"] < rounds:
-                self.save_checkpoint()
-        self.done = {}
-        return done
+        """Let the members train from round `number` on, and average them. Return the task's new progress.
 
-    def _ask_clients(
-        self, params: Any, this: Round, key: str, waits: bool, training: Mapping[str, Any]
-    ) -> PartialSum:
-        clients = sorted(self.pool.all()) if waits else self.pool.online()
-        key = key if self.aggregation.replayable else ""
+        `done` is the progress so far, with the group's model as `params`. The task ends before round `end`.
+        """
+        members = len(self.pool.all())
+        rounds = min(self.every or 1, end - number)
+        this = Round(number, None, None, Cohort(self, members, members, 1, end), members)
+        this.include(done["below"])
+        if self.every is None:
+            total = self._ask_clients(done["params"], this, training)
+        else:
+            request = {
+                "first": number,
+                "rounds": rounds,
+                "kinds": self.aggregation.entries.kinds,
+                "training": training,
+            }
+            total = self._runner.delegate(this, self.aggregation, done["params"], self._deadlines, **request)
+        params = total.next_model()
+        weight = total.count if self.is_robust else total.samples  # a bad client may claim any size
+        return {
+            "key": done["key"],
+            "rounds": done["rounds"] + rounds,
+            "params": params,
+            "weight": weight or done["weight"],
+            "below": this.record(),
+        }
+
+    def _ask_clients(self, params: Any, this: Round, training: Mapping[str, Any]) -> PartialSum:
+        """Let this group's clients train a model. Return their sum, which is empty if too few are there."""
         try:
-            (total,) = self.aggregation.collect([(params, clients)], this, key=key, waits=waits, **training)
+            return self._runner.train_or_skip(this, params, **training)
         except TooFewClientsError as error:
             if not self.pool.away():
                 raise
             self.logger.warning("round %d continues without this group: %s", this.shown, error)
-            total = self.aggregation.collect([(params, ())], this)[0]
-        if not total.count:
             this.lost |= self.pool.away()
-        return total
+            return self.aggregation.collect([(params, ())], this)[0]
 
     def state_dict(self) -> dict[str, Any]:
         return {**self.aggregation.state_dict(), "upwards": self.upwards.state_dict(), "done": self.done}
@@ -177,16 +199,23 @@ class Root(Coordinator):
     asks_only_pools = True
 
     def __init__(
-        self, every: int = 1, upper_updates: Sequence[Any] = (), optimizer: Any = None, **options: Any
+        self,
+        every: int = 1,
+        upper_updates: Sequence[Any] = (),
+        optimizer: Any = None,
+        deadlines: int = 1,
+        **options: Any,
     ) -> None:
         """
         Args:
             every: the clients' rounds between two merges of this role.
             upper_updates: the steps between the aggregators and this role.
+            deadlines: the time limit for an aggregator, as a multiple of `deadline_s`.
             options: see `Coordinator`.
         """
         super().__init__(**options)
         self.every = every
+        self._deadlines = deadlines
         self.upper = Aggregation(
             self, ClientPool(self, AGGREGATOR), updates=upper_updates, optimizer=optimizer
         )
@@ -198,18 +227,17 @@ class Root(Coordinator):
     def train_round(self, this: Round) -> None:
         first, rounds = this.number, min(self.every, this.cohort.rounds - this.number)
         this.number += rounds - 1
-        if not self._waits:
+        if not self.runner.available(self.upper.pool):
             self.upper.pool.wait_for(1)
-        total = _ask_aggregators(
+        total = self.runner.delegate(
+            this,
             self.upper,
             self.model(),
-            this,
+            self._deadlines,
             first=first,
             rounds=rounds,
             kinds=self.aggregation.entries.kinds,
             training={"num_epochs": self.epochs, **self.algorithm.options()},
-            key=self.next_key(),
-            waits=self._waits,
         )
         self.model().set_params(total.next_model())
 
@@ -251,7 +279,6 @@ class Hierarchy(Architecture):
     reasons = {
         "server-algorithm": "it needs the answers of all clients at one server",
         "noise": "the aggregators see and hand out models before the server could add noise",
-        "per-round": "each aggregator asks all of its clients",
         "script": "only a single server leads scripts",
     }
 
@@ -266,14 +293,24 @@ class Hierarchy(Architecture):
 
     def build(self, setup: Setup) -> dict[str, Any]:
         updates, merger = setup.options.get("updates", ()), setup.options.get("merger")
-        secure = (steps := Pipeline(updates)).secure
-        if merger is not None and (secure or steps.scattered):
-            raise ValueError(
-                "a robust merger compares whole updates, which secure-sum or random-k hides; use fedavg"
-            )
-        least = max(least_models(merger), secure.threshold if secure else 1)
-        groups, upper = self._groups(setup.clients, least), [] if secure else _compression(updates)
-        lowest = setup.role(EdgeAggregator, updates=updates or None, merger=merger, at_least=least)
+        steps = Pipeline(updates)
+        secure = steps.secure is not None
+        least = max(least_models(merger), steps.secure.threshold if steps.secure else 1)
+        participation = Participation.from_options(setup.options)
+        groups = self._groups(setup.clients, least, participation)
+        upper = [] if secure else _compression(updates)
+        counts = [each for each in (participation.enough, participation.at_least) if isinstance(each, int)]
+        least = max([least, *counts])  # on real devices, the hub checks the size of each group
+        shared = participation.options() or None
+
+        def deadlines_above(height: int) -> int | None:
+            if participation.deadline_s is None:
+                return None
+            return _deadlines_for(self._rounds_per_merge(height), height, secure=secure)
+
+        lowest = setup.role(
+            EdgeAggregator, updates=updates or None, merger=merger, at_least=least, participation=shared
+        )
         roles = dict.fromkeys(groups, lowest)
         rules = {name: {"client": f"{pattern}/trainer"} for name, pattern in groups.items()}
         level, parents = list(groups), dict[str, str]()
@@ -281,11 +318,21 @@ class Hierarchy(Architecture):
             below, level = level, [f"level{height + 1}-aggregator{i + 1}" for i in range(count)]
             for i, name in enumerate(level):
                 members = below[len(below) * i // count : len(below) * (i + 1) // count]
-                roles[name] = setup.role(EdgeAggregator, every=self._rounds_per_merge(height), updates=upper)
+                roles[name] = setup.role(
+                    EdgeAggregator,
+                    every=self._rounds_per_merge(height),
+                    updates=upper,
+                    participation=shared,
+                    deadlines=deadlines_above(height),
+                )
                 rules[name] = {AGGREGATOR: "|".join(members)}
                 parents |= dict.fromkeys(members, name)
         root = setup.coordinator(
-            Root, every=self._rounds_per_merge(), upper_updates=upper or None, merger=None
+            Root,
+            every=self._rounds_per_merge(),
+            upper_updates=upper or None,
+            merger=None,
+            deadlines=deadlines_above(len(self._counts(setup.clients))),
         )
         return {
             "profiles": [{"name": name} for name in ("server", *roles)],
@@ -307,6 +354,10 @@ class Hierarchy(Architecture):
     def describe(self, setup: Setup) -> str:
         counts, every = self._counts(setup.clients), self._rounds_per_merge()
         levels = ", then ".join([counted(counts[0], "aggregator"), *map(str, counts[1:])])
+        if setup.per_round is not None:
+            levels += (
+                ", each of the lowest with its own cohort" if counts[1:] else ", each with its own cohort"
+            )
         return f"{levels}; the server merges " + ("in each round" if every == 1 else f"every {every} rounds")
 
     def _rounds_per_merge(self, height: int | None = None) -> int:
@@ -330,7 +381,7 @@ class Hierarchy(Architecture):
             most = count
         return counts
 
-    def _groups(self, clients: ClientNames, least: int) -> dict[str, str]:
+    def _groups(self, clients: ClientNames, least: int, participation: Participation) -> dict[str, str]:
         """Return the pattern of each lowest aggregator's clients. Each needs at `least` so many."""
         count = self._counts(clients)[0]
         if isinstance(self.aggregators, Mapping):
@@ -354,6 +405,8 @@ class Hierarchy(Architecture):
                 f"a group has {counted(smallest, 'client')}, and the run's merger or secure sums need "
                 f"{least}; use fewer 'aggregators'"
             )
+        if clients.names is not None:
+            participation.require_possible(smallest, least, "a group")
         return patterns
 
 

@@ -30,21 +30,23 @@ class LocalObserver(Observer):
 class Local(Architecture):
     """Clients that share nothing."""
 
-    supports = frozenset({"records"})
+    supports = frozenset({"records", "deadline"})
     reasons = {
         **dict.fromkeys(FEATURES.keys() - supports, "no client uses the updates of another"),
         "per-round": "each client trains in each round",
+        **dict.fromkeys(("quorum", "wait-for-lost"), "no client waits for another"),
         "script": "only a server leads scripts",
     }
 
     def build(self, setup: Setup) -> dict[str, Any]:
         if "baselines" in setup.options:
             raise option_error("baselines", "needs a model that the clients train together; remove it")
+        at_least = 1 if "deadline_s" in setup.options else None
         return {
             "profiles": [{"name": "observer"}],
             "roles": {
                 ClientNames.ALL: {"trainer": setup.trainer("observer")},
-                "observer": {"coordinator": LocalObserver.configured(setup)},
+                "observer": {"coordinator": LocalObserver.configured(setup, at_least=at_least)},
             },
             "relationship_rules": {"observer": {"client": f"{ClientNames.ALL}/trainer"}},
         }

@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, ClassVar
 
 from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
 from roleml.core.role.elements import Element
-from roleml.core.role.types import Message
 from roleml.library.architectures.coordinator import Coordinator
 from roleml.library.architectures.setup import Setup
 from roleml.library.models.arrays import as_array, is_numeric, named
 from roleml.library.peers.consensus import spread
 from roleml.library.rounds.aggregation import Aggregation
-from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, of_part, summary
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.stopping import Best, Progress
@@ -24,6 +23,16 @@ from roleml.library.rounds.stopping import Best, Progress
 #: the largest number of own models that are tested on the observer's data: in a round, and for the result
 SAMPLE, LAST_SAMPLE = 32, 100
 _AT_CLIENTS = f"{CLIENTS}test_"
+
+
+def _shapes_of(params: Any) -> dict[str, tuple[int, ...]]:
+    """Return the shape of each entry of a model's parameters, by name."""
+    return {name: tuple(getattr(value, "shape", ())) for name, value in named(params).items()}
+
+
+def _has_shapes(params: Any, shapes: Mapping[str, tuple[int, ...]]) -> bool:
+    """Return True if a model's parameters have all of these names, each with its shape."""
+    return shapes.items() <= _shapes_of(params).items()
 
 
 class OwnModels(dict[RoleInstanceID, Any]):
@@ -50,6 +59,11 @@ class Observer(Coordinator):
     scores_own_models: ClassVar[bool] = False
     """True if metrics such as `accuracy` are those of the own models, and not of their mean."""
 
+    has_equal_shapes: ClassVar[bool] = True
+    """False if the clients' models differ in their shapes, as in distillation. Each client then tests its own
+    model, there is no `distance`, and `model` becomes the mean of only those models that have its shapes.
+    """
+
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
         self.__means = Aggregation(self, weighted=False)
@@ -63,7 +77,14 @@ class Observer(Coordinator):
     @classmethod
     def configured(cls, setup: Setup, **options: Any) -> dict[str, Any]:
         """Work like `Setup.coordinator`. The run also saves the own models, as `own-models.npz`."""
+        metric = setup.options.get("metric")
+        if metric and not cls.has_equal_shapes:
+            options = {"metric": CLIENTS + metric.removeprefix(CLIENTS), "evaluate_every": 1, **options}
         role = setup.coordinator(cls, **options)
+        if not cls.has_equal_shapes:
+            if "records" in setup.uses:
+                raise ValueError("only the clients can test its models, and 'of: records' forbids that")
+            role["impl"] = {"model": role["impl"]["model"]}
         writer = "roleml.library.recorder.model_file.write_npz"
         role["impl"]["models"] = {"serializer": writer, "serializer_destination": "$run/own-models.npz"}
         return role
@@ -86,15 +107,30 @@ class Observer(Coordinator):
         self.__use(self._progress.rounds_done - 1)
 
     def _test(self, this: Round) -> None:
-        total = self.__means.begin(self.model(), this.number)
-        sent = Message({}, {"update": total.round.sent})
-        total.round.asked.update(self.models())
-        for client, params in self.models().items():
-            total.add(Answer(client, sent, {"update": params, "data_size": 1}))
-        self.model().set_params(total.next_model())
+        shapes = _shapes_of(self.aggregation.entries.trained(named(self.first_params)))
+        fitting = {client: params for client, params in self.models().items() if _has_shapes(params, shapes)}
+        if self.has_equal_shapes and len(fitting) < len(self.models()):
+            raise ValueError(
+                f"the model of {min(self.models().keys() - fitting.keys())} has other shapes than the run's; "
+                f"write 'has_equal_shapes = False' in {type(self).__name__}"
+            )
+        if self.models() and not fitting:
+            warn_once(self.logger, "no client has the shapes of the run's model, so use only own-models.npz")
+        self.model().set_params(self.__means.average(self.model(), fitting, number=this.number))
         super()._test(this)
-        if self.models():
+        if self.models() and self.has_equal_shapes:
             this.result = {**(this.result or {}), DISTANCE: self.__distance()}
+
+    def _snapshot_models(self) -> Callable[[], None]:
+        load_mean = super()._snapshot_models()
+        own_models = dict(self.models())
+
+        def load() -> None:
+            load_mean()
+            self.models().clear()
+            self.models().update(own_models)
+
+        return load
 
     def _tell(self, this: Round) -> None:
         assert self._progress is not None
@@ -125,18 +161,20 @@ class Observer(Coordinator):
             self.models().update(current)
 
     def _scored_models(self) -> OwnModels | None:
-        return self.models() if self.scores_own_models else None
+        return self.models() if self.scores_own_models or not self.has_equal_shapes else None
 
     def _test_chosen(self, progress: Progress) -> dict[str, Any]:
         if progress.best is not None:
             self.__use(progress.best.round)
         tested = super()._test_chosen(progress)
-        if self.scores_own_models or not self.models():
+        if self._scored_models() is not None or not self.models():
             return tested
         if self.dataset.implemented:
             found = self.__of_own_models(LAST_SAMPLE, self.dataset())
         elif any(name.startswith(CLIENTS) for name in tested):
-            at_clients = self._round_tests.at_clients(self.model(), "test", goal=self.goal, own=self.models())
+            at_clients = self._round_tests.at_clients(
+                self.model(), "test", goal=self.goal, timeout_s=self._test_timeout_s(), own=self.models()
+            )
             found = {name.removeprefix(_AT_CLIENTS): each for name, each in at_clients.items()}
         else:
             return tested

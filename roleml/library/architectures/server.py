@@ -35,10 +35,12 @@ class Server(Architecture):
 
 
 def aggregator_role(merger: Any = None, optimizer: Any = None) -> dict[str, Any]:
-    """Return the role `aggregator` for a robust merger, a server optimiser, or neither."""
+    """Return the role `aggregator` for a robust merger, a server optimiser, both or neither."""
     if isinstance(merger, Mapping):
         merger = {"class": merger["type"], "constructor_args": merger["options"]}
+    role: dict[str, Any] = {"class": "weighted-aggregator", "impl": {"merger": "weighted-average"}}
     if merger is not None:
-        return {"class": "aggregator", "impl": {"merger": merger}}
-    mean = {"class": "weighted-aggregator", "impl": {"merger": "weighted-average"}}
-    return mean if optimizer is None else {**mean, "options": {"optimizer": optimizer}}
+        role = {"class": "aggregator", "impl": {"merger": merger}}
+    if optimizer is not None:
+        role["options"] = {"optimizer": optimizer}
+    return role

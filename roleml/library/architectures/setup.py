@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -34,9 +35,32 @@ class Setup:
     pooled_role: Mapping[str, Any] | None
     """A trainer with the data of all clients. None on standing devices."""
 
-    def trainer(self, *callers: str) -> Config:
-        """Return the role `trainer` of each client, which these actors may call."""
-        return {**self.client_role, "callers": callers[0] if len(callers) == 1 else list(callers)}
+    def trainer(
+        self, *callers: str, role_class: type | str | None = None, model_args: Mapping[str, Any] | None = None
+    ) -> Config:
+        """Return the configuration of the clients' role `trainer`, with their model and data.
+
+        Args:
+            callers: the actors that may call the trainer.
+            role_class: a subclass of `EpochTrainer` to use instead, such as one with further tasks.
+            model_args: arguments of the model's class that replace those of the run, such as its width.
+
+        Raises:
+            ValueError: `role_class` would replace a trainer that runs a script, or adds noise for records.
+        """
+        role = {**self.client_role, "callers": callers[0] if len(callers) == 1 else list(callers)}
+        if role_class is not None:
+            if self.uses & {"records", "script"}:
+                raise ValueError("its own trainer cannot replace that of 'script' or 'of: records'")
+            role["class"] = self.role(role_class)["class"]
+        if model_args:
+            model = copy.deepcopy(role["impl"]["model"])
+            arguments = model.setdefault("constructor_args", {})
+            if model["class"] in ("torch-module", "estimator"):  # these wrap the user's class
+                arguments = arguments.setdefault("arguments", {})
+            arguments.update(as_plain(dict(model_args)))
+            role["impl"] = {**role["impl"], "model": model}
+        return role
 
     def coordinator(self, role_class: type | str, **options: Any) -> Config:
         """Return the role `coordinator`. `options` are added to those of the run, and None removes one."""

@@ -28,6 +28,7 @@ from roleml.library.mergers.server import (
 from roleml.library.models.entries import Entries
 from roleml.library.models.parameters import has_nan
 from roleml.library.rounds.answers import messages_for
+from roleml.library.rounds.merger_rules import merger_conflict
 from roleml.library.updates.merger import UnpackingMerger
 from roleml.library.updates.pipeline import Pipeline
 from roleml.shared.collections.merger import DictKeyValueMerger, as_kv_merger
@@ -42,12 +43,7 @@ MERGER_HINT = (
 
 def objection_to_sum(merger: type) -> str:
     """Return why a merger cannot work with the sum of the models, or an empty string if it can."""
-    if declared(merger, "is_plain_mean"):
-        return ""
-    return (
-        f"the merger {merger.__name__} needs single updates, which 'secure-sum' hides; use 'average' or "
-        "'weighted-average'"
-    )
+    return merger_conflict(merger, secure=True)
 
 
 def _is_divisible(merger: object) -> TypeGuard[RoundMerger[Any]]:
@@ -165,18 +161,9 @@ class CollectiveAggregator(Role):
         merger = self._merger = self.make_merger(self._weights)
         if _is_divisible(merger):
             self.__optimizer, merger = self.__optimizer or merger.optimizer, merger.mean
-        if mean:
-            self.require(
-                isinstance(merger, ArrayDictAverager | WeightedArrayDictAverager),
-                f"noise protects clients in a mean, and {self.id} merges with {type(merger).__name__}; use "
-                "the merger 'average'",
-            )
+        conflict = merger_conflict(type(merger), private=mean, scattered=scattered)
+        self.require(not conflict, conflict)
         if isinstance(merger, RobustMerger):
-            self.require(
-                not scattered,
-                f"each client sends other numbers of the model, which the merger {type(merger).__name__} of "
-                f"{self.id} cannot compare; use the merger 'average', or steps without 'random-k'",
-            )
             merger.untrained = self.__untrained
         return None
 
@@ -239,7 +226,8 @@ class CollectiveAggregator(Role):
         own = not declared(self, "accepts_mean")
         own |= getattr(self._merger, "weights", self._weights) is not self._weights
         self.require(not own, f"{self.id} has its own 'add' or weights, for updates that 'secure-sum' hides")
-        self.require(not (text := objection_to_sum(type(self._merger))), text)
+        conflict = objection_to_sum(type(self._merger))
+        self.require(not conflict, conflict)
         return self.max_weight if isinstance(self._merger, WeightedArrayDictAverager) else None
 
     @Service(expand=True)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import copy
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 from typing import Any, Literal
 
 from roleml.core.context import RoleInstanceID
@@ -13,25 +14,23 @@ from roleml.core.role.channels import Task
 from roleml.core.role.exceptions import CallerError
 from roleml.library.algorithms.registry import has_own_travelling
 from roleml.library.compat import declared
-from roleml.library.federated.compat import Neighbours, guess_mode
-from roleml.library.federated.sampling import select_clients
+from roleml.library.federated.compat import AggregateProtocol, guess_mode
 from roleml.library.federated.schedules import Schedule, ScheduledNumber
+from roleml.library.federated.server_roles import ServerRoles
 from roleml.library.models.parameters import views_of
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.coordinating import BaseCoordinator
 from roleml.library.rounds.deadline import RoundDeadline
-from roleml.library.rounds.late_answers import LateAnswers
 from roleml.library.rounds.metrics import Mode
-from roleml.library.rounds.partial_sum import PartialSum
+from roleml.library.rounds.participation import require_count_or_share, why_clients_may_be_late
 from roleml.library.rounds.pool import ClientPool
-from roleml.library.rounds.quorum import Quorum
 from roleml.library.rounds.round import Round, sizes
 from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.updates.step import Cohort
 from roleml.shared.errors import option_error
 
-#: the task of the clients
-TRAIN = "train2"
+#: the longest wait for the first contact with a client, in rounds that do not wait for all clients
+FIRST_CONTACT_S = 5.0
 
 
 class FLCoordinator(BaseCoordinator):
@@ -118,9 +117,8 @@ class FLCoordinator(BaseCoordinator):
         Raises:
             ValueError: an option is invalid, or requires another one.
         """
-        for name, value in (("enough", enough), ("at_least", at_least)):
-            if not value > 0 or (isinstance(value, float) and value > 1):
-                raise option_error(name, f"is {value}; write a number of clients, or a share such as 0.8")
+        require_count_or_share("enough", enough)
+        require_count_or_share("at_least", at_least)
         if not 0 <= late_weight <= 1:
             raise option_error("late_weight", f"is {late_weight}; write a number from 0 to 1")
         if sampling not in ("fixed", "poisson"):
@@ -132,7 +130,8 @@ class FLCoordinator(BaseCoordinator):
         self.deadline = RoundDeadline(deadline_s)
         self.late_weight = late_weight
         self.__is_initialised = True
-        self.__roles = Neighbours(self)
+        self.__roles = ServerRoles(self)
+        self.__older_protocol = AggregateProtocol(self.__roles)
         pool = ClientPool(self, adapt=self.__roles.with_tied)
         merging = Aggregation(
             self, pool, algorithm=algorithm, updates=updates, late_answers=bool(late_weight)
@@ -141,17 +140,13 @@ class FLCoordinator(BaseCoordinator):
         super().__init__(
             merging, goal, rounds, evaluate_every, scores, test_at_clients, wait_for_lost, baselines
         )
-        #: the calls of the current or last round
-        self._answers = self._clients.calls(TRAIN)
 
     @staticmethod
     def why_single_clients(options: Mapping[str, Any], elements: Mapping[str, Any]) -> str:
         """Return why these options need clients that are actors, or an empty string."""
         if has_own_travelling(options.get("algorithm")):  # clients that share a model do not keep its weights
             return "has an algorithm that may send only a part of the model in later rounds"
-        usual = {"enough": 1.0, "deadline_s": None, "late_weight": 0.0}
-        given = (name for name, value in usual.items() if repr(options.get(name, value)) != repr(value))
-        return next((f"has the option {name!r}, for which single clients may be late" for name in given), "")
+        return why_clients_may_be_late(options)
 
     def attach(self, name: str, base: RoleHost) -> None:
         if not self.__is_initialised:  # a subclass may omit super().__init__()
@@ -194,27 +189,36 @@ class FLCoordinator(BaseCoordinator):
             this, reason = self._new_round(progress.rounds_done, clients, rounds)
             if reason is not None:
                 return reason
-            key, began_s = self.__key(progress), time.perf_counter()
-            with self.__roles.or_aggregate(this, self._merging, key):
-                self._round(this, key)
+            began_s = time.perf_counter()
+            self._round_runner.deadline = self.deadline  # a subclass may replace it
+            self._round_runner.begin_round(this.number, self._round_key(this.number), waits=self._waits)
+            self._round(this)
             this.seconds = time.perf_counter() - began_s
             return this
 
         return self._run_rounds(rounds, train)
 
-    def _round(self, this: Round, key: str) -> None:
+    def _round(self, this: Round) -> None:
         """Let clients train the model, and make the next model from their updates."""
         total = self._merging.sum_for(this, aggregator=self.__roles)
         if self.__keeps_nothing() and (own := views_of(self.model())) is not None:
             this.params = self._merging.entries.sent(own)  # the model stays as it is until the round ends
             this.sent = self._merging.sent(own)
-        with self.__quorum(total, key).waiting() as quorum:
-            while not quorum.reached:
-                clients = select_clients(self.__roles, quorum, waits=self._waits)
-                options = self.__roles.options_for(clients, this)
-                for answer in quorum.ask(clients, total.requests(options)):
-                    total.add(answer)
-                    del answer  # with its update, before the next one is decoded
+        runner = self._round_runner
+        waits_for_all = not self.deadline.limited and this.enough >= this.cohort.wanted
+        self.__roles.versions.timeout_s = None if waits_for_all else FIRST_CONTACT_S
+        with runner.new_quorum(total, self.late_weight).waiting() as quorum:
+            select = partial(runner.select, self.__roles.select, quorum)
+            cohort = select()
+            # The older protocol waits for all clients, so other rounds need not wait for a first contact.
+            if self.__needs_older_protocol(cohort if waits_for_all else (), len(cohort)):
+                self.__older_protocol.run_round(this, cohort, self._merging, runner.next_key())
+                return
+            try:
+                runner.reach_quorum(quorum, cohort, select, partial(self.__roles.options_for, this=this))
+            finally:
+                if this.failed and not waits_for_all:  # refuse the options if these clients lack `train2`
+                    self.__needs_older_protocol(this.failed, len(cohort))
         known = self._merging.expect(self._clients.all(), self.__left_out())
         self.model().set_params(total.next_model(known))
 
@@ -223,19 +227,20 @@ class FLCoordinator(BaseCoordinator):
         acts = declared(self._merging.algorithm, "acts_at_server") or self._merging.updates
         return not (acts or self.late_weight or self.__roles.optimizes or self.__roles.only_aggregates)
 
-    def __key(self, progress: Progress) -> str:
-        """Return the key of a round's tasks, with which a restarted server gets the stored answers."""
-        is_stored = self.keeps_checkpoints and self._merging.replayable
-        return f"{progress.run}/{progress.rounds_done}" if is_stored else ""
+    def __needs_older_protocol(self, clients: Collection[RoleInstanceID], cohort_size: int) -> bool:
+        """Return True if the aggregator or one of these clients only works with the task `aggregate`.
 
-    def __quorum(self, total: PartialSum, key: str) -> Quorum:
-        late = LateAnswers(self._answers, self.late_weight, self.deadline)
-        self._answers = self._clients.calls(TRAIN, key=key, waits=self._waits)
-        return Quorum(total, self._clients, self._answers, late, self.deadline)
+        Raises:
+            CallerError: that is so, and this role has an option that the older protocol lacks.
+        """
+        reason = self.__roles.why_aggregate(clients)
+        if reason is not None:
+            self.__older_protocol.refuse_newer_options(cohort_size, reason)
+        return reason is not None
 
     def _new_round(self, number: int, clients: Schedule, rounds: int) -> tuple[Round, str | None]:
         """Prepare a round. Also return the reason if a step for updates ends the run before it."""
-        busy = self._answers.missing.keys() | self.__left_out()
+        busy = self._round_runner.calls.missing.keys() | self.__left_out()
         selected, wanted, known = self.__roles.preselect(
             clients(number), len(self._clients.all()), busy, by_default=clients is self.clients
         )
@@ -259,22 +264,16 @@ class FLCoordinator(BaseCoordinator):
         """
         poisson = self.sampling == "poisson"
         wanted, enough, at_least = sizes(clients, self.enough, self.at_least, known, poisson=poisson)
-        if (secure := self.updates.secure) and (at_least := max(at_least, secure.threshold)) > enough:
+        if self.updates.secure:
+            at_least = max(at_least, self.updates.secure.threshold)
+        if at_least > enough:
             name = "enough" if enough < wanted else "clients"
             raise option_error(name, f"allows {enough} in a round, and 'secure-sum' needs {at_least} clients")
         return Cohort(self, known, wanted, at_least, rounds, clients if poisson else None), enough
 
-    def _evaluate(self, part: str | None = None) -> dict[str, Any]:
-        busy, timeout_s = self._answers.missing, self.deadline.seconds
-        return self._round_tests.at_clients(
-            self.model(), part, goal=self.goal, without=busy, timeout_s=timeout_s
-        )
-
-    def _cancel_open_calls(self) -> None:
-        self._answers.cancel()
-
     def _before_rounds(self) -> None:
         self.__roles.ask()
+        self._round_runner.deadline = self.deadline
         self._merging.change(self.algorithm, late_answers=bool(self.late_weight))  # a subclass may set them
         self._merging.describe(self.model())
         if self.dataset.implemented and self.algorithm.partial is True and not self.evaluate_every:

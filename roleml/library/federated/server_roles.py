@@ -7,21 +7,128 @@ from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
+from roleml.core.role.exceptions import CallerError, ChannelNotFoundError
+from roleml.core.role.types import Message
+from roleml.library.algorithms import Algorithm
+from roleml.library.federated.client_versions import ClientVersions
 from roleml.library.rounds.round import Round
+from roleml.shared.shares import share_of
 
 SELECTOR, CONFIGURATOR, AGGREGATOR = "client-selector", "configurator", "aggregator"
 
 
 class ServerRoles:
-    """The roles `client-selector`, `configurator` and `aggregator`. For a sum, this is its `Aggregator`."""
+    """The roles `client-selector`, `configurator` and `aggregator`. For a sum, this is its `Aggregator`.
+
+    A user's roles may have fewer channels and arguments than the library's, and get only those they have.
+    """
 
     def __init__(self, role: Role) -> None:
         self.role = role
         self.optimizes = False
+        #: the names of the arguments that channels accept; None if they accept any
+        self._accepted: dict[str, Collection[str] | None] = {}
+        #: why only the aggregator's task `aggregate` can be used; None if it merges models one by one
+        self._only_aggregate: str | None = None
+        self.versions = ClientVersions(role)
+
+    def ask(self) -> None:
+        """Ask the roles what they accept. Call this at the beginning of a run."""
+        self._only_aggregate, self.versions = None, ClientVersions(self.role)
+        for target, channel in (
+            (SELECTOR, "select-client"),
+            (CONFIGURATOR, "configure"),
+            (AGGREGATOR, "begin"),
+        ):
+            (found,) = self.role.base.parameters(self.role.name, [target], channel)
+            if target == AGGREGATOR and isinstance(found, ChannelNotFoundError):
+                self._only_aggregate = "the aggregator has no service 'begin'"
+            elif isinstance(found, Exception):
+                raise found
+            else:
+                # an aggregator must not ignore `mean`
+                self._accepted[channel] = (
+                    {*found, "mean"} if target == AGGREGATOR and found is not None else found
+                )
 
     def call(self, target: str, channel: str, args: Mapping[str, Any] | None = None, **payloads: Any) -> Any:
-        """Call a service of one of the roles."""
-        return self.role.call(target, channel, args, payloads)
+        """Call a service with the args that it accepts. An aggregator's missing service answers with no."""
+        if args and (names := self._accepted.get(channel)) is not None:
+            args = {name: value for name, value in args.items() if name in names}
+        try:
+            answer = self.role.call(target, channel, args, payloads)
+        except ChannelNotFoundError:
+            if channel not in ("optimizes", "merges-any-form", "terms-of-sums"):
+                raise
+            return False
+        if channel == "begin" and isinstance(answer, str):
+            self._only_aggregate = answer
+        return answer
+
+    @property
+    def only_aggregates(self) -> bool:
+        """True if the aggregator does not merge models one by one."""
+        return self._only_aggregate is not None
+
+    def why_aggregate(self, clients: Collection[RoleInstanceID]) -> str | None:
+        """Return why a round with these clients needs the task `aggregate`; None if it does not."""
+        if self._only_aggregate is not None:
+            return self._only_aggregate
+        client = self.versions.first_without_train2(clients)
+        return None if client is None else f"{client} has no task 'train2'"
+
+    def with_tied(self, messages: Mapping[RoleInstanceID, Message]) -> Mapping[RoleInstanceID, Message]:
+        """Return messages with a model as the clients understand them: see `ClientVersions.with_tied`."""
+        role: Any = self.role
+        tied = [name for name, kind in Algorithm.entries.of(role.algorithm).kinds.items() if kind == "tied"]
+        if not tied or not all("update" in message.payloads for message in messages.values()):
+            return messages
+        return self.versions.with_tied(messages, role.model(), tied)
+
+    def selects_by(self, argument: str) -> bool:
+        """Tell whether the selector has an argument."""
+        names = self._accepted.get("select-client")
+        return names is None or argument in names
+
+    @property
+    def decides_number(self) -> bool:
+        """True if the selector may select more or fewer clients than the coordinator wants."""
+        return self._accepted.get("select-client") is None or not self.selects_by("without")
+
+    def preselect(
+        self, wanted: Any, known: int, without: Collection[RoleInstanceID], *, by_default: bool
+    ) -> tuple[list[RoleInstanceID] | None, Any, int]:
+        """Let a selector that decides the number of clients do so. Also return `wanted` and `known` then."""
+        role: Any = self.role
+        if role.sampling == "poisson" or role.updates.private:
+            for name in ("without", "probability") if role.sampling == "poisson" else ("without",):
+                role.require(
+                    self.selects_by(name),
+                    f"{role.id} has 'sampling: poisson', or noise in 'updates'. It needs a selector that "
+                    f"selects clients as it is told; that of this actor lacks the argument {name!r}",
+                )
+        elif self.decides_number:
+            is_one_client = wanted == 1 and not isinstance(wanted, float)  # the share 1.0 is all clients
+            if by_default and is_one_client:
+                wanted = None
+            selected, wanted = self.select_first(wanted, known, without)
+            return selected, wanted, max(known, len(selected))
+        return None, wanted, known
+
+    def select_first(
+        self, wanted: int | float | None, known: int, without: Collection[RoleInstanceID]
+    ) -> tuple[list[RoleInstanceID], int]:
+        """Let a selector that decides the number of clients select them for a round.
+
+        Also return the number that the round counts on. It is the number of selected clients, unless others
+        were missing.
+        """
+        ratio = wanted if isinstance(wanted, float) else None
+        count = wanted if ratio is None else share_of(known, ratio)
+        exact = count if ratio is None or self._accepted.get("select-client") is None else None
+        clients = self.select({"ratio": ratio, "count": exact, "without": sorted(without)})
+        others_missing = len(clients) == known - len(without) < (count or 1)
+        return clients, int(count or 1) if others_missing else len(clients)
 
     def select(self, options: Mapping[str, Any]) -> list[RoleInstanceID]:
         """Let the selector select clients."""
@@ -41,6 +148,8 @@ class ServerRoles:
 
     def begin(self, options: Mapping[str, Any]) -> None:
         """Let the aggregator begin to merge models."""
+        if self.only_aggregates:
+            return
         self.call(AGGREGATOR, "begin", options)
         self.optimizes = bool(self.call(AGGREGATOR, "optimizes"))
 
@@ -55,7 +164,12 @@ class ServerRoles:
 
     def weighting(self) -> float | None:
         """Return the largest weight of a client in a secure sum, or None if all clients count the same."""
-        found: float | None = self.call(AGGREGATOR, "weighting")
+        text = "'secure-sum' needs one of the library's aggregators, which can merge a sum"
+        self.role.require(self._only_aggregate is None, f"{text}, and {self._only_aggregate}")
+        try:
+            found: float | None = self.call(AGGREGATOR, "weighting")
+        except ChannelNotFoundError as error:
+            raise CallerError(text) from error
         return found
 
     def add_mean(self, clients: Collection[RoleInstanceID], update: Any) -> None:

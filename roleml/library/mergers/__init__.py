@@ -10,7 +10,15 @@ from roleml.exports import export_lazily
 
 if TYPE_CHECKING:
     from roleml.library.mergers.numpy import ArrayDictAverager, ArrayDictCumulator, WeightedArrayDictAverager
-    from roleml.library.mergers.robust import CoordinateMedian, Krum, MultiKrum, RobustMerger, TrimmedMean
+    from roleml.library.mergers.robust import (
+        CoordinateMedian,
+        Krum,
+        MultiKrum,
+        RobustMerger,
+        TrimmedMean,
+        least_models,
+        merger_factory,
+    )
     from roleml.library.mergers.server import FedAdagrad, FedAdam, FedAvgM, FedYogi, ServerOptimizer
     from roleml.library.mergers.torch import (
         TorchStateDictAverager,
@@ -44,7 +52,9 @@ __all__ = [
     "ValueMerger",
     "WeightedArrayDictAverager",
     "WeightedTorchStateDictAverager",
+    "least_models",
     "make_kv_merger",
+    "merger_factory",
 ]
 
 export_lazily(__name__)

@@ -215,7 +215,7 @@ class Krum(MultiKrum):
 
     merges_only_models = True
 
-    def __init__(self, f: int) -> None:
+    def __init__(self, f: int = 1) -> None:
         super().__init__(f, 1)
 
 
@@ -230,7 +230,12 @@ def least_models(spec: Any) -> int:
     """Return the number of models from which the merger of an option tolerates a bad one; 1 for the mean."""
     if (make := merger_factory(spec)) is None:
         return 1
-    if isinstance(merger := make(), TrimmedMean) and merger.beta:
+    return models_needed_by(make())
+
+
+def models_needed_by(merger: object) -> int:
+    """Return the number of models from which a robust merger tolerates a bad one."""
+    if isinstance(merger, TrimmedMean) and merger.beta:
         return _least_for_trimming(merger.beta)
     return merger.least if isinstance(merger, MultiKrum) else 3
 

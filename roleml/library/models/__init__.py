@@ -11,6 +11,7 @@ from roleml.exports import export_lazily
 if TYPE_CHECKING:
     from roleml.library.models.bases import GradientsOperableModel, TestableModel, TrainableModel
     from roleml.library.models.entries import Entries
+    from roleml.library.models.parameters import validate_update
     from roleml.library.models.sklearn import MLPClassifierModel
     from roleml.library.models.torch.base import SimpleTorchModel
     from roleml.library.models.torch.classification import SimpleTorchXYModel
@@ -23,6 +24,7 @@ __all__ = [
     "SimpleTorchXYModel",
     "TestableModel",
     "TrainableModel",
+    "validate_update",
 ]
 
 export_lazily(__name__)

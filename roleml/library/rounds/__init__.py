@@ -15,24 +15,32 @@ from roleml.exports import export_lazily
 
 if TYPE_CHECKING:
     from roleml.library.rounds.aggregation import Aggregation
-    from roleml.library.rounds.answers import Answer, Answers
+    from roleml.library.rounds.answers import Answer, Answers, messages_for
     from roleml.library.rounds.local_training import LocalTrainer, Request
     from roleml.library.rounds.partial_sum import PartialSum
+    from roleml.library.rounds.participation import Participation, answers_needed
     from roleml.library.rounds.pool import ClientPool
+    from roleml.library.rounds.quorum import AnswerCount
     from roleml.library.rounds.round import Round
+    from roleml.library.rounds.runner import RoundRunner
     from roleml.library.secure.messages import ForgeryError, TooFewClientsError
 
 __all__ = [
     "Aggregation",
     "Answer",
+    "AnswerCount",
     "Answers",
     "ClientPool",
     "ForgeryError",
     "LocalTrainer",
     "PartialSum",
+    "Participation",
     "Request",
     "Round",
+    "RoundRunner",
     "TooFewClientsError",
+    "answers_needed",
+    "messages_for",
 ]
 
 export_lazily(__name__)

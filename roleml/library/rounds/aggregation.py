@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.library.algorithms import Algorithm, make_algorithm, saved_state
-from roleml.library.compat import declared
+from roleml.library.mergers.robust import MultiKrum, RobustMerger, models_needed_by
 from roleml.library.mergers.server import ServerOptimizer, make_optimizer
 from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.masked_sum import MaskedSum
+from roleml.library.rounds.merger_rules import conflict_with_steps
 from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.runner import RoundRunner
 from roleml.library.rounds.secure_sums import SecureSums
 from roleml.library.rounds.server_step import ServerStep
 from roleml.library.updates.pipeline import Pipeline
@@ -101,8 +102,32 @@ class Aggregation(ServerStep):
                 f"is {name}, which needs a state of each client that 'secure-sum' would not "
                 "hide; use fedavg or fedprox",
             )
-        if self._merger is not None and (updates.private or updates.secure or updates.scattered):
-            raise ValueError(f"the steps {updates.names} need a mean; remove them, or remove 'merger'")
+        if self._merger is not None:
+            cls = getattr(self._merger, "func", self._merger)
+            if not (isinstance(cls, type) and issubclass(cls, RobustMerger)):
+                cls = RobustMerger  # any other merger gets single updates without weights, too
+            conflict = conflict_with_steps(cls, updates)
+            if conflict:
+                raise ValueError(conflict)
+
+    @property
+    def secure_threshold(self) -> int:
+        """The fewest clients in a secure sum, or 1 without secure aggregation."""
+        if self.updates.secure is None:
+            return 1
+        return self.updates.secure.threshold
+
+    def fewest_updates(self, *, robustly: bool = True) -> int:
+        """Return the number of updates that a secure sum needs, or a robust merger to tolerate a bad one.
+
+        Without `robustly`, a median may become the plain mean of one or two updates.
+        """
+        if self._merger is None:
+            return self.secure_threshold
+        merger = self._merger()
+        if robustly or isinstance(merger, MultiKrum):
+            return models_needed_by(merger)
+        return 1
 
     @property
     def replayable(self) -> bool:
@@ -149,34 +174,32 @@ class Aggregation(ServerStep):
         Raises:
             ValueError: a client is in two groups, or the groups would share the state of one server.
         """
-        if len(groups) > 1 and (self.optimizer is not None or declared(self.algorithm, "acts_at_server")):
-            raise ValueError(
-                "a server's optimiser or algorithm has the state of one model, and these are several groups; "
-                "give each group its own Aggregation"
-            )
-        least = self.updates.secure.threshold if self.updates.secure else 1
-        sums, members = [], {}
-        for params, clients in groups:
-            cohort = replace(this.cohort, wanted=max(len(clients), least), at_least=least)
-            sums.append(total := self.begin(params, this.number, cohort))
-            members[total] = list(clients)
-        if len({client for _, clients in groups for client in clients}) < sum(map(len, members.values())):
-            raise ValueError("a client is in two groups; give each client one model to train")
-        while members := {total: clients for total, clients in members.items() if len(clients) >= least}:
-            sum_of = {client: total for total, clients in members.items() for client in clients}
-            requests = (total.summable(total.requests(own, **options)) for total, own in members.items())
-            messages = {client: message for each in requests for client, message in each.items()}
-            for answer in self.pool.ask("train2", messages, key=key, waits=waits):
-                sum_of[answer.client].add(answer)
-            members = {  # a secure sum begins again without the clients that have left it
-                total: [each for each in clients if each not in {*total.round.lost, *total.round.failed}]
-                for total, clients in members.items()
-                if not total.complete()
-            }
-        for total in sums:
-            this.include(total.round.record())
-            this.first_error = this.first_error or total.round.first_error
-        return sums
+        runner = RoundRunner(self)
+        runner.begin_round(this.number, key, waits=waits)
+        return runner.train_groups(this, groups, **options)
+
+    def average(
+        self,
+        own: Any,
+        models: Mapping[RoleInstanceID, Any],
+        weights: Mapping[RoleInstanceID, float] | None = None,
+        number: int = 0,
+    ) -> Any:
+        """Return the weighted mean of some models' parameters, or the result of the robust merger.
+
+        Args:
+            own: a model or its parameters, whose names and shapes all `models` must have; others are logged
+                and left out. These parameters are the result if too few models remain for the merger.
+            models: the parameters to merge, by their owners.
+            weights: the weight of each owner; by default 1. Robust mergers ignore weights.
+            number: the round, counted from 0, for the log.
+        """
+        total = self.begin(own, number)
+        for owner, params in models.items():
+            total.add_model(owner, params, 1.0 if weights is None else weights[owner])
+        if total.count < self.fewest_updates():
+            total.discard_updates()
+        return total.next_model()
 
     def new_round(self, params: Any, number: int, cohort: Cohort, enough: int) -> Round:
         """Return the record of a round that begins with these parameters."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import queue
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from functools import partial
 from types import TracebackType
 from typing import Any, NamedTuple, TypeAlias
@@ -14,17 +14,17 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange
 from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.helpers import check_cancelled
-from roleml.core.role.types import Message, TaskInvocation
-from roleml.library.rounds.groups import GroupCall, Outcome, by_group
+from roleml.core.role.types import Message
+from roleml.library.rounds.backend import BatchCall, Invocation, backend_of
 from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.deadline import Deadline
-from roleml.shared.executors import Instant, waiting
+from roleml.shared.executors import waiting
 from roleml.shared.waiting import poll_s
 
 #: the pause before an unreachable client is called again
 ASK_AGAIN_S = 1.0
-#: A client that holds Python's lock misses its heartbeats, and is lost like a dead one. This takes longer
+#: A client that holds the GIL misses its heartbeats, and is lost like a dead one. This takes longer
 #: than the first time. A client that is lost so late in its task has the second time to return.
 MAYBE_BUSY_S, RETURN_S = 10.0, 60.0
 
@@ -63,11 +63,11 @@ class Answer(NamedTuple):
         return self.value
 
 
-_News: TypeAlias = "TaskInvocation | Outcome | GroupCall | MemberChange"
+_News: TypeAlias = "Invocation | BatchCall | MemberChange | None"
 
 
 class _Call(NamedTuple):
-    task: TaskInvocation | Outcome
+    task: Invocation
     message: Message
     since_s: float
 
@@ -110,6 +110,11 @@ class Answers:
         return {client: now - call.since_s for client, call in self._calls.items()}
 
     @property
+    def pending(self) -> Collection[RoleInstanceID]:
+        """A live view of the clients that have not answered yet. Unlike `missing`, it copies nothing."""
+        return self._calls.keys()
+
+    @property
     def absent(self) -> set[RoleInstanceID]:
         """The clients that were yielded as lost, and whose tasks may still be running."""
         return set(self._absent)
@@ -123,18 +128,8 @@ class Answers:
         back = {client: self._absent.pop(client) for client in messages if client in self._absent}
         self._calls |= back
         new = {client: message for client, message in messages.items() if client not in back}
-        tasks: Mapping[RoleInstanceID, TaskInvocation | Outcome]
-        for group, own in by_group(self._role, new).items():
-            if group is None:
-                on_result = Instant(self._put)
-                tasks = self._role.call_task_group(
-                    own, self._channel, message_map=own, on_result=on_result, key=self._key, wait=False
-                )
-            else:
-                tasks = GroupCall(self._role, group, partial(self._put, group)).begin(
-                    self._channel, own, self._key
-                )
-            self._calls |= {client: _Call(task, own[client], now) for client, task in tasks.items()}
+        tasks = backend_of(self._role).call(self._role, self._channel, new, self._key, self._put)
+        self._calls |= {client: _Call(task, new[client], now) for client, task in tasks.items()}
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Record a change that was reported to a member handler. May be called from any thread."""
@@ -143,6 +138,10 @@ class Answers:
 
     def _put(self, client: RoleInstanceID, news: _News) -> None:
         self._arrived.put((client, news, time.monotonic()))
+
+    def interrupt(self, client: RoleInstanceID) -> None:
+        """End the current or next `until` early, as there is news of a client. Any thread may call this."""
+        self._put(client, None)
 
     def lose(self, client: RoleInstanceID) -> None:
         """Stop waiting for a client, and cancel its task. May be called from any thread."""
@@ -171,9 +170,11 @@ class Answers:
                 self.ask(lost)
                 continue
             check_cancelled()  # if the waiting task is cancelled, so are the tasks that it has called
+            if news is None:
+                return
             if isinstance(news, str):
                 yield from self._take_change(client, news, at_s)
-            elif isinstance(news, GroupCall):
+            elif isinstance(news, BatchCall):
                 self._take_reply(news, at_s)
             else:
                 yield from self._take_outcome(client, news, at_s)
@@ -190,9 +191,9 @@ class Answers:
         """Return the clients whose return will be reported to `record`."""
         return set()
 
-    def _take_reply(self, call: GroupCall, at_s: float) -> None:
-        for outcome in call.read():
-            self._arrived.put((outcome.client, outcome, at_s))
+    def _take_reply(self, call: BatchCall, at_s: float) -> None:
+        for client, task in call.read():
+            self._arrived.put((client, task, at_s))
         if moved := call.take_moved():
             self.ask({client: self._calls[client].message for client in moved if client in self._calls})
 
@@ -217,9 +218,7 @@ class Answers:
         error = HandlerError(f"{client} was lost")
         return Answer(client, call.message, None, error, True, at_s - call.since_s)
 
-    def _take_outcome(
-        self, client: RoleInstanceID, task: TaskInvocation | Outcome, at_s: float
-    ) -> Iterator[Answer]:
+    def _take_outcome(self, client: RoleInstanceID, task: Invocation, at_s: float) -> Iterator[Answer]:
         calls = self._absent if client in self._absent else self._calls
         call = calls.get(client)
         if call is None or call.task is not task:  # the end of an earlier call of the same client
@@ -239,6 +238,12 @@ class Answers:
         if calls is self._calls or not lost:  # a loss is yielded once
             value = task.result() if error is None else None
             yield Answer(client, call.message, value, error, lost, at_s - call.since_s)
+
+    def cancel_client(self, client: RoleInstanceID) -> None:
+        """Cancel the task of one `pending` client, which then yields no answer."""
+        self._calls.pop(client).task.cancel()
+        self._lost.pop(client, None)
+        self._return_by_s.pop(client, None)
 
     def cancel_absent(self) -> None:
         """Cancel the calls of the `absent` clients."""

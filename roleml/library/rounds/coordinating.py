@@ -22,13 +22,16 @@ from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.baselines import Baselines
 from roleml.library.rounds.evaluation import Evaluation
 from roleml.library.rounds.metrics import CLIENTS, DETAILS, plain_name
+from roleml.library.rounds.participation import Participation
 from roleml.library.rounds.presence import CLIENT
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.runner import LONG_WAIT_S, RoundRunner
 from roleml.library.rounds.stopping import Best, Goal, Progress
 from roleml.library.rounds.stored_scores import Measurement, StoredScores
 from roleml.library.rounds.unmoved import UnmovedWeights
 from roleml.shared.added import Added
 from roleml.shared.errors import option_error
+from roleml.shared.waiting import is_clock_virtual
 
 
 class BaseCoordinator(Role):
@@ -61,6 +64,7 @@ class BaseCoordinator(Role):
         test_at_clients: bool,
         wait_for_lost: bool | None,
         baselines: Mapping[str, Any] | None,
+        participation: Participation | None = None,
     ) -> None:
         super().__init__()
         self.algorithm, self.updates, metric = aggregation.algorithm, aggregation.updates, goal.metric or ""
@@ -78,6 +82,8 @@ class BaseCoordinator(Role):
         if test_at_clients:
             BaseCoordinator.test_at_clients.put(self, True)
         self._clients, self._merging = aggregation.pool, aggregation
+        self._round_runner = RoundRunner(aggregation, participation)
+        self.__shortest_round_s: float | None = None
         self._round_tests = Evaluation(aggregation, scores)
         self.__baselines = None if baselines is None else Baselines(aggregation, scores, **baselines)
 
@@ -130,6 +136,12 @@ class BaseCoordinator(Role):
     def _waits(self) -> bool:
         return self.keeps_checkpoints if self.wait_for_lost is None else self.wait_for_lost
 
+    def _round_key(self, number: int) -> str:
+        """Return the key with which a restart replays the answers of a round, or "" without checkpoints."""
+        if not self.keeps_checkpoints or self._progress is None:
+            return ""
+        return f"{self._progress.run}/{number}"
+
     def _leave_best_so_far(self) -> dict[str, Any] | None:
         """See `leave_best_so_far`."""
         return (self._progress or self.__last).leave_best(self.model(), private=self.updates.private)
@@ -170,6 +182,8 @@ class BaseCoordinator(Role):
                 reason = this
                 self.require(progress.rounds_done, f"{self.id} cannot begin a run: {reason}")
                 break
+            self._round_runner.warn_of_long_wait(this)
+            self.__shortest_round_s = min(this.seconds, self.__shortest_round_s or this.seconds)
             self._round_tests.read_answers(this, progress)
             self.__renew_stored_scores(progress)
             self._test(this)
@@ -187,6 +201,7 @@ class BaseCoordinator(Role):
 
     def _cancel_open_calls(self) -> None:
         """Cancel the tasks that have outlasted their round."""
+        self._round_runner.calls.cancel()
 
     def _test(self, this: Round) -> None:
         """Test the model on the server's data, and every `evaluate_every` rounds also at the clients."""
@@ -205,7 +220,26 @@ class BaseCoordinator(Role):
         return self._round_tests.at_server(self.model(), dataset, part)
 
     def _evaluate(self, part: str | None = None) -> dict[str, Any]:
-        return self._round_tests.at_clients(self.model(), part, goal=self.goal, own=self._scored_models())
+        """Let the online clients test the model, except for stragglers that still train. Return metrics."""
+        return self._round_tests.at_clients(
+            self.model(),
+            part,
+            goal=self.goal,
+            without=self._round_runner.calls.missing,
+            timeout_s=self._test_timeout_s(),
+            own=self._scored_models(),
+        )
+
+    def _test_timeout_s(self) -> float | None:
+        """Return how long to wait for the clients' tests: until the rounds' deadline, if there is one.
+
+        On real machines, presence ends the wait for an absent client. A simulated outage may be invisible,
+        but on the virtual clock a test takes only the time to send the model, which is less than a round.
+        """
+        deadline_s = self._round_runner.deadline.seconds
+        if deadline_s is None and is_clock_virtual():
+            return max(LONG_WAIT_S, self.__shortest_round_s or 0.0)
+        return deadline_s
 
     def _scored_models(self) -> Mapping[RoleInstanceID, Any] | None:
         """Return the parameters that each client tests, if they are not those of `model`."""

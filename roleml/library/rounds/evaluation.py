@@ -23,6 +23,7 @@ from roleml.library.rounds.stopping import Goal, Progress, Tests
 from roleml.library.rounds.uncertainty import interval_of_accuracy, intervals_of
 from roleml.library.secure.means import means_of
 from roleml.library.secure.messages import TooFewClientsError
+from roleml.shared.deadline import Deadline
 
 
 class Measuring:
@@ -177,11 +178,13 @@ class Evaluation(Measuring):
         without: Collection[RoleInstanceID] = (),
         timeout_s: float | None = None,
         own: Mapping[RoleInstanceID, Any] | None = None,
+        meanwhile: Callable[[], object] | None = None,
     ) -> dict[str, Any]:
         """Let the online clients test a model. Return the means and the spread of their metrics.
 
         They use their data for validation if they have any, unless `part` is `test`. With `own`, each client
-        that has parameters there tests these instead.
+        that has parameters there tests these instead. The function `meanwhile` runs in place of a wait: only
+        the tests that have arrived when it returns count.
 
         Raises:
             ValueError: the updates have noise, which would not hide the tests.
@@ -198,4 +201,9 @@ class Evaluation(Measuring):
             }
         if sums:
             return self.of_sum(pool.ask("evaluate-for-sum", messages, timeout_s=timeout_s), sums, logger)
+        if meanwhile is not None:
+            with pool.calls("evaluate") as calls:
+                calls.ask(messages)
+                meanwhile()
+                return self.of_clients(calls.until(Deadline(0)), goal or Goal(), logger)
         return self.of_clients(pool.ask("evaluate", messages, timeout_s=timeout_s), goal or Goal(), logger)

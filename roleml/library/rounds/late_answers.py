@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from roleml.library.rounds.answers import Answers
 from roleml.library.rounds.deadline import RoundDeadline
+from roleml.library.rounds.grouped_sums import GroupedSums
 from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.round import Round
 from roleml.shared.deadline import Deadline
@@ -20,7 +21,7 @@ class LateAnswers:
     def __init__(self, previous: Answers, weight: float, deadline: RoundDeadline) -> None:
         self.open, self._weight, self._deadline = previous, weight, deadline
 
-    def add_to(self, total: PartialSum) -> None:
+    def add_to(self, total: PartialSum | GroupedSums) -> None:
         """Add the answers to the previous round that have arrived since."""
         for answer in self.open.until(Deadline(0)):
             if total.add(answer, late_weight=self._weight):

@@ -60,6 +60,8 @@ class MaskedSum(PartialSum):
         if self._is_complete:
             return True
         this = self.round
+        if self._drop_offline_clients() and self.count < max(this.cohort.at_least, self._secure.threshold):
+            return False  # the other receipts stay valid, since no secret has been shared yet
         answers = {client: dict(answer) for client, answer in this.answers.items()}
         receipts = {client: answer.pop("update") for client, answer in answers.items()}
         if not receipts:
@@ -73,6 +75,8 @@ class MaskedSum(PartialSum):
             self._record(error, this)
             self._updates.abandoned(replace(this.cohort, clients=sorted(receipts)))
             left_early = len(receipts) < self._secure.threshold and (this.lost or this.failed)
+            if error.lost and self._sums.deadline_s is not None:
+                self._attempts -= 1  # a run with a deadline expects dropouts
             if self._attempts == ATTEMPTS or not (error.lost or error.failed or left_early):
                 raise
             if (reason := self._updates.end(this.cohort)) is not None:
@@ -89,6 +93,18 @@ class MaskedSum(PartialSum):
                 self._step.leave_out(client, this)
         self.count, self._is_complete = len(this.answers), True
         return True
+
+    def _drop_offline_clients(self) -> bool:
+        """Count the clients that have gone offline since their receipts as lost. Return True if any has.
+
+        The protocol needs two thirds of the clients that begin it, so it must not begin with these.
+        """
+        offline = self._sums.offline_among(self.round.answers)
+        for client in offline:
+            del self.round.answers[client]
+            self.round.lost.add(client)
+            self.count -= 1
+        return bool(offline)
 
     def _record(self, outcome: Total | TooFewClientsError, this: Round) -> None:
         this.nbytes += outcome.nbytes

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections import Counter
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 from typing import Any
@@ -19,18 +18,14 @@ from roleml.library.models.frozen import changed_frozen_error, first_frozen_valu
 from roleml.library.models.parameters import apply_change, has_nan, is_unchanged, size_of, validate_update
 from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.answers import Answer, messages_for
+from roleml.library.rounds.backend import Summed, backend_of
 from roleml.library.rounds.changed_frozen import CHANGED_FROZEN, mean_of_changed
-from roleml.library.rounds.group_sums import Summable, Summed
-from roleml.library.rounds.groups import Placement
 from roleml.library.rounds.metrics import as_number, failed_loss, sample_count
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.server_step import ServerStep
+from roleml.library.rounds.server_step import ServerStep, applied_options
 from roleml.library.updates.pipeline import size_of_update
 from roleml.shared.errors import option_error
 from roleml.shared.units import some_of
-
-#: the size of one number in an exact sum
-_EXACT_BYTES = 16
 
 
 class PartialSum:
@@ -78,6 +73,7 @@ class PartialSum:
         payloads = {"update": this.sent} if state is None else {"update": this.sent, "state": state}
         common = dict(self._algorithm.options())
         if self._updates:
+            applied_options(self._role).add("updates")
             common["updates"] = self._updates.request(self._entries.untrained(this.sent))
         this.asked.update(own)
         this.nbytes += len(own) * size_of(payloads)
@@ -88,28 +84,21 @@ class PartialSum:
 
         The caller must `add` each of their answers, and cannot read its update.
         """
-        placement, sent = Placement.of(self._role), self.round.sent
+        sent = self.round.sent
         needs_single = self._updates or self._step.late_answers or not isinstance(sent, Mapping)
-        if not placement.away or needs_single or declared(self._algorithm, "checks_answers"):
+        if needs_single or declared(self._algorithm, "checks_answers"):
             return requests
-        merged = self._entries.split(sent)[0]
-        if not merged or not all(map(is_numeric, merged.values())):
+        arrays = self._entries.split(sent)[0]
+        if not arrays or not all(map(is_numeric, arrays.values())):
             return requests
-        exact = _EXACT_BYTES * sum(math.prod(getattr(each, "shape", ())) for each in merged.values())
-        sizes, nbytes = Counter(placement.get(client[0]) for client in requests), size_of(merged)
-        groups = {group for group in placement.away if sizes[group] * nbytes >= exact}
-        terms = self._aggregator.terms_of_sums(all(map(is_tensor, merged.values()))) if groups else None
-        if terms is None:
-            return requests
-        terms = {**terms, "kinds": self._entries.kinds}
-        different = {id(each.payloads): each.payloads for each in requests.values()}
-        marked = {identity: Summable(payloads, terms) for identity, payloads in different.items()}
-        return {
-            client: Message(each.args, marked[id(each.payloads)])
-            if placement.get(client[0]) in groups
-            else each
-            for client, each in requests.items()
-        }
+
+        def get_terms() -> dict[str, Any] | None:
+            terms = self._aggregator.terms_of_sums(all(map(is_tensor, arrays.values())))
+            if terms is None:
+                return None
+            return {**terms, "kinds": self._entries.kinds}
+
+        return backend_of(self._role).allow_sums(requests, arrays, get_terms)
 
     def add(self, answer: Answer, *, late_weight: float | None = None) -> bool:
         """Check an answer and add it, or else record and log why not. Return True if it was added.
@@ -153,9 +142,39 @@ class PartialSum:
         self._step.empty.discard(client)
         if late_weight is not None and client in this.late_answers:
             self._repeated.append(this.late_answers[client])
-        (this.answers if late_weight is None else this.late_answers)[client] = rest
+        if late_weight is None:
+            this.answers[client] = rest
+        else:
+            this.late_answers[client] = rest
+        if self._step.late_answers:
+            this.update_counts[client] += 1
         self.count += 1
         return True
+
+    def add_model(self, owner: RoleInstanceID, params: Any, weight: float) -> None:
+        """Add plain parameters with a weight. If they do not fit the sum's model, log that instead."""
+        self._require_open()
+        sent = self.round.sent
+        unchecked = self._entries.without_form(sent)
+        try:
+            params = self._separate_changed_frozen(params, {})
+            params = validate_update(self._entries.sent(params), sent, unchecked=unchecked)
+        except ValueError as error:
+            self._fail(owner, error)
+            return
+        arrays, others = self._split(params, sent, None)
+        used_weight = self._aggregator.add(owner, arrays, weight)
+        if used_weight:
+            self.round.votes.add(others)
+            self.round.forms = integers_in(arrays, self.round.forms)
+            self.round.answers[owner] = {"data_size": weight, "weight": used_weight}
+            self.count += 1
+
+    def discard_updates(self) -> None:
+        """Give up a sum that has too few updates, so that `next_model` leaves the model as it is."""
+        self.round.answers.clear()
+        self.round.update_counts.clear()
+        self.count = 0
 
     def add_sum(self, other: PartialSum | Mapping[str, Any]) -> None:
         """Add another sum for the same model, or its `to_message()`. The other sum keeps its updates.
@@ -325,7 +344,10 @@ class PartialSum:
                 first_values = first_frozen_values(self._step.described_model)
                 first = {name: first_values[name] for name in rest[CHANGED_FROZEN]}
                 rest[CHANGED_FROZEN] = apply_change(first, first, rest[CHANGED_FROZEN], late_weight)
-            merged, others = (update, {}) if self._is_own(rest) else self._split(update, answer, late_weight)
+            merged = update
+            others: dict[str, Any] = {}
+            if not self._is_own(rest):
+                merged, others = self._split(update, answer.message.payloads["update"], late_weight)
             weight = 1.0 if self._updates.private else rest["data_size"]
             rest["weight"] = self._aggregator.add(answer.client, merged, weight)
             if rest["weight"] and late_weight is None:
@@ -365,7 +387,7 @@ class PartialSum:
         plain = not (self._updates or self._step.late_answers)
         return plain and answer.get("own_form") is True and self._aggregator.merges_any_form()
 
-    def _split(self, update: Any, answer: Answer, late_weight: float | None) -> tuple[Any, dict[str, Any]]:
+    def _split(self, update: Any, before: Any, late_weight: float | None) -> tuple[Any, dict[str, Any]]:
         """Return the entries of an update that the merger gets, and the others."""
         sent = self.round.sent
         whole = {name: update[name] for name in self._entries.without_form(sent)}
@@ -374,7 +396,6 @@ class PartialSum:
                 {name: each[name] for name in each if name not in whole} for each in (sent, update)
             )
         if late_weight is not None:
-            before = answer.message.payloads["update"]
             update = apply_change(sent, before, update, late_weight, self._entries.untrained(sent))
         merged, others = self._entries.split(update)
         return merged, others | whole

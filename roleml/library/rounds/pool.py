@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from weakref import WeakKeyDictionary
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange
-from roleml.core.role.types import Message
 from roleml.library.rounds.answers import Answer, Answers
+from roleml.library.rounds.backend import Messages
 from roleml.library.rounds.presence import CLIENT, Clients
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import option_error
-
-Messages = Mapping[RoleInstanceID, Message]
 
 
 class ClientPool(Clients):
@@ -40,6 +38,11 @@ class ClientPool(Clients):
         #: ordered by age, and not by address, so that a run with the virtual clock repeats
         self._open: WeakKeyDictionary[Answers, None] = WeakKeyDictionary()
         self._open_lock = threading.Lock()
+        self._listeners: list[Callable[[RoleInstanceID], object]] = []
+
+    def add_listener(self, listener: Callable[[RoleInstanceID], object]) -> None:
+        """Call a function with each client whose presence has changed. It runs in the member handler."""
+        self._listeners.append(listener)
 
     def online(self) -> list[RoleInstanceID]:
         """Return the clients that are not known to be offline, in the order of their names."""
@@ -52,6 +55,8 @@ class ClientPool(Clients):
             waiting = list(self._open)
         for answers in waiting:
             answers.record(client, change)
+        for listener in self._listeners:
+            listener(client)
 
     def ask(
         self,
@@ -85,12 +90,12 @@ class ClientPool(Clients):
                 if answer.error is not None and not answer.lost:
                     failed.append(answer)
                 yield answer
-                if (arrived := arrived + (answer.error is None)) == quorum:
+                if answer.error is None:
+                    arrived += 1
+                if arrived == quorum:
                     break
-            if failed and len(failed) == len(messages):
-                first = min(failed, key=lambda answer: answer.client)
-                text = f"every call of {channel!r} has failed; the error of {first.client} is: {first.error}"
-                warn_once(self._role.logger, text)
+            if len(failed) == len(messages):
+                warn_that_all_failed(self._role, channel, failed)
             if late := answers.missing:
                 names = ", ".join(map(str, sorted(late)[:5])) + ", ..." * (len(late) > 5)
                 self._role.logger.info("no longer waiting for %s of %s", channel, names)
@@ -106,15 +111,44 @@ class ClientPool(Clients):
         return answers
 
 
+def warn_that_all_failed(role: Role, task: str, failed: list[Answer]) -> None:
+    """Log once that a task has failed at every client that was called, with the first client's error."""
+    if failed:
+        first = min(failed, key=lambda answer: answer.client)
+        warn_once(
+            role.logger, f"every call of {task!r} has failed; the error of {first.client} is: {first.error}"
+        )
+
+
 class _PoolAnswers(Answers):
+    """Calls that know from their pool which clients are offline."""
+
     def __init__(self, pool: ClientPool, channel: str, key: str, waits: bool) -> None:
         super().__init__(pool._role, channel, key=key, waits=waits)
         self._pool = pool
+        #: the names of called roles that are not in the pool, such as a peer beside each trainer
+        self._other_roles: frozenset[str] = frozenset()
 
     def ask(self, messages: Messages) -> None:
-        super().ask(self._pool._adapt(messages) if self._pool._adapt else messages)
-        for client in self._pool.away() & messages.keys():  # offline since it was selected
+        members = self._pool.all()
+        self._other_roles |= {client[1] for client in messages if client not in members}
+        if self._pool._adapt is not None:
+            messages = self._pool._adapt(messages)
+        super().ask(messages)
+        for client in filter(self._pool.is_away, messages):  # offline since it was selected
             self.lose(client)
+        if self._other_roles:
+            offline_actors = {client.actor_name for client in self._pool.away() & members}
+            for client in messages:
+                if client not in members and client[0] in offline_actors:
+                    self.lose(client)
+
+    def record(self, client: RoleInstanceID, change: MemberChange) -> None:
+        """Record a change of a client's presence, which also holds for the other roles of its actor."""
+        super().record(client, change)
+        if change in ("lost", "back"):
+            for name in sorted(self._other_roles - {client.instance_name}):
+                super().record(RoleInstanceID(client.actor_name, name), change)
 
     def _known_away(self) -> set[RoleInstanceID]:
         return self._pool.away()

@@ -49,6 +49,10 @@ class Clients:
         with self._lock:
             return set(self._away)
 
+    def is_away(self, client: RoleInstanceID) -> bool:
+        """Return True if the client's actor is offline, or not started yet."""
+        return client in self._away
+
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Record a change that was reported to a member handler."""
         with self._lock:
@@ -84,6 +88,13 @@ class Clients:
                 timeout_s,
             )
         check_cancelled()
+
+    def wait_for_return(self, arrivals: int) -> None:
+        """Wait for an arrival beyond this number, or only briefly if no client is known to be offline."""
+        if self.away().isdisjoint(self.all()):
+            self.wait(arrivals)
+        else:
+            self.wait(arrivals, poll_s(LOOK_EVERY_S))
 
     def _wake(self) -> None:
         with self._lock:

@@ -10,6 +10,7 @@ from roleml.core.role.types import Message
 from roleml.library.models.parameters import size_of
 from roleml.library.rounds.answers import Answer, Answers
 from roleml.library.rounds.deadline import RoundDeadline
+from roleml.library.rounds.grouped_sums import GroupedSums
 from roleml.library.rounds.late_answers import LateAnswers
 from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.pool import ClientPool
@@ -24,7 +25,7 @@ class Quorum:
 
     def __init__(
         self,
-        total: PartialSum,
+        total: PartialSum | GroupedSums,
         pool: ClientPool,
         answers: Answers,
         late: LateAnswers,
@@ -70,3 +71,30 @@ class Quorum:
         more = bool(selected) and this.asked.issuperset(selected)
         ends = len(this.answers) >= this.cohort.at_least or not (more or self.answers.missing)
         self.reached = ends and self.total.complete()
+        if not ends and self.answers.pending:
+            this.waited_s += self._deadline.seconds or 0.0
+
+
+class AnswerCount:
+    """The quorum for a task other than training: `enough` answers, or `at_least` some at the deadline.
+
+    A subclass may count in another way, such as for each neighbourhood of a graph.
+    """
+
+    def __init__(self, enough: int, at_least: int) -> None:
+        self._enough = enough
+        self._at_least = at_least
+        self._count = 0
+
+    def add(self, answer: Answer) -> None:
+        """Count an answer, unless its client was lost or has failed."""
+        if answer.error is None:
+            self._count += 1
+
+    def is_reached(self) -> bool:
+        """Return True if the wait can end before the deadline."""
+        return self._count >= self._enough
+
+    def suffices_at_deadline(self) -> bool:
+        """Return True if the wait can end at this deadline, and False if it must last until the next one."""
+        return self._count >= self._at_least

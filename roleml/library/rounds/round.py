@@ -10,12 +10,13 @@ from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.library.models.entries import Votes
+from roleml.library.rounds.participation import answers_needed
 from roleml.library.updates.step import Cohort
 from roleml.shared.errors import option_error
 from roleml.shared.shares import share_of
 
 #: the fields of a `Round` with the clients of a sum
-_BY_CLIENT = ("asked", "answers", "late_answers", "lost", "empty", "failed")
+_BY_CLIENT = ("asked", "answers", "late_answers", "late", "lost", "empty", "failed")
 
 
 def sizes(
@@ -41,7 +42,7 @@ def sizes(
         raise option_error("clients", f"is {clients}, and the relationship 'client' has {members} members")
     numbers = []
     for name, wanted in (("enough", enough), ("at_least", at_least)):
-        number = share_of(asked, wanted, up=True) if isinstance(wanted, float) else wanted
+        number = answers_needed(wanted, asked)
         if number > asked:
             raise option_error(name, f"is {number}, and only {asked} clients are asked")
         numbers.append(number)
@@ -102,6 +103,15 @@ class Round:
     unseen_nbytes: int = 0
     #: the cost of the run up to the end of this round: see `Cost.totals`
     totals: dict[str, Any] = field(default_factory=dict)
+    #: the time for which the round has waited for absent clients
+    waited_s: float = 0.0
+    #: the number of merged updates of the clients that may have several: see `contributions`
+    update_counts: Counter[RoleInstanceID] = field(default_factory=Counter)
+
+    @property
+    def contributions(self) -> Counter[RoleInstanceID]:
+        """The number of each client's updates that this round has merged."""
+        return Counter([*self.answers, *self.late_answers]) | self.update_counts
 
     @property
     def shown(self) -> int:
@@ -115,7 +125,9 @@ class Round:
 
     def record(self) -> dict[str, Any]:
         """Return who has answered and who has not, and the bytes, as values that can be sent."""
-        return {name: copy.copy(getattr(self, name)) for name in (*_BY_CLIENT, "nbytes", "update_nbytes")}
+        names = (*_BY_CLIENT, "nbytes", "update_nbytes", "waited_s")
+        record = {name: copy.copy(getattr(self, name)) for name in names}
+        return {**record, "contributions": dict(self.contributions)}
 
     def include(self, record: Mapping[str, Any]) -> None:
         """Add the `record` of a part of this round, such as one group of clients."""
@@ -124,6 +136,22 @@ class Round:
                 getattr(self, name).update(value)
             elif name in ("nbytes", "update_nbytes"):
                 setattr(self, name, getattr(self, name) + value)
+        self.update_counts.update(record.get("contributions", {}))
+        self.waited_s = max(self.waited_s, record.get("waited_s", 0.0))
+
+    def copy_outcome(self, client: RoleInstanceID, source: Round) -> None:
+        """Copy from another record whether a client has answered, is lost, has failed or has no samples."""
+        self.answers.pop(client, None)
+        self.lost.discard(client)
+        if client in source.answers:
+            self.answers[client] = {}
+        if client in source.lost:
+            self.lost.add(client)
+        if client in source.empty:
+            self.empty.add(client)
+        if client in source.failed:
+            self.failed[client] = source.failed[client]
+            self.first_error = self.first_error or source.first_error
 
     def failure(self, known: int) -> RuntimeError:
         """Return the error of a round in which too many of the `known` clients have failed."""
@@ -153,8 +181,13 @@ class Round:
     def to_metrics(self) -> dict[str, Any]:
         """Return the values to log: the same as the args, in JSON types and without empty values."""
         clients = {"participants": self.asked, "late": self.late, "lost": self.lost, "empty": self.empty}
-        named = {name: [str(client) for client in sorted(each)] for name, each in clients.items() if each}
-        failed = {str(client): reason for client, reason in self.failed.items()}
-        why = {"failed": failed} if failed else {}
+        named: dict[str, Any] = {
+            name: [str(client) for client in sorted(each)] for name, each in clients.items() if each
+        }
+        if self.failed:
+            named["failed"] = {str(client): reason for client, reason in self.failed.items()}
+        contributions = self.contributions
+        if contributions != Counter(self.asked):  # else `participants` says it all
+            named["contributions"] = {str(client): count for client, count in sorted(contributions.items())}
         transferred = {"bytes": self.nbytes, "update_bytes": self.update_nbytes, **self.totals}
-        return {**self.training, **self.measured, **named, **why, "seconds": self.seconds, **transferred}
+        return {**self.training, **self.measured, **named, "seconds": self.seconds, **transferred}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -13,6 +13,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message
+from roleml.library.rounds.answers import Answer, Answers
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.secure.messages import (
     KEY_BYTES,
@@ -73,6 +74,12 @@ class SecureSums:
         """
         self._role, self.threshold, self.timeout_s = role, threshold, timeout_s
         self._pool = pool or ClientPool(role)
+        self.deadline_s: float | None = None
+        """The deadline of the rounds, if any. It also ends each phase, whose stragglers count as lost."""
+
+    def offline_among(self, clients: Collection[RoleInstanceID]) -> list[RoleInstanceID]:
+        """Return those of the clients that are known to be offline."""
+        return [client for client in clients if self._pool.is_away(client)]
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Record a change that was reported to a member handler, so that no sum waits for a lost client."""
@@ -158,14 +165,17 @@ class SecureSums:
         """Call the clients, and pass on their answers as they arrive. Record those that give none."""
         last, nbytes = None, 0
         for message in messages.values():
-            last, nbytes = message, nbytes if message is last else _size(message.payloads)
+            if message is not last:
+                nbytes = _size(message.payloads)
+            last = message
             total.nbytes += nbytes
         with self._pool.calls(channel) as answers:
             answers.ask(messages)
-            while answer := next(answers.until(Deadline(self.timeout_s)), None):
+            for answer in self._answers_in_time(answers):
                 if isinstance(answer.value, Alarm):
                     raise ForgeryError(f"{answer.value.text} (noticed by {answer.client})")
-                total.nbytes += (nbytes := _size(answer.value))
+                nbytes = _size(answer.value)
+                total.nbytes += nbytes
                 total.received_nbytes += nbytes
                 try:
                     if answer.lost or answer.result() is None:
@@ -174,8 +184,23 @@ class SecureSums:
                         take(str(answer.client), answer.value)
                 except (ValueError, RoleInteractionError) as error:
                     total.failed[answer.client] = str(error)
+            if self.deadline_s is not None:
+                total.lost.update(answers.missing)
+                return
             for client in answers.missing:
                 total.failed[client] = f"it has not answered within {self.timeout_s:g} s ('timeout_s')"
+
+    def _answers_in_time(self, answers: Answers) -> Iterator[Answer]:
+        """Yield the answers of a phase, until the round's deadline or a silence of `timeout_s`."""
+        phase = Deadline()
+        while True:
+            wait = Deadline(self.timeout_s)
+            if self.deadline_s is not None:
+                wait.shorten(self.deadline_s - phase.waited_s)
+            answer = next(answers.until(wait), None)
+            if answer is None:
+                return
+            yield answer
 
 
 def checked_receipt(answer: Any, wanted: Collection[Field] = ()) -> Receipt:

@@ -20,9 +20,15 @@ from roleml.library.algorithms import Algorithm
 from roleml.library.models.arrays import named
 from roleml.library.models.entries import Entries, restore_integer_type
 from roleml.library.models.frozen import first_frozen_values
-from roleml.library.rounds.aggregator import Aggregator
+from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.round import Round
 from roleml.library.updates.pipeline import Pipeline
+
+
+def applied_options(role: Role) -> set[str]:
+    """Return the mutable set of the options, such as "merger", that any sum of this role has applied."""
+    applied: set[str] = vars(role).setdefault("_roleml_applied_options", set())
+    return applied
 
 
 class ServerStep:
@@ -63,6 +69,8 @@ class ServerStep:
 
     def next_model(self, this: Round, known: int, aggregator: Aggregator) -> Any:
         """Return the parameters of the server's model after a round. `known` is the number of all clients."""
+        if isinstance(aggregator, LocalAggregator) and aggregator.merger is not None:
+            applied_options(self.role).add("merger")
         answers = {**this.late_answers, **this.answers}
         if not answers and not self.updates.private:
             return this.params

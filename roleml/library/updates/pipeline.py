@@ -234,6 +234,9 @@ class Pipeline:
 
     # at the receiver
 
+    #: True once `unpack` has been called
+    has_unpacked = False
+
     def request(self, untrained: Mapping[str, Kind] | None = None) -> list[dict[str, Any]]:
         """Return the steps as the senders need them in the next round, in JSON types.
 
@@ -266,6 +269,7 @@ class Pipeline:
             raise ValueError(
                 f"{role.id} unpacks single updates, which 'secure-sum' hides; {_instead(self.secure)}"
             )
+        self.has_unpacked = True
         names = update.steps if isinstance(update, Packed) else []
         if names != self.names:
             raise ValueError(

@@ -22,8 +22,8 @@ from roleml.experiments.configs import CONDUCTOR, DeployedConfigs
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import DEFAULT_CONDUCTOR
 from roleml.library.compat import declared
-from roleml.library.rounds.groups import Placement
 from roleml.shared.interfaces import Runnable
+from roleml.simulation.groups.backend import Placement
 from roleml.simulation.groups.division import divide
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE
 

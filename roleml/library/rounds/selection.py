@@ -1,19 +1,27 @@
-"""The clients that a coordinator asks in a round, with replacements for those that give no answer."""
+"""The selection of a round's cohort, and of replacements for the clients that give no answer."""
 
 from __future__ import annotations
 
+import logging
+import random
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
-from roleml.library.federated.server_roles import ServerRoles
+from roleml.library.rounds.grouped_sums import GroupedSums
 from roleml.library.rounds.presence import LOOK_EVERY_S
 from roleml.library.rounds.quorum import Quorum
 from roleml.shared.deadline import Deadline
 from roleml.shared.waiting import poll_s
 
+#: A function that draws clients. It gets the args of the service `select-client`, such as `count`.
+Selector = Callable[[Mapping[str, Any]], list[RoleInstanceID]]
 
-def select_clients(roles: ServerRoles, quorum: Quorum, *, waits: bool) -> list[RoleInstanceID]:
-    """Let the selector draw the clients that a round still needs. If none is available, wait for one.
+
+def select_from_pool(
+    selector: Selector, quorum: Quorum, logger: logging.Logger, *, waits: bool
+) -> list[RoleInstanceID]:
+    """Let a selector draw the clients that a round still needs. If none is available, wait for one.
 
     With `waits`, it may also draw clients that are offline.
 
@@ -25,7 +33,9 @@ def select_clients(roles: ServerRoles, quorum: Quorum, *, waits: bool) -> list[R
         arrivals = pool.arrivals
         quorum.late.add_to(quorum.total)
         done = {*this.answers, *this.empty, *this.failed}
-        without = {*done, *quorum.answers.missing, *quorum.late.open.missing, *(() if waits else pool.away())}
+        without = {*done, *quorum.answers.missing, *quorum.late.open.missing}
+        if not waits:
+            without |= pool.away()
         if quorum.total.avoids_lost and len(pool.all() - without - this.lost) >= this.cohort.wanted:
             without |= this.lost
         probability = this.cohort.probability
@@ -34,10 +44,12 @@ def select_clients(roles: ServerRoles, quorum: Quorum, *, waits: bool) -> list[R
             options["count"] = int(this.cohort.wanted) - len(this.answers)
         else:
             options["probability"] = probability
-        selected, this.selected = this.selected or roles.select(options), None
+        selected = this.selected or selector(options)
+        this.selected = None
         clients = [client for client in selected if client not in without]
         nobody_drawn = probability is not None and without < pool.all()
         if clients or quorum.answers.missing or nobody_drawn:
+            this.waited_s += deadline.waited_s
             return clients
         if selected and done.issuperset(selected):
             return []  # the selector insists on these
@@ -45,6 +57,20 @@ def select_clients(roles: ServerRoles, quorum: Quorum, *, waits: bool) -> list[R
             if len(this.answers) + len(this.empty) >= this.cohort.at_least:
                 return []  # the others have no samples
             raise this.failure(len(pool.all())) from this.first_error
-        deadline.report(roles.role.logger, "round %d is waiting for clients to return", this.shown)
+        deadline.report(logger, "round %d is waiting for clients to return", this.shown)
         needs_arrival = not (waits or quorum.late.open.missing) and pool.all() - done <= pool.away()
         pool.wait(arrivals, poll_s(LOOK_EVERY_S) if needs_arrival else LOOK_EVERY_S)
+
+
+def select_from_groups(sums: GroupedSums, quorum: Quorum, draws: random.Random) -> list[RoleInstanceID]:
+    """Draw the clients that a round still needs from the members of its groups. This never waits."""
+    busy = quorum.answers.missing
+    idle = [client for client in sums.candidates() if client not in busy]
+    return draw_up_to(int(sums.round.cohort.wanted) - len(sums.round.answers), idle, draws)
+
+
+def draw_up_to(count: int, clients: list[RoleInstanceID], draws: random.Random) -> list[RoleInstanceID]:
+    """Return a random sample of `count` clients, or all clients if there are no more than that."""
+    if count >= len(clients):
+        return clients
+    return sorted(draws.sample(clients, max(count, 0)))

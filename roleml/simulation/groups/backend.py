@@ -6,9 +6,11 @@ then asks for the rest. If the group is lost with its machine, the caller asks t
 
 from __future__ import annotations
 
+import math
 import uuid
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 from roleml.core.actor.error_translation import at_caller
@@ -16,15 +18,26 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Message, TaskInvocation
-from roleml.library.rounds.group_sums import Summable, Summed
-from roleml.library.rounds.lifeline import Lifeline
+from roleml.library.rounds.backend import BatchCall, Invocation, Messages, Notify, PoolBackend, Summed
 from roleml.messaging.envelope import Failure
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.executors import Instant
+from roleml.simulation.groups.lifeline import Lifeline
+
+#: the size of one number in an exact sum
+_EXACT_BYTES = 16
 
 
-class Placement(dict[str, RoleInstanceID]):
-    """The group trainer of each client, by the client's name. It is the `group_trainers` of a context."""
+class Summable(dict[str, Any]):
+    """The payloads of requests whose updates may come back as one sum, with the `terms` of a `GroupSum`."""
+
+    def __init__(self, payloads: Mapping[str, Any], terms: Mapping[str, Any]) -> None:
+        super().__init__(payloads)
+        self.terms = terms
+
+
+class Placement(dict[str, RoleInstanceID], PoolBackend):
+    """The group trainer of each client, by the client's name, and the pools' backend that calls them."""
 
     #: the group trainers that are in another process than their callers
     away: Collection[RoleInstanceID] = ()
@@ -34,21 +47,45 @@ class Placement(dict[str, RoleInstanceID]):
         """For each group trainer on another machine."""
         return {}
 
-    @staticmethod
-    def of(role: Role) -> Placement:
-        found = role.ctx.group_trainers
-        return found if isinstance(found, Placement) else Placement(found)
+    def is_actor(self, client: RoleInstanceID) -> bool:
+        return client[0] not in self
 
+    def call(
+        self, role: Role, channel: str, messages: Messages, key: str, notify: Notify
+    ) -> Mapping[RoleInstanceID, Invocation]:
+        by_group: dict[RoleInstanceID | None, dict[RoleInstanceID, Message]] = {}
+        for client, message in messages.items():
+            by_group.setdefault(self.get(client[0]), {})[client] = message
+        tasks: dict[RoleInstanceID, Invocation] = {}
+        for group, own in by_group.items():
+            if group is None:
+                tasks.update(super().call(role, channel, own, key, notify))
+            else:
+                call = GroupCall(role, group, partial(notify, group), self.lifelines.get(group))
+                tasks.update(call.begin(channel, own, key))
+        return tasks
 
-def by_group(
-    role: Role, messages: Mapping[RoleInstanceID, Message]
-) -> dict[RoleInstanceID | None, dict[RoleInstanceID, Message]]:
-    """Sort messages by the group trainers of their clients. Clients that are actors have None."""
-    found: dict[RoleInstanceID | None, dict[RoleInstanceID, Message]] = {}
-    groups = role.ctx.group_trainers
-    for client, message in messages.items():
-        found.setdefault(groups.get(client[0]), {})[client] = message
-    return found
+    def allow_sums(
+        self, requests: Messages, arrays: Mapping[str, Any], get_terms: Callable[[], Mapping[str, Any] | None]
+    ) -> Messages:
+        if not self.away:
+            return requests
+        from roleml.library.models.parameters import size_of  # needs NumPy
+
+        sum_bytes = _EXACT_BYTES * sum(math.prod(getattr(each, "shape", ())) for each in arrays.values())
+        update_bytes = size_of(arrays)
+        sizes = Counter(self.get(client[0]) for client in requests)
+        groups = {group for group in self.away if sizes[group] * update_bytes >= sum_bytes}
+        terms = get_terms() if groups else None
+        if terms is None:
+            return requests
+        distinct = {id(each.payloads): each.payloads for each in requests.values()}
+        marked = {identity: Summable(payloads, terms) for identity, payloads in distinct.items()}
+        summable = dict(requests)
+        for client, message in requests.items():
+            if self.get(client[0]) in groups:
+                summable[client] = Message(message.args, marked[id(message.payloads)])
+        return summable
 
 
 class Outcome:
@@ -71,20 +108,26 @@ class Outcome:
         self._call.give_up(self.client)
 
 
-class GroupCall:
+class GroupCall(BatchCall):
     """A call of one task at several clients of a group trainer. Use it in one thread only.
 
     Args:
         on_reply: called with this object in any thread, when it has a reply to `read`. It must not block.
     """
 
-    def __init__(self, role: Role, group: RoleInstanceID, on_reply: Callable[[GroupCall], object]) -> None:
+    def __init__(
+        self,
+        role: Role,
+        group: RoleInstanceID,
+        on_reply: Callable[[GroupCall], object],
+        lifeline: Lifeline | None,
+    ) -> None:
         self._role, self.group, self._on_reply = role, group, on_reply
         self._id = uuid.uuid4().hex
         self._open: dict[RoleInstanceID, Outcome] = {}
         #: None between a reply and the request for the next one
         self._task: TaskInvocation | None = None
-        self._lifeline = Placement.of(role).lifelines.get(group)
+        self._lifeline = lifeline
 
     def begin(
         self, channel: str, messages: Mapping[RoleInstanceID, Message], key: str
@@ -113,7 +156,7 @@ class GroupCall:
             self._task.cancel()
         return moved
 
-    def read(self) -> Iterator[Outcome]:
+    def read(self) -> Iterator[tuple[RoleInstanceID, Outcome]]:
         """Yield the outcomes in the last reply. The next `read`, which follows them, asks for the others."""
         if not self._open:
             return
@@ -132,7 +175,7 @@ class GroupCall:
         else:
             lifeline.on_failure(error)
 
-    def _outcomes(self, reply: Mapping[str, Any]) -> Iterator[Outcome]:
+    def _outcomes(self, reply: Mapping[str, Any]) -> Iterator[tuple[RoleInstanceID, Outcome]]:
         if self._lifeline is not None:
             states = reply["states"]
             if not self._lifeline.keep({name: states[name] for name, _ in self._open if name in states}):
@@ -143,15 +186,15 @@ class GroupCall:
                 own.value, own.error = value, failure and at_caller(Failure.of_parts(failure).to_error())
                 if own.client in summed:
                     own.value = {**value, "update": summed[own.client]}
-                yield own
+                yield own.client, own
         if self._open:
             self.wake()
 
-    def _failed(self, error: Exception) -> Iterator[Outcome]:
+    def _failed(self, error: Exception) -> Iterator[tuple[RoleInstanceID, Outcome]]:
         failed, self._open = self._open, {}
         for outcome in failed.values():
             outcome.error = error
-            yield outcome
+            yield outcome.client, outcome
 
     def give_up(self, client: RoleInstanceID) -> None:
         """Stop waiting for a client. After the last one, cancel the group's task."""

@@ -1,0 +1,101 @@
+"""The options that say which clients a round asks, and how long it waits for them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from typing import Any
+
+from roleml.shared.errors import option_error
+from roleml.shared.shares import share_of
+
+
+@dataclass(frozen=True)
+class Participation:
+    """The cohort, the quorum and the deadline of rounds. An integer counts clients, and a float is a share.
+
+    Without any of these options, a round waits for all clients that are online, and one answer suffices.
+
+    Raises:
+        ValueError: an option is out of its range.
+    """
+
+    per_round: int | float | None = None
+    """The size of the cohort, which is the clients that a round asks. By default all."""
+    enough: int | float | None = None
+    """The quorum: a round ends as soon as it has so many answers. By default the whole cohort."""
+    at_least: int | float | None = None
+    """The fewest answers from which a round makes a model. By default half of the cohort."""
+    deadline_s: float | None = None
+    """The time after which a round goes on without its stragglers."""
+
+    def __post_init__(self) -> None:
+        for name, value in self.options().items():
+            if name != "deadline_s":
+                require_count_or_share(name, value)
+            elif not isinstance(value, int | float) or not value > 0:
+                raise option_error(name, f"is {value!r}; write a number of seconds")
+
+    @staticmethod
+    def from_options(options: Mapping[str, Any]) -> Participation:
+        """Pick these four options from those of a run or a role, such as `Setup.options`."""
+        return Participation(**{field.name: options.get(field.name) for field in fields(Participation)})
+
+    def options(self) -> dict[str, Any]:
+        """Return the options that are set, by name."""
+        return {name: value for name, value in vars(self).items() if value is not None}
+
+    def cohort_size(self, members: int, minimum: int = 1) -> int:
+        """Return how many of the `members` a round asks. A merger or a secure sum may need a `minimum`."""
+        size = self.per_round or members
+        if isinstance(size, float):
+            size = share_of(members, size)
+        return min(max(size, minimum), members)
+
+    def quorum_sizes(self, cohort: int, minimum: int = 1) -> tuple[int, int]:
+        """Return `enough` and `at_least` as numbers of answers from a cohort, neither below `minimum`."""
+        enough = max(answers_needed(self.enough or 1.0, cohort), minimum)
+        if not self.options():
+            return enough, minimum
+        at_least = min(answers_needed(self.at_least or 0.5, cohort), enough)
+        return enough, max(at_least, minimum)
+
+    def require_possible(self, members: int, minimum: int = 1, holder: str = "the run") -> None:
+        """Raise ValueError if the options need more than the `members`, or allow fewer than `minimum`.
+
+        `holder` names the owner of the members in the message, such as "a group".
+        """
+        if isinstance(self.per_round, int) and self.per_round > members:
+            raise option_error("per_round", f"is {self.per_round}, and {holder} has only {members} clients")
+        cohort = self.cohort_size(members)
+        for name, value in (("enough", self.enough), ("at_least", self.at_least)):
+            if isinstance(value, int) and value > cohort:
+                raise option_error(name, f"is {value}, and {holder} asks only {cohort} in a round")
+        for name, allowed in (("per_round", cohort), ("enough", self.quorum_sizes(cohort)[0])):
+            if name in self.options() and allowed < minimum:
+                raise option_error(
+                    name,
+                    f"allows {allowed} in {holder}, and the merger or secure sum needs {minimum} clients",
+                )
+
+
+def answers_needed(option: int | float, asked: int) -> int:
+    """Convert a number, or a share of the `asked` clients, to a number of answers. A share is rounded up."""
+    if isinstance(option, float):
+        return share_of(asked, option, up=True)
+    return option
+
+
+def require_count_or_share(name: str, value: Any) -> None:
+    """Raise ValueError unless the option `name` is a positive integer, or a float of at most 1."""
+    if isinstance(value, str) or not value > 0 or (isinstance(value, float) and value > 1):
+        raise option_error(name, f"is {value}; write a number of clients, or a share such as 0.8")
+
+
+def why_clients_may_be_late(options: Mapping[str, Any]) -> str:
+    """Return a phrase with the option by which a role's rounds may end before all clients answer, or ""."""
+    for name, default in (("enough", 1.0), ("deadline_s", None), ("late_weight", 0.0)):
+        value = options.get(name)
+        if value is not None and repr(value) != repr(default):  # the integer 1 is not the share 1.0
+            return f"has the option {name!r}, for which single clients may be late"
+    return ""

@@ -1,0 +1,386 @@
+"""The round that all architectures share: select clients, ask them, and wait for a quorum or a deadline."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import random
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Literal
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
+from roleml.core.role.types import Message
+from roleml.library.compat import declared
+from roleml.library.rounds.answers import Answer
+from roleml.library.rounds.backend import Messages
+from roleml.library.rounds.deadline import RoundDeadline
+from roleml.library.rounds.grouped_sums import GroupedSums
+from roleml.library.rounds.late_answers import LateAnswers
+from roleml.library.rounds.partial_sum import PartialSum
+from roleml.library.rounds.participation import Participation
+from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.quorum import AnswerCount, Quorum
+from roleml.library.rounds.round import Round
+from roleml.library.rounds.selection import Selector, draw_up_to, select_from_groups, select_from_pool
+from roleml.library.rounds.server_step import applied_options
+from roleml.shared.deadline import Deadline
+
+if TYPE_CHECKING:
+    from roleml.library.rounds.aggregation import Aggregation, Group
+
+#: the clients' task
+TRAIN = "train2"
+#: A round that waits longer than this for absent clients causes a warning.
+LONG_WAIT_S = 600.0
+#: A client that takes so many times as long as the fastest one counts as absent for that warning.
+_ABSENT_FACTOR = 20
+_WAITING_OPTIONS = ("enough", "at_least", "deadline_s")
+
+
+class RoundRunner:
+    """The part of a role that runs rounds with the clients of an `Aggregation`. Use it in one thread.
+
+    It applies the `Participation`, waits for lost clients if the run does so, and gives each task a key, with
+    which a restarted role gets the stored answers. A `Coordinator` has one, and begins its rounds.
+    """
+
+    MOST_SELECTIONS = 2
+    """How often `train_or_skip` selects clients under a deadline: the cohort, and then its replacements."""
+
+    def __init__(self, aggregation: Aggregation, participation: Participation | None = None) -> None:
+        self.participation = participation or Participation()
+        self.waits = False
+        """True if the current round waits for clients that are offline."""
+        self.deadline = RoundDeadline(self.participation.deadline_s)
+        self.calls = aggregation.pool.calls(TRAIN)
+        """The training tasks of the current or last round."""
+        self.aggregation = aggregation
+        self._pool = aggregation.pool
+        self._role = aggregation.role
+        self._keys: Iterator[str] = itertools.repeat("")
+        self._retry: dict[str, int] = {}
+        self._draws = random.Random(0)
+        self._cohort: list[RoleInstanceID] | None = None
+        self._fastest_s = math.inf
+        self._has_warned = False
+
+    def begin_round(
+        self,
+        number: int,
+        keys: str | Iterator[str] = "",
+        *,
+        waits: bool = False,
+        attempt: int = 0,
+        stretch: int = 1,
+    ) -> None:
+        """Prepare a round, or another attempt at a round that has made no model.
+
+        Args:
+            number: the round, counted from 0. The cohort follows from it, `attempt` and the run's seed.
+            keys: the key of the round's tasks, or a key for each of its calls: see `Role.call_task`.
+            waits: wait for clients that are offline, instead of leaving them out.
+            stretch: a factor for the deadline.
+        """
+        self.waits = waits
+        self._keys = itertools.repeat(keys) if isinstance(keys, str) else keys
+        self._retry = {"attempt": attempt, "stretch": stretch}
+        self._draws = random.Random(f"{self._role.ctx.seed}/{self._role.id}/{number}/{attempt}")
+        self._cohort = None
+        if self.participation.deadline_s is not None:
+            self.deadline = RoundDeadline(self.participation.deadline_s * stretch)
+        if self.aggregation.sums is not None:
+            self.aggregation.sums.deadline_s = self.deadline.seconds
+
+    def next_key(self) -> str:
+        """Return the key for the round's next tasks, or "" if their answers must not be replayed."""
+        if not self.aggregation.replayable:
+            return ""
+        return next(self._keys)
+
+    def available(self, pool: ClientPool | None = None) -> list[RoleInstanceID]:
+        """Return the clients, or the members of another `pool`, that are online or that rounds wait for."""
+        pool = pool or self._pool
+        if self.waits:
+            return sorted(pool.all())
+        return pool.online()
+
+    def cohort(self) -> list[RoleInstanceID]:
+        """Return the clients of this round: all available ones, or with `per_round` a fixed sample."""
+        applied_options(self._role).add("per_round")
+        if self.participation.per_round is None:
+            return self.available()
+        if self._cohort is None:
+            self._cohort = draw_up_to(self._cohort_size(), self.available(), self._draws)
+        return list(self._cohort)
+
+    # training
+
+    def new_quorum(self, total: PartialSum | GroupedSums, late_weight: float = 0.0) -> Quorum:
+        """Open the calls for a sum. Late answers to the previous sum count in it with `late_weight`."""
+        applied_options(self._role).update(_WAITING_OPTIONS)
+        late = LateAnswers(self.calls, late_weight, self.deadline)
+        self.calls = self._pool.calls(TRAIN, key=self.next_key(), waits=self.waits)
+        return Quorum(total, self._pool, self.calls, late, self.deadline)
+
+    def reach_quorum(
+        self,
+        quorum: Quorum,
+        cohort: list[RoleInstanceID],
+        select_further: Callable[[], list[RoleInstanceID] | None],
+        configure: Callable[[list[RoleInstanceID]], Mapping[RoleInstanceID, Any]],
+    ) -> None:
+        """Let a cohort train, and add its answers to the quorum's sum. Ask others while there are too few.
+
+        Args:
+            select_further: returns the clients to ask next, or None to give the round up.
+            configure: returns the training options of each of some clients.
+        """
+        total = quorum.total
+        clients: list[RoleInstanceID] | None = cohort
+        while clients is not None:
+            for answer in quorum.ask(clients, total.requests(configure(clients))):
+                total.add(answer)
+                self._record_duration(answer, total.round)
+                del answer  # with its update, before the next one is decoded
+            if quorum.reached:
+                return
+            clients = select_further()
+
+    def train_groups(self, this: Round, groups: Sequence[Group], **options: Any) -> list[PartialSum]:
+        """Let each group train its model, with one quorum for all. Return their sums, and update `this`.
+
+        Only members of the `cohort` train. If the only group is the whole cohort, other clients replace those
+        that give no answer. If the round cannot get `at_least` answers, all sums are empty.
+
+        Args:
+            groups: pairs of a model's parameters and its clients.
+            options: the options of the clients' training, such as `num_epochs`.
+
+        Raises:
+            ValueError: a client is in two groups, or the groups would share the state of one server.
+        """
+        if self.participation.options():
+            cohort = set(self.cohort())
+            if len(groups) == 1 and set(groups[0][1]) == cohort:
+                return [self._train_with_replacements(this, groups[0][0], options)]
+            if self.participation.per_round is not None:
+                groups = [(params, sorted(cohort.intersection(clients))) for params, clients in groups]
+        size = sum(len(clients) for _, clients in groups)
+        sums = self._begin_sums(this, groups, size, *self._quorum_among(size))
+        quorum = self.new_quorum(sums)
+        return self._fill_sums(
+            this, sums, quorum, lambda: select_from_groups(sums, quorum, self._draws), options
+        )
+
+    def train_or_skip(self, this: Round, params: Any, **options: Any) -> PartialSum:
+        """Let a cohort train a model, as one group of a hierarchy does. Return the sum, and update `this`.
+
+        Other groups must not wait for this one. So if the cohort and its replacements give fewer than
+        `at_least` answers, the sum is empty.
+        """
+        size = self._cohort_size()
+        enough, at_least = self.participation.quorum_sizes(size, self._fewest_updates())
+        clients = self.available()
+        if len(clients) < at_least:
+            clients = []
+        sums = self._begin_sums(this, [(params, clients)], size, enough, at_least)
+        quorum = self.new_quorum(sums)
+        selections = itertools.count(1)
+
+        def select() -> list[RoleInstanceID] | None:
+            further = select_from_groups(sums, quorum, self._draws)
+            if self.deadline.limited and next(selections) > self.MOST_SELECTIONS:
+                further = []
+            if not further and quorum.answers.pending:
+                return None
+            return further
+
+        (total,) = self._fill_sums(this, sums, quorum, select, options)
+        if not total.count:
+            this.lost |= self._pool.away()
+        return total
+
+    def _train_with_replacements(self, this: Round, params: Any, options: Mapping[str, Any]) -> PartialSum:
+        """Let the cohort train one model, and draw further clients until the round has `at_least` answers."""
+        size = self._cohort_size()
+        enough, at_least = self.participation.quorum_sizes(size, self._fewest_updates())
+        members = self._pool.all()
+        sums = self._begin_sums(this, [(params, members)], size, enough, at_least)
+        sums.round.selected = self.cohort()
+        quorum = self.new_quorum(sums)
+
+        def selector(args: Mapping[str, Any]) -> list[RoleInstanceID]:
+            return draw_up_to(args["count"], sorted(members.difference(args["without"])), self._draws)
+
+        return self._fill_sums(this, sums, quorum, lambda: self.select(selector, quorum), options)[0]
+
+    def select(self, selector: Selector, quorum: Quorum) -> list[RoleInstanceID]:
+        """Let a selector draw the clients that a quorum still needs. If none is available, wait for one."""
+        self.warn_of_long_wait(quorum.total.round)
+        return select_from_pool(selector, quorum, self._role.logger, waits=self.waits)
+
+    def _begin_sums(
+        self, this: Round, groups: Sequence[Group], size: int, enough: int, at_least: int
+    ) -> GroupedSums:
+        """Return an empty sum for each group, for a round with a cohort of `size` clients and this quorum."""
+        aggregation = self.aggregation
+        has_state = aggregation.optimizer is not None or declared(aggregation.algorithm, "acts_at_server")
+        if len(groups) > 1 and has_state:
+            raise ValueError(
+                "a server's optimiser or algorithm has the state of one model, and these are several groups; "
+                "give each group its own Aggregation"
+            )
+        threshold = aggregation.secure_threshold
+        least_in_sum = threshold
+        if len(groups) == 1:
+            least_in_sum = max(threshold, at_least)
+        members: dict[PartialSum, Collection[RoleInstanceID]] = {}
+        for params, clients in groups:
+            wanted = max(min(len(clients), size), least_in_sum)
+            cohort = replace(this.cohort, wanted=wanted, at_least=least_in_sum)
+            members[aggregation.begin(params, this.number, cohort)] = clients
+        tally = Round(this.number, None, None, replace(this.cohort, wanted=size, at_least=at_least), enough)
+        return GroupedSums(members, tally, threshold)
+
+    def _fill_sums(
+        self,
+        this: Round,
+        sums: GroupedSums,
+        quorum: Quorum,
+        select: Callable[[], list[RoleInstanceID] | None],
+        options: Mapping[str, Any],
+    ) -> list[PartialSum]:
+        """Run the round for the sums of some groups, copy its outcomes to `this`, and return those sums."""
+        with quorum.answers:
+            self.reach_quorum(quorum, select() or [], select, lambda clients: dict.fromkeys(clients, options))
+            quorum.late.leave_behind(quorum.answers, sums.round)
+        fewest = self._fewest_updates()
+        if len(sums.sums) > 1 and any(0 < total.count < fewest for total in sums.sums):
+            text = f"a group keeps its model, since the merger or secure sum needs {fewest} updates"
+            warn_once(self._role.logger, text)
+        sums.discard_insufficient(fewest)
+        tally = sums.round
+        this.include({"late": tally.late, "nbytes": tally.nbytes, "waited_s": tally.waited_s})
+        for total in sums.sums:
+            this.include(total.round.record())
+            this.first_error = this.first_error or total.round.first_error
+        return sums.sums
+
+    def _fewest_updates(self) -> int:
+        """Return the number of updates below which a sum must not become a model."""
+        return self.aggregation.fewest_updates(robustly=bool(self.participation.options()))
+
+    def _cohort_size(self) -> int:
+        """Return the number of clients that a round asks if enough are available."""
+        return self.participation.cohort_size(len(self._pool.all()), self._fewest_updates())
+
+    def _quorum_among(self, asked: int) -> tuple[int, int]:
+        """Return `enough` and `at_least` for a call of `asked` clients, which may be a part of the cohort."""
+        enough = self.participation.quorum_sizes(max(asked, self._cohort_size()))[0]
+        return enough, self.participation.quorum_sizes(asked)[1]
+
+    # other tasks
+
+    def ask(
+        self,
+        this: Round,
+        task: str,
+        messages: Messages,
+        *,
+        pool: ClientPool | None = None,
+        quorum: AnswerCount | None = None,
+        deadlines: float = 1,
+        replay: Literal["answers", "nested", "never"] = "answers",
+    ) -> Iterator[Answer]:
+        """Call a task of some clients, and yield their answers until the quorum or the deadline.
+
+        The tasks of the stragglers are then cancelled, and `this.late` gets their names.
+
+        Args:
+            pool: the pool of the called roles, if they are not on the clients' actors.
+            quorum: the rule that ends the wait. By default, it follows from `enough` and `at_least`.
+            deadlines: the time limit as a multiple of `deadline_s`, for a task that itself waits for others.
+            replay: after a restart, use the stored `answers`, or `never` do so. With `nested`, the task also
+                gets the arg `key`, for the tasks that it calls in turn.
+        """
+        applied_options(self._role).update(_WAITING_OPTIONS)
+        quorum = quorum or AnswerCount(*self._quorum_among(len(messages)))
+        key = "" if replay == "never" else self.next_key()
+        if replay == "nested":
+            messages = _with_args(messages, key=key)
+        timeout_s = self.deadline.seconds
+        if timeout_s is not None:
+            timeout_s *= deadlines
+        with (pool or self._pool).calls(task, key=key, waits=self.waits) as calls:
+            calls.ask(messages)
+            while calls.pending and not quorum.is_reached():
+                for answer in calls.until(Deadline(timeout_s)):
+                    quorum.add(answer)
+                    self._record_duration(answer, this)
+                    yield answer
+                    if quorum.is_reached():
+                        break
+                if quorum.suffices_at_deadline():
+                    break
+            this.late.update(calls.missing)
+
+    def delegate(
+        self, this: Round, aggregation: Aggregation, params: Any, deadlines: float, **request: Any
+    ) -> PartialSum:
+        """Let aggregators train a model with their own clients. Return the sum of the aggregators' models.
+
+        Args:
+            this: gets the outcomes of the clients below the aggregators.
+            aggregation: the aggregation whose pool has the aggregators.
+            deadlines: the time limit for an aggregator, as a multiple of `deadline_s`.
+            request: further args of `EdgeAggregator.train2`.
+        """
+        pool = aggregation.pool
+        total = aggregation.begin(params, this.number)
+        if self.participation.options():
+            request["retry"] = self._retry
+        messages = total.requests(self.available(pool), waits=self.waits, **request)
+        everyone = AnswerCount(len(messages), at_least=1)
+        for answer in self.ask(
+            total.round, TRAIN, messages, pool=pool, quorum=everyone, deadlines=deadlines, replay="nested"
+        ):
+            if answer.error is None:
+                this.include(answer.value["below"])
+            if answer.error is not None or answer.value["update"] is not None:
+                total.add(answer)
+        this.include({**total.round.record(), "asked": (), "answers": {}, "contributions": {}, "waited_s": 0})
+        if not self.waits:
+            this.lost |= pool.away()
+        return total
+
+    # long waits
+
+    def _record_duration(self, answer: Answer, this: Round) -> None:
+        """Count the time of an answer as a wait for an absent client, if it is far longer than usual."""
+        if answer.error is not None:
+            return
+        self._fastest_s = min(self._fastest_s, answer.seconds)
+        if answer.seconds > max(_ABSENT_FACTOR * self._fastest_s, self.deadline.seconds or 0):
+            this.waited_s = max(this.waited_s, answer.seconds)
+
+    def warn_of_long_wait(self, this: Round) -> None:
+        """Log once which options would help, if a round has waited long for absent clients."""
+        if self._has_warned or this.waited_s < LONG_WAIT_S:
+            return
+        self._has_warned = True
+        self._role.logger.warning(
+            "round %d has waited %.0f minutes for devices that are offline or very slow. To go on without "
+            "them, set 'deadline_s' or 'enough', and not 'wait_for_lost'. If most devices are offline, "
+            "'per_round' or 'at_least' has to be small",
+            this.shown,
+            this.waited_s / 60,
+        )
+
+
+def _with_args(messages: Messages, **args: Any) -> Messages:
+    """Add args to each message. Clients that have shared a message still do, and so share its upload."""
+    distinct = {id(message): message for message in messages.values()}
+    extended = {key: Message({**message.args, **args}, message.payloads) for key, message in distinct.items()}
+    return {client: extended[id(message)] for client, message in messages.items()}
